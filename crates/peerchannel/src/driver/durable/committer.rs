@@ -13,8 +13,8 @@ use crate::dispatch::Registry;
 use crate::platform::{SleepClock, millis};
 use crate::types::MeshEvent;
 
-/// Maximum time that a batch is buffered before it is committed. Also the interval of store maintenance, and
-/// the retry delay after a failed commit.
+/// Maximum time that a batch is buffered before it is committed to the store. Store maintenance runs at the
+/// same interval, and a failed commit is retried after this delay.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Rate at which the background verification (scrub) reads the store. It is a fifth of an SD card's
@@ -29,9 +29,11 @@ pub(super) struct Committer {
     demands: Arc<Demands>,
     monitor: Arc<Monitor>,
     registry: Arc<Registry>,
-    /// The origin of the store's monotonic clock, which must include time spent in suspend.
+    /// Clock readings from when this task was created. The monotonic time passed to the store is measured
+    /// from them, and includes any time that the machine was suspended.
     began: (std::time::Instant, SleepClock),
-    /// The error of the last commit attempt. Commits fail with it until the next tick.
+    /// The error of the last commit attempt, if it failed. Until the next retry, which is due every `TICK`,
+    /// new commits fail with this error without touching the store.
     failure: Option<StoreError>,
     /// Whether the last maintenance run failed, so that repeated failures are logged once.
     is_unmaintained: bool,

@@ -48,16 +48,18 @@ use crate::net::MemberStream;
 use crate::platform::blocking_if;
 use crate::types::{JoinError, StartError, StoreId, StoreOptions, StoreStatus};
 
-/// Maximum number of this node's replays with open sessions. Each has at most two sessions per member.
+/// Maximum number of replays (reads of past messages) that this node runs against other members at once. Each
+/// replay opens at most two sessions per member.
 const REPLAYS_MAX: usize = 4;
 
-/// Maximum age of a batch that an archive still records as received live. Older batches are recorded as late.
+/// Maximum age at which an archive records an arriving batch as live (just published). It records an older
+/// batch as late.
 ///
-/// Among younger batches, a subscriber can tell history from new messages without the archive's help. The
-/// baseline that it receives on joining reaches back two minutes.
+/// For a batch below this age, a subscriber does not need the archive to determine whether the batch predates
+/// its join. The stream positions that it receives on joining (the baseline) reach back two minutes.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// A task that runs until the mesh is left.
+/// A background task that runs until this node leaves the mesh.
 pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// This node's open store and outbox. They are created before the mesh starts.
@@ -70,7 +72,7 @@ pub(super) struct Local {
 }
 
 impl Local {
-    /// Opens the store, and returns it with its stored revocations.
+    /// Opens the store and loads the outbox. Also returns the certificate revocations saved in the store.
     pub(super) async fn open(
         options: StoreOptions,
         mesh: MeshId,
@@ -107,7 +109,8 @@ impl Local {
     }
 }
 
-/// The durability state of one mesh. A node without a store also needs it, for receipts and replays.
+/// The store, outbox and storage receipts of one mesh. A node without a store has this state too, because it
+/// can still wait for receipts from archives and replay past messages.
 pub(crate) struct Durable {
     host: Arc<Host>,
     local: Option<Local>,
@@ -178,7 +181,8 @@ impl Durable {
         ))
     }
 
-    /// Requests a final commit of all pending changes, and fails the remaining waiters.
+    /// Closes the outbox and requests a final commit of all pending changes. Callers that still wait for a
+    /// queued message to be sent get an error.
     pub(super) fn close(&self) {
         if let Some(Local { writer, outbox, .. }) = &self.local {
             if self.host.knows_members() {
@@ -189,7 +193,8 @@ impl Durable {
         }
     }
 
-    /// Queues the core's newly retained batches for the archive.
+    /// Takes the batches that the core has retained since the last call, and queues those of archived
+    /// channels for writing to the store.
     pub(super) fn archive_retained(&self, core: &mut Node, now: Time) {
         let Some((local, store)) = self.local.as_ref().zip(self.host.archive.as_ref()) else { return };
         for logged in core.take_retained() {
@@ -202,7 +207,9 @@ impl Durable {
         }
     }
 
-    /// Returns the store's position in each stream with unwritten batches, if the store is far behind.
+    /// Returns the streams that have batches waiting to be written, each with the sequence number before its
+    /// first unwritten message. The map is empty unless the write queue is long enough to require
+    /// backpressure.
     pub(super) fn behind(&self) -> HashMap<StreamId, Sequence> {
         self.local.as_ref().map(|local| local.writer.behind()).unwrap_or_default()
     }
@@ -225,7 +232,7 @@ impl Durable {
         self.local.as_ref().inspect(|local| _ = local.writer.submit(|changes| changes.revoke(revocation)));
     }
 
-    /// Serves a session that began with a request for receipts.
+    /// Serves a session in which a publisher asks this archive to confirm that its messages are on disk.
     pub(super) async fn serve_receipts(
         &self,
         frames: &mut FrameReader<MemberStream>,
@@ -250,8 +257,8 @@ impl Durable {
         self.local.as_ref().map(|local| local.monitor.status(local.writer.store()))
     }
 
-    /// Commits the batches that the archive has buffered, so that its next listing includes them. Cancel
-    /// safe.
+    /// Writes the archive's buffered batches to disk now, so that the next query of the archive finds them.
+    /// Cancel safe.
     pub(super) async fn flush(&self) {
         if let Some(local) = &self.local {
             local.writer.flush().await;

@@ -1,4 +1,4 @@
-//! Collects what the store's tasks observe, for [`StoreStatus`].
+//! Collects the store's failure counts, sync times and replication lag for [`StoreStatus`].
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

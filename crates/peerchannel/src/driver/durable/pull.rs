@@ -1,4 +1,5 @@
-//! Fills this node's archive from the memory of members: after downtime, and when a publisher asks.
+//! Fills this node's archive with messages that members still hold in memory. This happens after downtime,
+//! and when a publisher asks for it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,11 +16,12 @@ use super::writer::Writer;
 use crate::driver::host::Host;
 use crate::driver::replay::Source;
 
-/// Maximum number of queued pull requests. Publishers whose request is dropped retry.
+/// Maximum number of queued fetch requests from publishers. Further requests are dropped, and their
+/// publishers retry.
 const PULLS_MAX: usize = 1024;
 
-/// Signals that make this node's archive fetch messages immediately: missed messages, and requests from
-/// publishers.
+/// Wakes the tasks that fetch messages for this node's archive. They are woken when the archive has missed
+/// messages, and when a publisher asks it to fetch.
 #[derive(Default)]
 pub(super) struct Demands {
     missed: watch::Sender<()>,
@@ -37,8 +39,8 @@ impl Demands {
         self.missed.subscribe()
     }
 
-    /// Queues a fetch from the memory of `member`, which is waiting for receipts. The fetch covers the
-    /// member's own messages and those of the publishers in `offered`.
+    /// Queues a fetch from the memory of `member`, which is waiting for this archive to confirm its messages.
+    /// The fetch covers the messages published by `member` and by the node ids in `offered`.
     pub(super) fn pull_from(&self, member: NodeId, offered: Vec<NodeId>) {
         let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, waiting)) = pulls.iter_mut().find(|(other, _)| *other == member) {
@@ -82,8 +84,10 @@ pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: A
     }
 }
 
-/// Runs one pull, and returns `None` if the source fails. `offered` lists the identities of earlier runs of
-/// the publisher's outbox, oldest first.
+/// Copies messages from one member's memory to the store. Returns `None` on failure.
+///
+/// `offered` lists the node ids that the publisher used in earlier runs, oldest first. Their messages are
+/// copied first.
 async fn fetch(host: &Arc<Host>, writer: &Arc<Writer>, pull: Pull, offered: Vec<NodeId>) -> Option<()> {
     let (member, publisher) = match pull {
         Pull::Sweep(member) => (member, None),

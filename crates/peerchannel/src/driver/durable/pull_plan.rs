@@ -6,21 +6,23 @@ use std::time::Duration;
 use peerchannel_wire::NodeId;
 use tokio::time::Instant;
 
-/// Time limit for a sweep, in which an archive that has missed messages reads each neighbor's memory once.
+/// Time limit for a *sweep*. In a sweep, an archive that has missed messages reads the messages that each of
+/// its neighbors holds in memory.
 const SWEEP_FOR: Duration = Duration::from_secs(30);
 
-/// Maximum number of attempts per neighbor in one sweep.
+/// Maximum number of attempts to read one neighbor's memory after the archive has missed messages.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// Maximum number of concurrent fetches, so that an unresponsive publisher does not block the others.
 const FETCHES_MAX: usize = 8;
 
-/// One fetch from memory.
+/// One fetch of messages from a member's memory into this node's archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Pull {
     /// Fetches everything that a neighbor retains. `None` stands for this node's own memory.
     Sweep(Option<NodeId>),
-    /// Fetches the messages for which a publisher awaits a receipt.
+    /// Fetches a publisher's messages from its own memory, because it is waiting for this archive to confirm
+    /// them.
     Publisher(NodeId),
 }
 
@@ -28,7 +30,8 @@ pub(super) enum Pull {
 pub(super) struct PullPlan {
     attempts: HashMap<Option<NodeId>, u32>,
     running: HashSet<Pull>,
-    /// The deadline of the current sweep over the neighbors. `None` until the sweep has begun.
+    /// The time at which the archive stops reading its neighbors' memory for missed messages. `None` until
+    /// the first read starts.
     sweep_until: Option<Instant>,
 }
 
@@ -38,8 +41,8 @@ impl PullPlan {
         (self.attempts, self.sweep_until) = (HashMap::new(), None);
     }
 
-    /// Returns the next member's memory to read for missed messages, if a read is due. Only one read runs at
-    /// a time, because neighbors retain mostly the same messages.
+    /// Starts the next fetch of missed messages from a member's memory, or returns `None` if none is due.
+    /// Only one such fetch runs at a time, because neighbors retain mostly the same messages.
     pub(super) fn start_sweep(&mut self, now: Instant, neighbors: &[NodeId]) -> Option<Pull> {
         let until = *self.sweep_until.get_or_insert(now + SWEEP_FOR);
         if now >= until || self.running.iter().any(|pull| matches!(pull, Pull::Sweep(_))) {
@@ -58,8 +61,8 @@ impl PullPlan {
         FETCHES_MAX.saturating_sub(self.running.len())
     }
 
-    /// Starts a fetch from a publisher, or returns `None` if one is running. A publisher that still lacks its
-    /// receipt afterwards asks again.
+    /// Starts a fetch from `publisher`, or returns `None` if one is already running. The request need not be
+    /// queued, because the publisher asks again if its messages remain unconfirmed.
     pub(super) fn start_publisher(&mut self, publisher: NodeId) -> Option<Pull> {
         self.running.insert(Pull::Publisher(publisher)).then_some(Pull::Publisher(publisher))
     }

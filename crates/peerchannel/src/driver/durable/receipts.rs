@@ -1,9 +1,10 @@
-//! A publisher's view of which archives have synced its messages.
+//! Tracks which archives have synced this node's messages to disk.
 //!
-//! Messages reach an archive like any other member. While a caller waits for a receipt, this node has a
-//! session with each archive, which reports after every sync. An archive that lacks a message for too long is
-//! asked to fetch it. Archives are counted by store id, so one that restarts under a new identity counts
-//! once.
+//! An archive receives messages in the same way as any other member. While a caller waits for a storage
+//! confirmation (a *receipt*), this node keeps a session open with each archive. The archive reports on that
+//! session after every sync. If it lacks a message for too long, this node asks it to fetch the message.
+//!
+//! Archives are counted by store id, so one that restarts under a new identity counts once.
 
 use std::collections::{HashMap, HashSet};
 use std::num::NonZeroU64;
@@ -29,19 +30,20 @@ use crate::driver::host::Host;
 use crate::driver::replay::{FrameReader, SessionError, connect, write_frames};
 use crate::types::{Left, PublishError, StoredError};
 
-/// Maximum number of streams that one session watches, equal to the default limit on active streams.
+/// Maximum number of streams for which one session with an archive requests receipts. It equals the default
+/// limit on active streams.
 pub(super) const WATCHED_MAX: usize = 16_384;
 
-/// Maximum number of other publishers whose messages a member can ask an archive to fetch in one pull. Each
-/// costs the archive one listing request.
+/// Maximum number of node ids, besides its own, whose messages a member can ask an archive to fetch in one
+/// request. Each id costs the archive one query to the member.
 pub(super) const OFFERED_MAX: usize = 256;
 
-/// Maximum number of synced sequence ranges that this node remembers per stream and store. Above it, only the
-/// ranges from the store's latest report are kept.
+/// Maximum number of sequence ranges that this node remembers as stored, for one stream at one archive. Above
+/// it, only the ranges from the archive's latest report are kept.
 const RANGES_MAX: usize = 4096;
 
-/// Interval at which a caller that waits for a receipt registers its interest again. The sessions with
-/// archives end after [`IDLE`] without any interest.
+/// Interval at which a caller that is waiting for a receipt renews its request. Once no caller has done so
+/// for [`IDLE`], the sessions with archives are closed.
 pub(super) const REFRESH: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(60);
 
@@ -61,10 +63,10 @@ pub(super) enum Custody {
     Stored(NonZeroU64),
     /// No live archive stores the message's channel.
     NoArchive,
-    /// All live archives run an older release and cannot fetch the message from this node. Such archives
-    /// fetch only the streams that a member published itself, and this message has another origin.
+    /// The message was published under another node id than this node's, and all live archives run an older
+    /// release. Such archives fetch from a member only the messages that it published under its current id.
     Unsupported,
-    /// A live archive has reported on the stream, lacks the message, and would fetch it.
+    /// A live archive has reported that it lacks the message, and is able to fetch it from this node.
     Lacking,
     /// No live archive has reported yet.
     Pending,
@@ -73,9 +75,9 @@ pub(super) enum Custody {
 #[derive(Default)]
 pub(crate) struct Receipts {
     state: Mutex<State>,
-    /// Signaled when a stream is added.
+    /// Signaled when receipts are requested for a new stream.
     wanted: watch::Sender<()>,
-    /// Signaled when an archive reports.
+    /// Signaled when an archive reports which messages it has stored.
     reported: watch::Sender<()>,
 }
 
@@ -90,12 +92,12 @@ struct State {
 }
 
 struct Watched {
-    /// The lowest and highest sequence for which a receipt was requested.
+    /// The lowest and highest sequence number for which a receipt was requested.
     wanted: (Sequence, Sequence),
     stores: HashMap<NonZeroU64, Held>,
     declined: HashSet<NodeId>,
-    /// The archives that cannot report on this stream, because its origin is not this node and they run an
-    /// older release.
+    /// The archives that cannot confirm messages of this stream. They run an older release, which confirms
+    /// only the streams published under this node's current id.
     unsupported: HashSet<NodeId>,
 }
 
@@ -103,17 +105,18 @@ struct Watched {
 struct Held {
     synced: SequenceSet,
     expired: Sequence,
-    /// The member that last reported for this store.
+    /// The archive node that sent the latest report about this store.
     member: Option<NodeId>,
 }
 
-/// The identities and capabilities of a receipt session between this node and one archive.
+/// The parameters of a session in which one archive confirms stored messages to this node.
 #[derive(Clone, Copy)]
 struct Session {
     own: NodeId,
     archive: NodeId,
     store: NonZeroU64,
-    /// Whether the archive also reports on and fetches streams that this node did not publish.
+    /// Whether the archive can confirm and fetch streams published under other node ids than this node's.
+    /// Older releases cannot.
     takes_offers: bool,
 }
 
@@ -239,7 +242,8 @@ impl Receipts {
         self.register_wait(stream, last, custody).unwrap_or(Custody::Pending)
     }
 
-    /// Returns the node id and epoch of each live archive that may store a watched stream.
+    /// Returns the node id and epoch of each live archive that may store a stream for which receipts were
+    /// requested.
     fn relevant(&self, host: &Host) -> Vec<(NodeId, Epoch)> {
         let (archives, state) = (host.archives(), self.lock());
         let is_relevant = |archive: &&Archive| {
@@ -256,8 +260,8 @@ impl Receipts {
         self.reported.subscribe()
     }
 
-    /// Registers interest in a message's receipt, and returns the result of calling `inspect` on its stream's
-    /// state. Returns `None` if the table of watched streams is full.
+    /// Requests a receipt for a message, then calls `inspect` on the receipt state of its stream and returns
+    /// the result. Returns `None` if the stream is new and `WATCHED_MAX` streams are already tracked.
     fn register_wait<T>(
         &self,
         stream: &StreamId,
@@ -323,7 +327,8 @@ impl Receipts {
         }
     }
 
-    /// Tracks the commits of this node's own archive, as a session does for a remote one.
+    /// Records receipts from this node's own archive by observing its commits. `follow` does the same for a
+    /// remote archive.
     async fn follow_own(self: Arc<Self>, node: NodeId, writer: Arc<Writer>) {
         let (mut commits, mut wanted, mut named) = (writer.commits(), self.wanted.subscribe(), 0);
         let (store, mut watched) = (writer.store().id(), writer.watchlist());
@@ -426,8 +431,8 @@ impl Receipts {
         }
     }
 
-    /// Sends an archive a watch request for each new stream. If an awaited message has not reached the
-    /// archive in time, also asks the archive to fetch it.
+    /// Asks an archive to report on each stream for which receipts are requested. If an awaited message does
+    /// not reach the archive in time, also asks the archive to fetch it. Runs until the session fails.
     async fn request(&self, mut writer: impl AsyncWrite + Unpin, session: Session) -> SessionError {
         let (mut wanted, mut named) = (self.wanted.subscribe(), 0);
         let (mut missing, mut backoff, mut due) = (HashMap::new(), BACKOFF_MIN, Instant::now());
@@ -457,8 +462,8 @@ impl Receipts {
         }
     }
 
-    /// Returns watch requests for the streams added since the last call, except those that the archive does
-    /// not support. `named` counts the streams handled so far.
+    /// Returns a `Watch` request for each stream that was added since the last call, except for streams that
+    /// the archive does not support. `named` is the number of streams already handled, and is updated.
     fn watch_new(&self, session: Session, named: &mut usize) -> Vec<ReplayRequest> {
         let (mut requests, mut is_unsupported) = (Vec::new(), false);
         {
@@ -477,7 +482,8 @@ impl Receipts {
         requests
     }
 
-    /// Returns, per stream, the first awaited message that a store lacks.
+    /// Returns, for each stream, the first message that needs a receipt and that the given archive has not
+    /// stored.
     fn missing(&self, archive: NodeId, store: NonZeroU64) -> HashMap<StreamId, Sequence> {
         let state = self.lock();
         let kept = state.streams.iter().filter(|(_, watched)| {
@@ -491,7 +497,7 @@ impl Receipts {
     }
 }
 
-/// Whether this node archives the channel of a stream.
+/// Returns whether this node archives the channel of a stream.
 fn keeps(host: &Host, stream: &StreamId) -> bool {
     host.archive.as_ref().is_some_and(|store| store.rules().keeps(&stream.channel))
 }

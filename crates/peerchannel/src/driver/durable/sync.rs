@@ -1,7 +1,7 @@
-//! Fills the holes of this node's archive from other archives and from the memory of members.
+//! Copies the messages that this node's archive lacks from other archives and from members' memory.
 //!
-//! Each archive pulls independently: it lists a source's streams, subtracts its own ranges, and reads the
-//! rest. Batches are immutable and signed, so no consensus is needed.
+//! Each archive does this independently. It asks a source which sequence ranges it holds, subtracts its own
+//! ranges, and reads the rest. Batches are immutable and signed, so no consensus is needed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,35 +24,38 @@ use crate::driver::host::Host;
 use crate::driver::replay::{Checked, Reading, SessionError, Source, Verifier};
 use crate::types::{Left, PublishError};
 
-/// Interval at which other archives are polled for changes (a guess). It matters only for losses that live
-/// delivery does not detect.
+/// Interval at which other archives are polled for changes (a guess). Polling is needed only for messages
+/// that this node missed without noticing.
 const INTERVAL: Duration = Duration::from_secs(15);
 
-/// Minimum interval between two rounds, regardless of the trigger.
+/// Minimum interval between two rounds of fetching from other members, however often a fetch is requested.
 pub(super) const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Delay before a failed source is retried.
 pub(super) const RETRY: Duration = Duration::from_secs(2);
 
-/// Maximum number of missing ranges collected from one listing, which then take 8 MiB. If more are missing,
-/// the source is listed again.
+/// Maximum number of missing sequence ranges to collect before fetching them. This many take 8 MiB of memory.
+/// If more are missing, the source is asked for its list of streams again afterwards.
 const MISSING_MAX: usize = 1 << 16;
 
 /// Number of streams compared with the store in one blocking call.
 const COMPARED_AT_ONCE: usize = 1024;
 
-/// Maximum bytes that a copy submits to the writer before it waits for them to be synced.
+/// Maximum number of fetched bytes that are queued for writing before the fetch pauses until they are on
+/// disk.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes that a damage report counts towards `UNSYNCED_BYTES_MAX`: roughly its maximum size in memory.
+/// Bytes counted towards `UNSYNCED_BYTES_MAX` for each report of damaged data that a source sends. This is
+/// roughly a report's maximum size in memory.
 const REPORT_BYTES: usize = 2048;
 
 /// Timeout for fetching from one source before moving to the next. Data received so far is kept.
 const FETCH_MAX: Duration = Duration::from_secs(120);
 
-/// The summary of a source's listing, available once all of it was read.
+/// What this archive has learned from reading a source's list of streams to its end.
 struct ListingEnd {
-    /// The next watermark and paging state, if the source answered with a scan.
+    /// Where the next request should continue, and whether the source has more streams to list. `None` if the
+    /// source sent a plain list instead of a resumable scan.
     page: Option<ScanEnd>,
     end: ReplayEnd,
     /// Whether a stream expired at the source before this archive had copied all of it. See [`is_missed`].
@@ -102,7 +105,7 @@ pub(super) async fn from_archives(
     }
 }
 
-/// Copies from one source to the store.
+/// Copies messages and key values from one source (an archive or a member's memory) to this node's store.
 pub(super) struct Fetch<'a> {
     pub(super) host: &'a Arc<Host>,
     pub(super) writer: &'a Writer,
@@ -121,7 +124,8 @@ impl Fetch<'_> {
         .await
     }
 
-    /// Copies the messages and values that an archive has stored since the previous round.
+    /// Copies the messages and key values that another archive has stored since this node last copied from
+    /// it.
     async fn follow(&self, plan: &mut SyncPlan, share: &Share) -> Result<(), SessionError> {
         let mut step = plan.begin(share);
         loop {
@@ -149,8 +153,8 @@ impl Fetch<'_> {
         timeout(FETCH_MAX, fetch).await.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(log).ok()
     }
 
-    /// Requests a listing from the source, and copies the messages that this store lacks. Returns the
-    /// listing's summary once they are all on disk.
+    /// Sends `listing`, a request for the source's list of streams, and copies the listed messages that this
+    /// store lacks. Returns once they are all on disk.
     async fn messages(
         &self,
         query: &ReplayQuery,
@@ -186,8 +190,10 @@ impl Fetch<'_> {
         self.copy(self.source.ask(self.host, request).await?, &query, Kind::Values).await
     }
 
-    /// Requests from the source the batches that this store has lost to damage, in each stream of `doubts`.
-    /// The reply shows whether the source has lost them too.
+    /// Asks the source for the batches that are damaged in this store. `doubts` names the streams to check,
+    /// which may be damaged at the source too.
+    ///
+    /// The source replies with the batches that it still has, and reports those that it has also lost.
     async fn compare_damage(&self, query: &ReplayQuery, doubts: &[Doubt]) -> Result<(), SessionError> {
         for stream in doubts.iter().map(|doubt| doubt.stream().clone()) {
             let damaged = self.writer.read(move |store| {
@@ -213,8 +219,11 @@ impl Fetch<'_> {
         Ok(())
     }
 
-    /// Compares the source's listing with the store. Returns the ranges that only the source has, its newest
-    /// publish time, and the listing's summary, which is `None` if `MISSING_MAX` cut the listing short.
+    /// Requests the source's list of streams and compares it with this store. Returns:
+    ///
+    /// * the sequence ranges that only the source has;
+    /// * the newest publish time in the list, in ms since 1970;
+    /// * a summary of the list, or `None` if reading stopped early at `MISSING_MAX` ranges.
     async fn missing(
         &self,
         query: &ReplayQuery,
@@ -340,7 +349,8 @@ enum Kind {
     Values,
 }
 
-/// Returns the part of a batch that this node may store and serve to others.
+/// Returns the part of a batch that this node may store and serve to others. Messages that the propagation
+/// filter blocks are left out. Returns `None` if the publisher lacks a valid certificate.
 fn permitted(logged: LoggedBatch, checked: &Checked) -> Option<LoggedBatch> {
     let Some(verdicts) =
         checked.verdicts.as_ref().filter(|verdicts| verdicts.iter().any(|verdict| !verdict.propagates()))

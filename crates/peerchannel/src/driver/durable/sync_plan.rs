@@ -13,10 +13,11 @@ use peerchannel_wire::{
     Watermark,
 };
 
-/// Maximum number of [`Doubt`]s, which are streams with possibly damaged ranges (a guess).
+/// Maximum number of streams tracked as possibly damaged in both this archive and a source, each as a
+/// [`Doubt`] (a guess).
 ///
-/// It limits how many are collected from one listing, and how many are remembered as already compared. When
-/// the remembered set would exceed the limit, it is cleared.
+/// At most this many are collected from one list of a source's streams. At most this many are also remembered
+/// as already checked; above the limit, all of those are forgotten.
 pub(super) const DOUBTS_MAX: usize = 1 << 16;
 
 /// Another archive, identified by its store, or by its node if it advertises no store.
@@ -26,15 +27,18 @@ pub(super) enum Peer {
     Node(NodeId),
 }
 
-/// The unit for which copy progress is tracked: a source archive, paired with the channels of one of this
-/// node's storage rules.
+/// A source archive and a set of channels to copy from it. The channels are those of one of this node's
+/// storage rules. Copy progress is tracked separately for each such pair.
 pub(super) type Share = (Peer, Channels);
 
 #[derive(Debug, Default)]
 pub(super) struct SyncPlan {
     copied: HashMap<Share, Copied>,
-    /// The damage comparisons that were already made, keyed by source and stream. Each value is a hash of the
-    /// source's doubtful (possibly damaged) ranges at the time of the comparison.
+    /// The streams in which this archive has already asked a source for its damaged batches, keyed by source
+    /// and stream.
+    ///
+    /// Each value is a hash of the ranges that the source listed as possibly damaged at that time. If the
+    /// hash changes, this archive asks again.
     compared: HashMap<(Peer, StreamId), u64>,
     /// The number of times that the local store has found damage. When it changes, the progress in `copied`
     /// is reset.
@@ -45,20 +49,22 @@ pub(super) struct SyncPlan {
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Copied {
-    /// The source's watermark up to which all messages have been copied.
+    /// The position in the source's storage order up to which all messages have been copied.
     watermark: Option<Watermark>,
-    /// The source's store id, and its revision up to which all values have been copied. If the source does
-    /// not support scans, the revision also covers the messages.
+    /// The source's store id, and the revision (change counter) of that store up to which all key values have
+    /// been copied. An older source has no resumable scans, so the revision then tracks the copied messages
+    /// too.
     revision: Option<(NonZeroU64, u64)>,
-    /// The source's store id and revision as of its last page of messages. It becomes `revision` once the
-    /// values have been copied too.
+    /// The store id and revision that the source reported with the last messages copied from it. This pair
+    /// moves to `revision` once the key values have been copied too.
     pending: Option<(NonZeroU64, u64)>,
-    /// Whether a stream expired at the source before it was copied. This archive then cannot determine
-    /// whether a cursor has read that stream.
+    /// Whether a stream expired at the source before this archive had copied it. The copy is then incomplete,
+    /// so this archive cannot use a subscriber's position at the source (its watermark) to infer what the
+    /// subscriber has read.
     is_partial: bool,
 }
 
-/// The next copy step.
+/// The next request to send to a source archive.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Messages(Box<Scan>),
@@ -71,15 +77,16 @@ impl SyncPlan {
         Self { is_new: messages == 0, ..Self::default() }
     }
 
-    /// Returns whether this store must record an unidentified loss that its source reports: the source has
-    /// lost messages, but does not know which.
+    /// Returns whether this store must record that it lacks unknown messages, because its source reports
+    /// having lost messages that it cannot identify.
     ///
-    /// Only a new store inherits such a loss. An older store has received those messages itself.
+    /// This applies only to a new store, which gets its past messages from the source. An older store
+    /// received those messages itself.
     pub(super) const fn inherits_loss(&self, page: &ScanEnd) -> bool {
         self.is_new && page.is_truncated && !page.is_resumed
     }
 
-    /// Records that every live archive was copied.
+    /// Records that this archive has finished copying from every live archive.
     pub(super) fn on_round(&mut self) {
         self.is_new &= self.copied.is_empty();
     }
@@ -92,14 +99,15 @@ impl SyncPlan {
         }
     }
 
-    /// Returns the first request for copying `share`, which resumes where the previous round ended.
+    /// Returns the first request to send to the source in `share`. It resumes where the previous copy from
+    /// that source ended.
     pub(super) fn begin(&self, share: &Share) -> Step {
         let copied = self.copied.get(share).copied().unwrap_or_default();
         Step::Messages(Box::new(Scan::new(copied.query(share), copied.watermark)))
     }
 
-    /// Records that all messages of a scan page are on disk, and returns the next request. `page` is `None`
-    /// if the source does not support scans.
+    /// Records that the messages in one reply from the source are on disk, and returns the next request.
+    /// `page` says where the source's scan stopped, and is `None` if the source does not support scans.
     pub(super) fn on_messages(&mut self, share: &Share, page: Option<ScanEnd>, end: ReplayEnd) -> Step {
         let copied = self.copied.entry(share.clone()).or_default();
         // Revisions are not comparable if the store was replaced or restored from a backup.
@@ -124,7 +132,8 @@ impl SyncPlan {
         self.copied.entry(share.clone()).or_default().is_partial = true;
     }
 
-    /// Returns whether the source's doubtful ranges in a stream are unchanged since the last comparison.
+    /// Returns whether this archive has already asked the source for its damaged batches in a stream, and the
+    /// source's own damage in that stream has not changed since.
     pub(super) fn is_compared(&self, (peer, _): &Share, doubt: &Doubt) -> bool {
         self.compared.get(&(*peer, doubt.stream.clone())) == Some(&doubt.fingerprint)
     }
@@ -136,7 +145,8 @@ impl SyncPlan {
         self.compared.extend(doubts.into_iter().map(|doubt| ((*peer, doubt.stream), doubt.fingerprint)));
     }
 
-    /// Returns, per source and set of channels, the watermark up to which this archive has a complete copy.
+    /// Returns, for each source and set of channels, the position in the source's storage order (watermark)
+    /// up to which this archive has a complete copy.
     pub(super) fn watermarks(&self) -> impl Iterator<Item = (Channels, Watermark)> {
         self.copied
             .iter()
@@ -164,12 +174,12 @@ impl Copied {
     }
 }
 
-/// A stream in which both this archive and the source have doubtful ranges: ranges that are listed but may be
-/// damaged. The two archives may have lost the same batch.
+/// A stream that may be damaged both in this archive and in the archive that it copies from. The two may have
+/// lost the same batch.
 #[derive(Debug, Clone)]
 pub(super) struct Doubt {
     stream: StreamId,
-    /// A hash of the source's doubtful ranges.
+    /// A hash of the sequence ranges that the source lists as possibly damaged.
     fingerprint: u64,
 }
 
@@ -232,8 +242,8 @@ mod tests {
         Some(page)
     }
 
-    /// Returns what a step requests: the scan offset (`None` if it requests values), and the revision to
-    /// start after.
+    /// Returns the scan offset and the store revision after which `step` asks the source to continue. The
+    /// offset is `None` if the step requests key values.
     fn asked(step: Step) -> (Option<u64>, u64) {
         match step {
             Step::Messages(scan) => {

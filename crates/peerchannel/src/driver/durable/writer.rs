@@ -1,7 +1,7 @@
-//! Group commit: all changes submitted during one sync of the store share the next sync.
+//! Group commit: all changes submitted while the store is syncing are written together by the next sync.
 //!
-//! Batches without a waiter are buffered until the [`Committer`](super::committer::Committer)'s next tick,
-//! which avoids most writes to flash storage.
+//! Batches that no caller is waiting for are buffered until the next periodic commit by the
+//! [`Committer`](super::committer::Committer). This avoids most writes to flash storage.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,22 +15,23 @@ use crate::dispatch::Registry;
 use crate::platform::blocking_if;
 use crate::types::{Left, PublishError};
 
-/// Buffered bytes above which a commit starts immediately, because the sync then costs little relative to the
-/// write.
+/// Number of buffered bytes above which a commit starts immediately. At this size a sync costs little
+/// compared with writing the data, so waiting would gain nothing.
 const GROUP_BYTES_MAX: usize = 256 << 10;
 
 /// Number of unwritten bytes above which the store applies backpressure to publishers, as a slow subscriber
-/// does (a guess: the data of a few syncs).
+/// does. It is about the data of a few syncs (a guess).
 const BEHIND_BYTES: usize = 8 << 20;
 
 /// Number of unwritten bytes above which new batches are dropped, to be fetched again later. It equals the
 /// default retention size.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// Number of commits that a receipt session may lag before it falls back to reading the store.
+/// Capacity of the channel that announces commits to the tasks that issue receipts. A task that falls further
+/// behind reads the current state from the store instead.
 const COMMITS_MAX: usize = 64;
 
-/// The outcome of one commit, once it is known.
+/// A handle for awaiting the outcome of one commit to the store.
 #[derive(Debug, Clone)]
 pub(crate) struct Receipt(watch::Receiver<Option<Result<(), StoreError>>>);
 
@@ -57,7 +58,7 @@ impl Receipt {
     }
 }
 
-/// Whether a batch arrived soon after it was published.
+/// Distinguishes batches that arrived soon after they were published from those that arrived much later.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Recency {
     Live,
@@ -83,11 +84,12 @@ struct State {
     changes: Changes,
     outcome: watch::Sender<Option<Result<(), StoreError>>>,
     promises: Vec<Promise>,
-    /// The size and stream positions of the live batches that wait in `changes`. The field `writing` holds
-    /// those of the commit in progress.
+    /// The total size and the stream positions of the batches from the core that are queued in `changes`. The
+    /// field `writing` holds the same data for the commit in progress.
     waiting: Load,
     writing: Load,
-    /// How many [`Watchlist`]s have each stream.
+    /// For each stream, the number of [`Watchlist`]s that contain it. Batches of these streams are committed
+    /// without delay.
     watchers: HashMap<StreamId, usize>,
     closed: bool,
 }
@@ -95,7 +97,7 @@ struct State {
 #[derive(Default)]
 struct Load {
     bytes: usize,
-    /// Per stream, the sequence before the first unwritten message.
+    /// For each stream, the sequence number just before its first unwritten message.
     positions: HashMap<StreamId, Sequence>,
 }
 
@@ -164,7 +166,8 @@ impl Writer {
         self.submit_promised(|changes, _| change(changes))
     }
 
-    /// Like `submit`, for changes whose receipts were issued in advance.
+    /// Like `submit`, but `change` can also add the promises of receipts that were created earlier with
+    /// `Receipt::promised`. The next commit resolves them.
     pub(super) fn submit_promised(&self, change: impl FnOnce(&mut Changes, &mut Vec<Promise>)) -> Receipt {
         let state = &mut *self.lock();
         if state.closed {
@@ -175,7 +178,8 @@ impl Writer {
         Receipt(state.outcome.subscribe())
     }
 
-    /// Adds a batch that the core has received or published.
+    /// Queues a batch that the core has received or published for writing to the archive. If the queue is
+    /// full, the batch is dropped and fetched again later.
     pub(super) fn append_retained(
         &self,
         logged: LoggedBatch,

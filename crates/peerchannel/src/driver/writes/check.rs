@@ -22,21 +22,22 @@ use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
 use crate::types::{Left, PublishError};
 
-/// Maximum number of channels whose writes are checked concurrently. A member limits the number of sessions
-/// per node, and this many checks use a quarter of that limit.
+/// Maximum number of channels whose writes are checked for conflicting values at once. Each check opens
+/// sessions to other members. This many checks use a quarter of the sessions that a member accepts from one
+/// node.
 const CHECKS_MAX: usize = 4;
 
-/// Delay before a failed check is retried, and interval for checking writes that no caller is waiting on (a
-/// guess).
+/// Delay before retrying a failed check for conflicting values. Writes that no caller is waiting for are
+/// polled at the same interval (a guess).
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Payload size in bytes above which a check avoids downloading this node's own write from the sources.
+/// Payload size in bytes above which a check for conflicting values avoids downloading this node's own write.
 ///
-/// The check then requests only values with later stamps. This applies only if the write was stamped with a
-/// synced value clock.
+/// The check then requests only values with later timestamps than the write. It does so only if the node had
+/// fetched the channel's latest timestamps before writing (see `ValueClock`).
 const ECHO_BYTES_MAX: usize = 64 << 10;
 
-/// A snapshot of a write at the start of its check.
+/// A snapshot of a write, taken when the check for conflicting values begins.
 struct Subject {
     key: ValueKey,
     slot: Arc<Slot>,
@@ -46,7 +47,7 @@ struct Subject {
 }
 
 impl KeyedWrites {
-    /// Runs due checks until the node leaves the mesh.
+    /// Checks writes for conflicting values whenever a channel is due, until the node leaves the mesh.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut tasks, mut busy) = (JoinSet::new(), HashMap::<_, ChannelName>::new());
         let (mut readiness, mut next_poll) = (self.host.readiness.clone(), Instant::now());
@@ -81,7 +82,8 @@ impl KeyedWrites {
         }
     }
 
-    /// Checks a channel's unconfirmed writes for rivals. Returns whether enough sources answered.
+    /// Asks archives and neighbors whether other values supersede this node's unconfirmed writes in
+    /// `channel`, and republishes writes where needed. Returns whether enough sources answered.
     async fn check(&self, channel: &ChannelName, archives_min: usize) -> Result<bool, PublishError> {
         let host = &self.host;
         if host.is_online() {
@@ -126,8 +128,9 @@ impl KeyedWrites {
         Ok(is_answered && findings.archives >= archives_min)
     }
 
-    /// Returns the writes in a channel that need a check, at most one per key. A write is checked again if a
-    /// caller is waiting for it and fewer than `archives_min` archives answered its last check.
+    /// Returns the writes in `channel` that must be checked for conflicting values, at most one per key. A
+    /// write is checked again if a caller is waiting for it and fewer than `archives_min` archives answered
+    /// its last check.
     fn open_writes(
         &self,
         channel: &ChannelName,
@@ -151,8 +154,8 @@ impl KeyedWrites {
         Ok((subjects, claims))
     }
 
-    /// Publishes a write again, with a stamp later than its rival's. Returns the message that now carries the
-    /// write, or `None` if the application has written the key again.
+    /// Publishes a write again, with a later timestamp than the value that superseded it. Returns the message
+    /// that now carries the write, or `None` if the application has written the key again.
     async fn republish(&self, host: &Host, subject: &Subject) -> Result<Option<Accepted>, PublishError> {
         let _order = subject.slot.order.write().await;
         let payload = {

@@ -1,14 +1,17 @@
-//! This node's keyed writes. Each is stamped later than the known values of its key, and is confirmed only
-//! after a check finds no earlier value that supersedes it (docs/protocol.md section 4.13).
+//! This node's writes of key values (docs/protocol.md section 4.13).
 //!
+//! Each write gets a timestamp (its *stamp*) later than that of any known value of its key. Before confirming
+//! the write, the node checks that no value written earlier has a higher stamp, as happens when clocks
+//! differ.
 //! ```text
 //!  value clock ─► publish ─► receipt ─► check ─ no rival, or a later one ─► confirmed
 //!                               ▲         └─ an earlier rival ─► publish again ─┐
 //!                               └───────────────────────────────────────────────┘
 //! ```
 //!
-//! A *rival* is a value that supersedes a write. A write that was stamped without the value clock is checked
-//! once it has reached the mesh, even if no caller waits for a confirmation.
+//! A *rival* is a value that supersedes a write. The *value clock* step fetches the values whose stamps are
+//! ahead of this node's clock. If a write was stamped without that step, it is checked once it has reached
+//! the mesh, even if no caller waits for a confirmation.
 //!
 //! # Invariants
 //! * Only this node's latest write of a key is republished, and never a write of an earlier run.
@@ -41,15 +44,16 @@ use super::host::Host;
 use crate::platform::SleepClock;
 use crate::types::{Left, PublishError};
 
-/// This node's keyed writes in one mesh.
+/// Publishes and confirms this node's writes of key values in one mesh.
 pub(crate) struct KeyedWrites {
     host: Arc<Host>,
     driver: OnceLock<WeakHandle>,
     clock: ValueClock,
     table: Mutex<Table>,
-    /// Wakes the check task when a check is due or a write is added to `Table::pinned`.
+    /// Wakes the task that checks writes for conflicting values. Notified when a check is due or a write is
+    /// added to `Table::pinned`.
     wanted: Notify,
-    /// Signaled when a check ends.
+    /// Signaled when a check for conflicting values ends.
     checks: watch::Sender<()>,
 }
 
@@ -76,8 +80,10 @@ impl KeyedWrites {
         self.driver.get_or_init(|| driver);
     }
 
-    /// Syncs the value clock, then publishes a value. Cancel safe: the value is either accepted or not
-    /// published at all.
+    /// Publishes a value of a key. First fetches any values with timestamps ahead of this node's clock, so
+    /// that the new value supersedes them.
+    ///
+    /// Cancel safe: the value is either accepted or not published at all.
     pub(crate) async fn publish(
         &self,
         driver: &DriverHandle,
@@ -94,8 +100,8 @@ impl KeyedWrites {
         Ok((result?, write))
     }
 
-    /// Publishes without waiting for the value clock. Returns `None` if the value cannot be accepted
-    /// immediately.
+    /// Publishes a value of a key without first fetching the channel's latest timestamps. Returns `None` if
+    /// the value cannot be accepted immediately.
     pub(crate) fn publish_now(
         &self,
         driver: &DriverHandle,
@@ -111,8 +117,8 @@ impl KeyedWrites {
         Ok(result?.map(|accepted| (accepted, write)))
     }
 
-    /// Waits until a write has been checked for rivals. The check needs answers from `archives` archives, or
-    /// from any member if `archives` is zero.
+    /// Waits until this node has checked that no value written earlier supersedes `write`. The check needs
+    /// answers from `archives` archives, or from any member if `archives` is zero.
     ///
     /// Returns the message whose delivery the caller must still await: the write itself, its republished
     /// copy, or a later write of the key. Cancel safe.
@@ -209,13 +215,13 @@ impl KeyedWrite {
         self.slot.lock().check_of(self.number, archives).map(|checked| checked.message.clone())
     }
 
-    /// Returns the number of archives that the write was checked against.
+    /// Returns the number of archives that answered when this write was checked for conflicting values.
     pub(crate) fn archives_checked(&self) -> usize {
         self.slot.lock().check_of(self.number, 0).map_or(0, |checked| checked.archives)
     }
 
-    /// Returns this node's latest message for the key, if it is committed and no earlier value is known to
-    /// supersede it.
+    /// Returns this node's latest message for the key. Returns `None` if no custodian has acknowledged it
+    /// yet, or if a check found that a value written earlier superseded the write.
     pub(crate) fn unopposed(&self) -> Option<Accepted> {
         let state = self.slot.lock();
         let write = state.latest.as_ref().filter(|write| !write.was_outranked && write.is_committed())?;

@@ -1,47 +1,54 @@
-//! Decides whether a rival (a value that supersedes this node's write) was written before or after the write.
-//! No I/O.
+//! Decides whether a *rival* (a value that supersedes this node's write) was written before or after the
+//! write. No I/O.
 //!
-//! Their stamps cannot decide this, because they come from different clocks. Their ages are compared instead.
-//! The rival's age comes from the clock of the archive that stored it, and the write's from this node's
-//! monotonic clock.
+//! The timestamps of the two values cannot decide this, because they come from different clocks. Their ages
+//! are compared instead. The rival's age comes from the clock of the archive that stored it, and the write's
+//! from this node's monotonic clock.
 
 use std::ops::RangeInclusive;
 
-/// How far a timestamp may be in the future before its clock is distrusted, in ms (a guess).
+/// How far a timestamp may be in the future, in ms, before the clock that produced it is distrusted (a
+/// guess).
 const SKEW_MAX_MS: u64 = 1000;
 
-/// Maximum uncertainty, in ms, of a reading of a source's clock. A reading with a longer round trip cannot
-/// confirm that the two clocks agree.
+/// Maximum uncertainty, in ms, when reading another member's clock. The uncertainty is the round-trip time of
+/// the query. A less precise reading cannot confirm that the member's clock agrees with this node's.
 const READING_ERROR_MAX_MS: u64 = 500;
 
-/// When a rival was written, relative to the write that it supersedes.
+/// When a conflicting value was written, relative to this node's write of the same key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Precedence {
     Later,
-    /// The clocks disagree, and no archive has a usable storage time for the rival.
+    /// The order cannot be determined: the clocks disagree, and no archive has a usable record of when it
+    /// stored the conflicting value.
     Unknown,
     Earlier,
 }
 
-/// When this node published a write, by its own clock and by a source's.
+/// The time at which this node published a write, both by its own clock and by the clock of the member that
+/// reported a conflicting value.
 #[derive(Debug, Clone)]
 pub(super) struct Publication {
     /// The publish time by this node's clock, in ms since 1970.
     pub(super) own_ms: u64,
-    /// Bounds on the publish time by the clock of the source that holds the rival. `None` if that clock could
-    /// not be read.
+    /// The earliest and latest possible publish time, by the clock of the member that reported the
+    /// conflicting value. `None` if that clock could not be read.
     pub(super) source_ms: Option<RangeInclusive<u64>>,
     pub(super) age_ms: u64,
-    /// Whether to trust an archive's storage time for a rival that is stamped in the future. True if the
-    /// write was stamped with a synced value clock, or waited in the outbox.
+    /// Whether to trust the time at which an archive stored a conflicting value, even if that value's own
+    /// timestamp is in the future.
+    ///
+    /// True if this node fetched the channel's latest timestamps before the write, or if the write waited in
+    /// the outbox.
     pub(super) trusts_storage_time: bool,
 }
 
-/// The timestamps of a rival, in ms since 1970.
+/// The times at which a conflicting value was published and stored, in ms since 1970.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Dates {
     pub(super) published_ms: u64,
-    /// The storage time by the source's clock, if the source is an archive.
+    /// When the reporting archive stored the value, by that archive's clock. `None` if the value came from a
+    /// member's memory.
     pub(super) stored_ms: Option<u64>,
 }
 

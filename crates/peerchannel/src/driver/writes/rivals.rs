@@ -18,19 +18,21 @@ use crate::driver::host::Host;
 use crate::driver::replay::{SessionError, Source, Value, learn};
 use crate::platform::millis;
 
-/// Delay before each attempt to read a member's clock. The member reports its time when it serves this node's
-/// write, which may not have reached it yet.
+/// Delay before each attempt to read a member's clock.
+///
+/// To read the clock, this node requests its own write from the member, whose reply includes the current
+/// time. Several attempts may be needed, because the write may not have arrived there yet.
 const READING_DELAYS: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(100), Duration::from_millis(200)];
 
-/// A write to check for rivals.
+/// A write of this node, with the data needed to find the values that supersede it.
 #[derive(Debug, Clone)]
 pub(super) struct Claim {
-    /// The write's message. Its sequence is zero while it waits in the outbox.
+    /// The message that carries the write. Its sequence number is zero while it waits in the outbox.
     pub(super) message: Published,
-    /// A lower bound on the write's stamp.
+    /// A lower bound on the write's timestamp, in ms since 1970.
     pub(super) stamp_ms: u64,
-    /// The earliest stamp of the values to request from the sources, in ms since 1970.
+    /// The sources are asked only for values with this timestamp or a later one, in ms since 1970.
     pub(super) since_ms: u64,
     /// The publish time by the monotonic clock. The field `published_ms` holds it by the wall clock, and
     /// `slept` is how long the machine has been suspended since then.
@@ -41,14 +43,14 @@ pub(super) struct Claim {
     pub(super) trusts_storage_time: bool,
 }
 
-/// The value that supersedes a write.
+/// A value that supersedes this node's write of the same key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rival {
     pub(super) stamp: ValueStamp,
     pub(super) precedence: Precedence,
 }
 
-/// The combined answers of the sources.
+/// The combined answers of the archives and neighbors that were asked for conflicting values.
 pub(super) struct Findings {
     pub(super) answers: usize,
     /// Number of answers from archives.
@@ -73,7 +75,7 @@ struct Sighting {
     is_rival: bool,
 }
 
-/// A reading of a source's clock, taken at some point between `asked` and `answered`.
+/// The time that another member's clock showed at some instant between `asked` and `answered`.
 #[derive(Clone, Copy)]
 struct ClockReading {
     now_ms: u64,
@@ -150,8 +152,8 @@ async fn ask(
     Ok(answer)
 }
 
-/// Reads a source's clock. An archive reports its time at the end of a scan; any other member puts it in the
-/// publisher record when it serves a message from memory.
+/// Reads a source's clock. An archive reports its time at the end of a scan. Any other member is asked for
+/// this node's message `own`, and includes its time in the publisher record that precedes the message.
 async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option<ClockReading> {
     if source.tier == Tier::Archive {
         let channels = Channels::One(own.stream.channel.clone());

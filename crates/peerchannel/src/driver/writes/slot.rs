@@ -1,4 +1,4 @@
-//! This node's latest write of one key, and the state of its check for rivals. No I/O.
+//! This node's latest write of one key, and the state of the check for values that supersede it. No I/O.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,10 +13,11 @@ use super::rivals::Rival;
 use crate::driver::command::Accepted;
 use crate::platform::SleepClock;
 
-/// Time after a write within which the application must request confirmation to count as waiting for it.
+/// Time after a write within which a request for confirmation shows that the application is waiting for the
+/// write to take effect.
 ///
-/// For such a write, a rival of unknown age causes a republish. A later request only asks what became of the
-/// write.
+/// Such a write is republished if a conflicting value supersedes it and the order of the two cannot be
+/// determined. A later request is treated as a mere status query.
 const CONFIRM_WINDOW: Duration = Duration::from_secs(1);
 
 /// The state shared by all write handles of one key. Only the latest write may be republished.
@@ -29,12 +30,12 @@ pub(super) struct Slot {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// The number of the last write that was started and not refused. If the caller cancelled that write,
-    /// this number is greater than the number in `latest`.
+    /// The serial number of the last write of this key that was started and not refused. If the caller
+    /// cancelled that write, this is greater than the number of the write in `latest`.
     pub(super) begun: u64,
     pub(super) latest: Option<Write>,
     pub(super) checked: Option<Checked>,
-    /// Whether a confirmation was requested since the last check.
+    /// Whether the application has requested a confirmation that no check has provided yet.
     pub(super) is_demanded: bool,
 }
 
@@ -46,26 +47,27 @@ pub(super) struct Write {
     pub(super) dating: Dating,
     /// Whether the application is waiting for a confirmation.
     pub(super) is_awaited: bool,
-    /// The stamp of a rival that may be older or newer than this write. It is evaluated again when the
-    /// application requests confirmation.
+    /// The timestamp of a conflicting value, if the last check could not determine whether that value was
+    /// written before or after this write. The check is repeated when the application requests confirmation.
     pub(super) doubt: Option<ValueStamp>,
     pub(super) was_outranked: bool,
 }
 
-/// The clock readings at the moment a write was stamped.
+/// The clock readings at the moment when a write got its timestamp.
 #[derive(Debug)]
 pub(super) struct Dating {
-    /// A lower bound on the write's stamp.
+    /// A lower bound on the write's timestamp, in ms since 1970.
     pub(super) stamp_ms: u64,
     pub(super) at: Instant,
     pub(super) wall_ms: u64,
     pub(super) sleep: SleepClock,
     pub(super) slept: Duration,
-    /// Whether the value clock was synced.
+    /// Whether the node had already fetched the channel's values with timestamps ahead of its own clock.
     pub(super) was_synced: bool,
 }
 
-/// The result of a check for rivals. Writes numbered up to `through` need not be republished.
+/// The result of checking a key for values that supersede this node's writes. Writes with serial numbers up
+/// to `through` need not be republished.
 #[derive(Debug)]
 pub(super) struct Checked {
     pub(super) through: u64,
@@ -74,12 +76,12 @@ pub(super) struct Checked {
     /// The message that now carries the checked write. It supersedes every value that existed before the
     /// write.
     pub(super) message: Accepted,
-    /// Whether the check must be repeated online: the write was stamped before the value clock was synced,
-    /// and no other member answered.
+    /// Whether the check must be repeated once the node is online. That is the case if no other member
+    /// answered and the write was made before the node had fetched the channel's latest timestamps.
     pub(super) is_provisional: bool,
 }
 
-/// The outcome of checking one write.
+/// The outcome of checking one write for conflicting values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Stands,
@@ -95,7 +97,8 @@ impl Slot {
 }
 
 impl State {
-    /// Returns the check that covers a write, if at least `archives` archives answered it.
+    /// Returns the result of the last check for conflicting values, if that check included write `number` and
+    /// at least `archives` archives answered it.
     pub(super) fn check_of(&self, number: u64, archives: usize) -> Option<&Checked> {
         self.checked.as_ref().filter(|checked| checked.through >= number && checked.archives >= archives)
     }
@@ -107,8 +110,9 @@ impl State {
         }
     }
 
-    /// Decides whether write `number` must be republished. A write that was overwritten in the meantime needs
-    /// another check.
+    /// Decides whether write `number` must be republished, given the value that supersedes it (`rival`), if
+    /// any. A write that the application has since overwritten is never republished, but may need another
+    /// check.
     pub(super) fn evaluate(&mut self, number: u64, rival: Option<Rival>) -> Verdict {
         let Some(Rival { stamp, precedence }) = rival else { return Verdict::Stands };
         let Some(write) = self.latest.as_mut().filter(|write| write.number == number) else {
@@ -134,8 +138,10 @@ impl State {
 }
 
 impl Write {
-    /// Returns whether the write can be confirmed even if no member answers. The write must have been stamped
-    /// with a synced value clock, and never republished because of a rival.
+    /// Returns whether the write can be confirmed even if no member answers the check for conflicting values.
+    ///
+    /// This requires that the node fetched the channel's latest timestamps before the write, and that no
+    /// check has found the write in need of republishing.
     pub(super) const fn is_trusted(&self) -> bool {
         self.dating.was_synced && !self.was_outranked
     }

@@ -1,4 +1,5 @@
-//! Selects the members that a writer queries for values, and bounds the wait for their answers.
+//! Selects the members that this node asks for key values when it writes a key, and limits the wait for their
+//! answers.
 
 use std::time::Duration;
 
@@ -9,8 +10,9 @@ use tokio::time::{Instant, timeout_at};
 use crate::driver::host::Host;
 use crate::driver::replay::{SessionError, Source};
 
-/// How long to wait for an archive whose answer is optional. `GRACE` is how long to wait for the remaining
-/// sources once enough have answered. Both are guesses.
+/// How long to wait for an archive's answer when the caller could proceed without one.
+///
+/// `GRACE` is how long to wait for the remaining sources once enough have answered. Both values are guesses.
 pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(3);
 const GRACE: Duration = Duration::from_millis(500);
 

@@ -1,4 +1,5 @@
-//! Tracks the keys whose writes may still need a check for rivals, and the channels with a check due. No I/O.
+//! Tracks the keys whose writes may still need a check for conflicting values, and the channels in which such
+//! a check is due. No I/O.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,23 +11,26 @@ use peerchannel_wire::ChannelName;
 
 use super::slot::{Slot, Write};
 
-/// Memory budget in bytes for pinned writes, which are kept for a check even if no caller waits for them.
-/// Each costs its payload plus `PINNED_OVERHEAD`. A write that does not fit is checked only if the
+/// Memory budget in bytes for *pinned* writes. These are kept until they have been checked for conflicting
+/// values, even if no caller waits for them.
+///
+/// Each costs its payload size plus `PINNED_OVERHEAD`. A write that does not fit is checked only if the
 /// application awaits its confirmation.
 const PINNED_BYTES_MAX: usize = 32 << 20;
 const PINNED_OVERHEAD: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// The write state of each key. It lives while it is in `pinned` or the application holds a handle to a
-    /// write of the key.
+    /// The write state of each key. A key's state stays alive while the key is in `pinned` or the application
+    /// holds a handle to one of its writes.
     slots: BTreeMap<ValueKey, Weak<Slot>>,
     prune_at: usize,
-    /// The writes stamped before the value clock was synced, which are kept until checked. Each has its cost
-    /// in bytes.
+    /// The writes made before the node had fetched the latest timestamps of their channel, each with its
+    /// memory cost in bytes. They are kept until they have been checked for conflicting values.
     pinned: BTreeMap<ValueKey, (Arc<Slot>, usize)>,
     pinned_bytes: usize,
-    /// The channels with a due check, each with the number of archives that must answer.
+    /// The channels whose writes are due to be checked for conflicting values, each with the number of
+    /// archives that must answer.
     due: BTreeMap<ChannelName, usize>,
     last_taken: Option<ChannelName>,
 }
@@ -51,7 +55,8 @@ impl Table {
         slots.filter_map(|(key, slot)| Some((key.1.clone(), slot.upgrade()?))).collect()
     }
 
-    /// Keeps a slot alive until it is checked, if the budget allows.
+    /// Keeps a key's write state alive until the write has been checked for conflicting values, unless that
+    /// would exceed `PINNED_BYTES_MAX`.
     pub(super) fn pin(&mut self, key: ValueKey, slot: Arc<Slot>, payload_bytes: usize) {
         self.unpin(&key);
         let cost = payload_bytes + PINNED_OVERHEAD;
@@ -69,7 +74,7 @@ impl Table {
         !self.pinned.is_empty()
     }
 
-    /// Schedules a check for each pinned write that has reached the mesh.
+    /// Schedules a check for conflicting values for each write in `pinned` that a custodian has acknowledged.
     pub(super) fn demand_pinned(&mut self) {
         for ((channel, _), (slot, _)) in &self.pinned {
             if !self.due.contains_key(channel) && slot.lock().latest.as_ref().is_some_and(Write::is_committed)
@@ -84,8 +89,8 @@ impl Table {
         *due = archives.max(*due);
     }
 
-    /// Takes the next due channel in round-robin order, with the number of archives that must answer its
-    /// check.
+    /// Takes the next channel whose writes are due to be checked, in round-robin order and skipping busy
+    /// channels. Also returns the number of archives that must answer the check.
     pub(super) fn take_due(
         &mut self,
         is_busy: impl Fn(&ChannelName) -> bool,

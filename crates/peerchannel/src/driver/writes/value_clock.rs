@@ -1,9 +1,9 @@
-//! Fetches the values stamped ahead of this node's clock before the node writes a key.
+//! Before this node writes a key, fetches the values whose timestamps are ahead of its clock.
 //!
-//! The core stamps a write later than the value that it knows for the key. A newly connected node knows no
-//! values, so without this fetch its writes would lose to an older value from a node with a fast clock. After
-//! the fetch, values arrive live. A writer waits for a bounded time, and the fetch continues in the
-//! background until every archive has answered.
+//! The core gives a write a later timestamp than the value that it knows for the key. A newly connected node
+//! knows no values, so without this fetch its writes would lose to an older value from a node with a fast
+//! clock. After the fetch, new values arrive through live delivery. A write waits for the fetch only for a
+//! bounded time. The fetch continues in the background until every archive has answered.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -18,15 +18,16 @@ use crate::driver::host::{Disruptions, Host};
 use crate::driver::replay::{Source, learn};
 use crate::types::Left;
 
-/// How long after the join a write waits for a connection to the mesh, before it is stamped by the local
-/// clock alone. LAN discovery takes up to two seconds.
+/// How long after joining a write may wait for the first connection to the mesh. After that, the write takes
+/// its timestamp from the local clock alone. LAN discovery takes up to two seconds.
 const JOIN_WAIT: Duration = Duration::from_secs(3);
 
 /// Initial retry delay of a fetch. It doubles up to `BACKOFF_MAX`. Both are guesses.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// Maximum number of channels fetched individually. Above it, one fetch covers all channels.
+/// Maximum number of channels whose values are fetched separately. For any further channel, a single fetch
+/// covers all channels.
 const CHANNELS_MAX: usize = 8;
 
 pub(super) struct ValueClock {
@@ -38,8 +39,8 @@ pub(super) struct ValueClock {
 
 #[derive(Default)]
 struct State {
-    /// The disruption counters (reconnects and similar events) when the current fetches began. Once the
-    /// counters change, the node may have missed values and must fetch again.
+    /// The counts of reconnects and similar events at the time when the current fetches began. If the counts
+    /// change, the node may have missed values and must fetch again.
     since: Disruptions,
     fetches: Vec<Fetch>,
     /// One task per fetch.
@@ -66,8 +67,9 @@ impl ValueClock {
         Self { joined: Instant::now(), turn: tokio::sync::Mutex::default(), state: Mutex::default() }
     }
 
-    /// Waits a bounded time for a channel's values to be fetched. Only the first call after a disruption
-    /// waits. Cancel safe.
+    /// Fetches the values in `channel` whose timestamps are ahead of this node's clock, and waits a bounded
+    /// time for the result. Later calls return at once, until a reconnect or similar event requires a new
+    /// fetch. Cancel safe.
     pub(super) async fn sync(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<(), Left> {
         let _turn = self.turn.lock().await;
         let Fetch { limit, mut progress, .. } = match self.fetch_of(host, channel) {
@@ -86,8 +88,8 @@ impl ValueClock {
         Ok(())
     }
 
-    /// Starts fetching a channel's values in the background, unless the node is offline or a fetch has begun
-    /// since the last disruption.
+    /// Starts fetching a channel's values in the background. Does nothing if the node is offline, or if a
+    /// fetch has already begun since the last reconnect or similar event.
     pub(super) fn refresh(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<(), Left> {
         if host.is_online() && self.fetch_of(host, channel).is_none() {
             self.start(host, channel)?;
@@ -95,7 +97,8 @@ impl ValueClock {
         Ok(())
     }
 
-    /// Returns whether the node is online and has fetched a channel's values that are ahead of its clock.
+    /// Returns whether the node is online and has fetched the values in `channel` whose timestamps are ahead
+    /// of its clock.
     pub(super) fn is_synced(&self, host: &Host, channel: &ChannelName) -> bool {
         host.is_online()
             && self
@@ -134,8 +137,8 @@ impl ValueClock {
     }
 }
 
-/// Fetches the values that this identity wrote in earlier runs and that are stamped ahead of its clock. The
-/// core then stamps values from the outbox later than those. Waits for a bounded time.
+/// Fetches the values that this node wrote in earlier runs and whose timestamps are ahead of its current
+/// clock. Values sent from the outbox then get later timestamps than those. Waits for a bounded time.
 pub(crate) async fn learn_own_values(host: &Arc<Host>) {
     let _ = timeout(ANSWER_WAIT, host.settled()).await;
     let (publisher, window) = (Some(host.info.node), Window::Since(host.now_ms()));
@@ -143,8 +146,8 @@ pub(crate) async fn learn_own_values(host: &Arc<Host>) {
     let _ = timeout(ANSWER_WAIT, fetch(host, value_sources(host, &query.channels), &query)).await;
 }
 
-/// Repeats a fetch until every archive has answered. Ends early when the node leaves the mesh, or after a
-/// disruption, which makes the answers stale.
+/// Repeats a fetch until every archive has answered. Ends early if the node leaves the mesh, or if a
+/// reconnect or similar event makes the answers stale.
 async fn fetch_until_answered(
     host: Arc<Host>,
     query: ReplayQuery,

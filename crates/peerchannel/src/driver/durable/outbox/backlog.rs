@@ -1,8 +1,8 @@
 //! Decides which of the outbox's stored entries are sent next. No I/O.
 //!
-//! The pump scans the entries in id order. It skips a *held* (blocked) channel, and rewinds to that channel's
-//! first waiting entry when the channel is resumed. Memory use grows with the number of channels, not of
-//! entries.
+//! The sending task (the *pump*) scans the entries in id order. It skips the entries of a *held* (blocked)
+//! channel. When that channel is resumed, the scan rewinds to the first entry that it skipped. Memory use
+//! grows with the number of channels, not of entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,32 +13,34 @@ use peerchannel_wire::ChannelName;
 pub(super) struct Backlog {
     /// The ids that remain to be scanned.
     ahead: Range<u64>,
-    /// The pump has processed all entries with ids below this one, except entries of the skipped channels in
-    /// `passed`.
+    /// The id up to which (exclusive) the scan has processed all entries. The channels in `passed` are an
+    /// exception: they were blocked, so their entries may still be waiting.
     frontier: u64,
     passed: BTreeMap<ChannelName, Passed>,
     held: BTreeSet<ChannelName>,
-    /// The id ranges that the pump must not process, as a map from start to exclusive end.
+    /// The ids that the scan must ignore, as ranges. Each key is the start of a range, and its value is the
+    /// exclusive end.
     skipped: BTreeMap<u64, u64>,
 }
 
-/// A channel whose entries the scan has skipped.
+/// The scan's progress in a channel whose entries it skipped because the channel was blocked.
 #[derive(Debug)]
 struct Passed {
-    /// The id below which the pump has processed all entries of the channel.
+    /// The id at which the scan continues in this channel. The channel's entries with lower ids have been
+    /// processed.
     from: u64,
     /// Whether the scan has rewound to the skipped entries.
     is_rewound: bool,
 }
 
-/// Whether an entry may have reached the mesh in an earlier run.
+/// Distinguishes entries that were never sent from those that an earlier run may have sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Unsent,
     Sent,
 }
 
-/// The state of the queue ahead of a new message.
+/// The state of the outbox's queue, as seen by a new message of one channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Queue {
     Empty,
@@ -59,7 +61,7 @@ impl Backlog {
         }
     }
 
-    /// Queues an entry, whose id is the highest yet.
+    /// Queues an entry. `id` must be higher than all earlier ids.
     pub(super) const fn push(&mut self, id: u64) {
         if self.ahead.start >= self.ahead.end {
             (self.ahead.start, self.frontier) = (id, id);
@@ -67,8 +69,8 @@ impl Backlog {
         self.ahead.end = id + 1;
     }
 
-    /// Excludes an entry from the scan, because it was sent directly or in another entry's batch, or its
-    /// write failed.
+    /// Excludes an entry from the scan. This applies to an entry that bypassed the queue, that belongs to a
+    /// batch which the scan has already handled, or that could not be written to disk.
     pub(super) fn skip(&mut self, id: u64) {
         match self.skipped.range_mut(..=id).next_back() {
             Some((_, end)) if *end >= id => *end = (id + 1).max(*end),
@@ -85,8 +87,8 @@ impl Backlog {
         self.held.remove(channel);
     }
 
-    /// Returns the range of ids that remain to be scanned, after rewinding to the skipped entries of any
-    /// resumed channel.
+    /// Returns the range of ids that remain to be scanned. If a blocked channel has been resumed, first
+    /// rewinds the scan to the entries that it skipped in that channel.
     pub(super) fn begin_page(&mut self) -> Range<u64> {
         for (channel, passed) in &mut self.passed {
             if !passed.is_rewound && !self.held.contains(channel) {
@@ -97,7 +99,7 @@ impl Backlog {
         self.ahead.clone()
     }
 
-    /// Returns whether the pump should process entry `id` now. Returns `true` at most once per entry.
+    /// Returns whether the caller should process entry `id` now. Returns `true` at most once per entry.
     pub(super) fn take(&mut self, id: u64, channel: &ChannelName, kind: Kind) -> bool {
         let is_skipped = self.skipped.range(..=id).next_back().is_some_and(|(_, end)| id < *end);
         let passed = self.passed.get_mut(channel);
@@ -114,7 +116,7 @@ impl Backlog {
         true
     }
 
-    /// Records that the pump has scanned all entries with ids below `next`.
+    /// Records that all entries with ids below `next` have been scanned.
     pub(super) fn end_page(&mut self, next: u64) {
         self.ahead.start = self.ahead.start.max(next);
         if self.ahead.start >= self.frontier {
@@ -147,8 +149,8 @@ mod tests {
         ChannelName::new(&letter.to_string()).unwrap()
     }
 
-    /// Scans the next two entries, and returns the ids to send. `disk` has one letter per unsent entry,
-    /// naming its channel.
+    /// Scans the next two entries, and returns the ids to send. `disk` describes the stored entries: the
+    /// letter at index `i` is the channel of entry `i`.
     fn page(backlog: &mut Backlog, disk: &str) -> Vec<u64> {
         let ahead = backlog.begin_page();
         let page = ahead.start..ahead.end.min(ahead.start + 2);

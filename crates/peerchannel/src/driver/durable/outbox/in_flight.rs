@@ -1,6 +1,8 @@
-//! The entries that the core has accepted and no custodian has acknowledged yet. No I/O.
+//! Tracks the outbox entries that the core has accepted for sending but that no custodian has acknowledged
+//! yet. No I/O.
 //!
-//! A *position* is a message's number in its channel, counted across rejoins.
+//! A *position* is a message's number in its channel. Unlike a sequence number, it does not restart when the
+//! node rejoins.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -50,7 +52,7 @@ impl InFlight {
         channel.signed.push_back((first, Sent::new(range, entries, Proof::Committed)));
     }
 
-    /// Removes and returns the signed batches up to a position.
+    /// Removes and returns the signed batches that end at or before position `through`.
     pub(super) fn take_committed(&mut self, name: &ChannelName, through: Sequence) -> Vec<Sent> {
         let is_committed = |(first, sent): &mut (Sequence, Sent)| {
             first.plus(sent.entries.len() as u64).previous() <= through

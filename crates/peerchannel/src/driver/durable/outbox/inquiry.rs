@@ -1,4 +1,7 @@
-//! Gathers the settlement's inputs from receipts, the member table, the core and surveys.
+//! Gathers the facts from which the outbox decides whether to remove, keep or resend a sent batch.
+//!
+//! They come from archives' receipts, the member table, the core and *surveys*. A survey asks archives and
+//! other members which messages of a publisher they hold.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -14,16 +17,18 @@ use crate::driver::durable::receipts::{Custody, Receipts};
 use crate::driver::host::Host;
 use crate::driver::replay::Survey;
 
-/// Maximum number of concurrent surveys.
+/// Maximum number of concurrent surveys, which ask other members which messages they hold.
 ///
 /// Several run at once, so that one unresponsive archive does not delay the others. The number stays low
-/// because each survey opens a session to every source, and a member allows one node only 16.
+/// because each survey opens a session to every source, and a member accepts only 16 sessions from one node.
 const SURVEYS_MAX: usize = 4;
 
-/// What a survey asks about: the node id of an earlier run, and one channel (`None` for all).
+/// Selects the messages to ask other members about: the node id under which this outbox published them, and
+/// their channel (`None` for all channels).
 type Subject = (NodeId, Option<ChannelName>);
 
-/// The running and finished queries for which messages of this outbox's earlier runs other members hold.
+/// Queries that ask other members which of this outbox's messages they hold. Tracks the queries in progress
+/// and caches the results.
 #[derive(Default)]
 pub(super) struct Surveys {
     done: BTreeMap<Subject, Survey>,
@@ -32,7 +37,7 @@ pub(super) struct Surveys {
 }
 
 impl Surveys {
-    /// Waits until another survey is done. Cancel safe.
+    /// Waits until one of the running queries completes, and caches its result. Cancel safe.
     pub(super) async fn progress(&mut self) {
         match self.tasks.join_next().await {
             Some(Ok((subject, survey))) => {
@@ -44,8 +49,8 @@ impl Surveys {
         }
     }
 
-    /// Discards the results, so that the members are surveyed again. Returns `false` and does nothing while
-    /// any survey is running.
+    /// Discards the cached results, so that the members are queried again. Returns `false` and does nothing
+    /// while any query is running.
     pub(super) fn expire(&mut self) -> bool {
         if self.running.is_empty() {
             self.done.clear();
@@ -53,7 +58,8 @@ impl Surveys {
         self.running.is_empty()
     }
 
-    /// Returns the finished survey of a subject, or starts one and returns `None`.
+    /// Returns the cached result for `subject`. If there is none, returns `None` and starts the query, unless
+    /// it is already running or `SURVEYS_MAX` queries are.
     fn of(&mut self, host: &Arc<Host>, subject: &Subject) -> Option<&Survey> {
         if !self.done.contains_key(subject)
             && self.running.len() < SURVEYS_MAX
@@ -71,12 +77,14 @@ impl Surveys {
     }
 }
 
-/// A snapshot of the mesh for one round of settlement decisions.
+/// A view of the mesh that the outbox consults while it decides whether to remove, keep or resend its sent
+/// batches. A new one is created for each round of decisions.
 pub(super) struct Inquiry<'a> {
     host: &'a Arc<Host>,
     receipts: &'a Receipts,
     lineage: &'a Lineage,
-    /// `None` if members cannot be queried, because the node is offline or leaving.
+    /// The queries that ask other members which messages they hold. `None` while this node is offline or
+    /// leaving.
     surveys: Option<&'a mut Surveys>,
     archives: Archives,
     /// The core's stream positions, loaded on first use.

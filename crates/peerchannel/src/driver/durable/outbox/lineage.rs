@@ -1,6 +1,7 @@
 //! The outbox's persistent metadata: the archives to wait for, and the last message of each channel.
 //!
-//! The next run names that message as its predecessor, so that subscribers receive both runs in order.
+//! After a restart, the node announces that its new stream follows that last message (its *predecessor*).
+//! Subscribers therefore receive the messages from before and after the restart in order.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -17,9 +18,10 @@ use crate::types::StoreId;
 pub(crate) struct Lineage {
     writer: Arc<Writer>,
     seen: Mutex<SeenArchives>,
-    /// The stores of archives that the operator has retired.
+    /// The store ids of the archives that the operator has retired. The outbox does not wait for them.
     forgotten: Vec<NonZeroU64>,
-    /// The last message of earlier runs, for each channel in which this run has not published yet.
+    /// For each channel, the last message that earlier runs published. An entry is removed when this run
+    /// first publishes in the channel.
     tails: Mutex<HashMap<ChannelName, Position>>,
 }
 
@@ -45,7 +47,8 @@ impl Lineage {
         lock(&self.seen).stores_of(channel).collect()
     }
 
-    /// Returns whether this outbox has seen another node archive a channel, in this run or an earlier one.
+    /// Returns whether this outbox has seen another node archive `channel`, in this run or an earlier one.
+    /// First updates the known archives from what the members in `archives` advertise.
     pub(super) fn expects_archive(&self, archives: &Archives, channel: &ChannelName) -> bool {
         self.with_seen(|seen| {
             for archive in archives.all(&Channels::All) {
@@ -63,15 +66,15 @@ impl Lineage {
         }
     }
 
-    /// Persists the last message of a channel that the outbox has released. The next run names it as its
-    /// predecessor.
+    /// Saves a message as the last one that the outbox has sent in its channel. After a restart, the node
+    /// announces that its new stream follows this message.
     pub(super) fn note_released(&self, stream: &StreamId, contiguous: Sequence) {
         self.writer
             .submit(|changes| changes.set_outbox_tail(Position { stream: stream.clone(), contiguous }));
     }
 
-    /// Records that a message of an earlier run has reached the mesh. If it is the newest of its channel, it
-    /// becomes the predecessor of this run's stream.
+    /// Records that a message of an earlier run has reached the mesh. If it is the newest such message in its
+    /// channel, this run will announce that its own stream follows it.
     pub(super) fn note_inherited(&self, stream: &StreamId, contiguous: Sequence) {
         let mut tails = lock(&self.tails);
         if tails
@@ -83,7 +86,8 @@ impl Lineage {
         }
     }
 
-    /// Takes the predecessor of this run's first message in a channel.
+    /// Removes and returns the last message that earlier runs published in `channel`. This run's first
+    /// message in the channel must be delivered after it.
     pub(crate) fn take_tail(&self, channel: &ChannelName) -> Option<Position> {
         lock(&self.tails).remove(channel)
     }

@@ -1,17 +1,19 @@
 //! The outbox, which stores this node's reliable messages on disk until the mesh has them.
-//!
 //! ```text
 //!  publish ─ offline, or behind others ─► backlog ─ pump ─┐
 //!     └───── online ───────────────────────────────────► in flight ─ committed ─► settlement ─► released
 //!                                  sent by an earlier run ─ pump ───────────────────┘
 //! ```
 //!
-//! A queued message is synced before `publish` returns, and a direct one is written behind. Each signed batch
-//! leaves a *seal* on disk, from which a later run rebuilds the batch and offers it to the archives under its
-//! original sequence numbers (docs/protocol.md section 9.4).
+//! A message that has to queue is synced to disk before `publish` returns. A message that is sent directly is
+//! written in the background. The *pump* is the task that sends queued messages. The *settlement* decides
+//! when a sent message can leave the outbox.
 //!
-//! `backlog`, `in_flight`, `settlement` and `seen` make the decisions without I/O. `pump`, `seal` and
-//! `settle` execute them.
+//! The outbox also stores the signature of each batch (its *seal*). With it, a later run can rebuild the
+//! batch and let archives fetch it under its original sequence numbers (docs/protocol.md section 9.4).
+//!
+//! The modules `backlog`, `in_flight`, `settlement` and `seen` make the decisions without I/O. `pump`, `seal`
+//! and `settle` execute them.
 
 mod backlog;
 mod in_flight;
@@ -53,43 +55,47 @@ const SHORT_QUEUE: u64 = 256;
 pub(crate) struct Outbox {
     writer: Arc<Writer>,
     limit: u64,
-    /// The first id of this run. Lower ids are from earlier runs.
+    /// The id of the first entry that this run creates. Entries with lower ids were left by earlier runs.
     inherited: u64,
     state: Mutex<State>,
     lineage: Lineage,
-    /// Wakes the pump when `backlog` has work. Likewise, `staged` signals an addition to `State::staged`,
-    /// `sealed` to `State::syncing`, and `arrived` to `State::arrivals`.
+    /// Wakes the sending task when `backlog` has entries to send.
+    ///
+    /// The next three fields wake other tasks when a collection in `State` grows: `staged` for
+    /// `State::staged`, `sealed` for `State::syncing`, and `arrived` for `State::arrivals`.
     queued: Notify,
     staged: Notify,
     sealed: Notify,
     arrived: Notify,
-    /// Notified when the core accepts messages again.
+    /// Notified when the core, after being busy, can accept messages again.
     publish_ready: Notify,
-    /// Signaled when a waiting `publish` or `flushed` may be able to proceed: the queue has shrunk, a channel
-    /// was held or resumed, or no entry is pending.
+    /// Wakes callers that are waiting in `publish` or `flushed`. Signaled when the queue shrinks, when a
+    /// channel is blocked or unblocked, and when `State::pending` reaches zero.
     emptied: watch::Sender<()>,
 }
 
 struct State {
     next_id: u64,
-    /// The bytes that all entries count against the outbox's limit.
+    /// Total size of all entries in bytes, as counted against the outbox's limit.
     bytes: u64,
-    /// Number of entries that this run has yet to remove or to postpone to a later run.
+    /// Number of entries that this run still has to handle. An entry stops counting when it is removed, or
+    /// when it is left on disk for a later run.
     pending: u64,
     backlog: Backlog,
     in_flight: InFlight,
     staged: BTreeMap<u64, Staged>,
     syncing: VecDeque<Syncing>,
-    /// Sent batches that the settlement has not collected yet.
+    /// Sent batches that are waiting to be picked up by the `Settler`, which decides when they can leave the
+    /// outbox.
     arrivals: Vec<Sent>,
     /// Queued messages whose disk write is in progress.
     writes: VecDeque<(EntryRef, Receipt)>,
-    /// Senders that notify a publisher when the core accepts its queued message, keyed by entry id. Closed
-    /// senders are removed when the map grows to `prune_at` entries.
+    /// For each queued entry id, a sender that notifies the publisher when the core accepts the message. When
+    /// the map grows to `prune_at` entries, senders without a receiver are removed.
     waiting: BTreeMap<u64, watch::Sender<Option<Accepted>>>,
     prune_at: usize,
-    /// Whether the application was notified that the outbox is full and messages are sent without being
-    /// stored.
+    /// Whether the application has been notified that the outbox is full. While it is full, messages are sent
+    /// without being stored.
     reported_full: bool,
     closed: bool,
 }
@@ -134,7 +140,8 @@ impl Outbox {
         })
     }
 
-    /// Queues a message, or publishes it immediately by awaiting `live`. Cancel safe.
+    /// Publishes a message. If the node is offline or earlier messages are still queued, the message may be
+    /// queued on disk. Otherwise this awaits `live`, which sends the message directly. Cancel safe.
     pub(crate) async fn publish(
         &self,
         host: &Host,
@@ -228,8 +235,8 @@ impl Outbox {
         Ok(Accepted { synced: Some(receipt), queued: Some(queued), ..Accepted::untracked(published) })
     }
 
-    /// Waits until every message is removed from the outbox or postponed to a later run, and the removals are
-    /// synced. Cancel safe.
+    /// Waits until every message has either been removed from the outbox or been left on disk for a later
+    /// run. Then waits for the removals to be synced. Cancel safe.
     pub(crate) async fn flushed(&self, host: &Host) -> Result<(), Left> {
         let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.readiness.clone());
         while self.lock().pending > 0 {
@@ -243,7 +250,8 @@ impl Outbox {
         Ok(())
     }
 
-    /// Removes the queued messages whose write has failed, even if their publishers no longer wait.
+    /// Processes the completed disk writes of queued messages, and drops each message whose write failed.
+    /// This works even if the caller of `publish` has stopped waiting.
     fn settle_writes(&self) {
         let mut state = self.lock();
         while let Some((kept, receipt)) =
@@ -260,8 +268,8 @@ impl Outbox {
         self.lock().backlog.queue(channel)
     }
 
-    /// Returns the range of ids for the pump to read next, once the disk writes of those entries have
-    /// finished.
+    /// Returns the range of entry ids for the sending task to read next. First waits for any disk writes of
+    /// those entries to complete.
     async fn begin_page(&self) -> Range<u64> {
         let (ids, write) = {
             let mut state = self.lock();
@@ -280,8 +288,8 @@ impl Outbox {
         self.emptied.send_replace(());
     }
 
-    /// Passes a batch from an earlier run to the settlement. Blocks later messages of the batch's channel, so
-    /// that they cannot overtake it.
+    /// Hands a batch that an earlier run may have sent to the `Settler`, which decides whether to resend it.
+    /// Blocks the batch's channel, so that later messages cannot overtake the batch.
     fn inherit(&self, sent: Sent) {
         let mut state = self.lock();
         state.backlog.hold(&sent.range.stream().channel);
@@ -295,7 +303,8 @@ impl Outbox {
         std::mem::take(&mut self.lock().arrivals)
     }
 
-    /// Resumes a held channel, unless the pump has found another batch of an earlier run in the meantime.
+    /// Unblocks a channel, so that its queued messages are sent. Does nothing if another batch of an earlier
+    /// run has just been found in that channel, because that batch must go first.
     fn resume(&self, channel: &ChannelName) {
         let mut state = self.lock();
         if !state.arrivals.iter().any(|sent| sent.is_inherited() && sent.range.stream().channel == *channel) {
@@ -313,14 +322,15 @@ impl Outbox {
         }
     }
 
-    /// Marks entries as finished for this run, and removes them from disk unless they are postponed.
+    /// Stops tracking `entries` in this run. With `Disposition::Removed`, also deletes them from disk. With
+    /// `Disposition::Postponed`, leaves them on disk for a later run.
     fn finish(&self, entries: &[EntryRef], disposition: Disposition) {
         self.finish_locked(&mut self.lock(), entries, disposition);
     }
 
     fn finish_locked(&self, state: &mut State, entries: &[EntryRef], disposition: Disposition) {
         if disposition == Disposition::Removed {
-            // In one commit, because a seal needs all entries of its batch.
+            // In one commit, because a stored signature is usable only with all entries of its batch.
             self.writer.submit(|changes| entries.iter().for_each(|kept| changes.remove_outbox(kept.id)));
             state.bytes = state.bytes.saturating_sub(entries.iter().map(|kept| kept.cost).sum());
         }
@@ -358,7 +368,8 @@ impl Outbox {
 }
 
 impl State {
-    /// Allocates an entry, unless the outbox is full or closed.
+    /// Assigns an id to a new entry and counts its `cost` in bytes against `limit`. Returns `None` if the
+    /// outbox is full or closed.
     fn admit(&mut self, cost: u64, limit: u64) -> Option<EntryRef> {
         (self.bytes + cost <= limit && !self.closed).then(|| self.admit_anyway(cost))
     }

@@ -1,5 +1,8 @@
-//! Reads the entries selected by the [`Backlog`](super::backlog::Backlog) once the node has a neighbor.
-//! Unsent entries go to the core, and entries that an earlier run may have sent go to the settlement.
+//! The task that sends the outbox's stored entries once the node has a neighbor.
+//!
+//! The [`Backlog`](super::backlog::Backlog) selects the entries to read. Those that were never sent are
+//! published through the core. Those that an earlier run may have sent go to the `Settler`, which finds out
+//! whether they need to be sent again.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,8 +24,8 @@ use crate::types::Left;
 /// Retry interval when the core is busy or the store cannot be read.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
 
-/// Maximum time to wait for the member table before sending. The outbox needs the table to record which
-/// archives receive its messages.
+/// Maximum time to wait for the member table before sending stored entries. The outbox needs the member table
+/// to record which archives receive its messages.
 const MEMBERS_WAIT: Duration = Duration::from_millis(250);
 
 /// The outbox entries from one read of the store. All have ids below `next`.
@@ -106,7 +109,8 @@ pub(super) async fn send(
     }
 }
 
-/// Reads the next page of `ids` from the store. Ids below `inherited` are from earlier runs.
+/// Reads the first entries in the range `ids` from the store, as many as one read returns. Entries with ids
+/// below `inherited` were left by earlier runs.
 fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Page, StoreError> {
     let mut intact = store.outbox_stamped(ids.start)?;
     intact.retain(|(id, ..)| *id < ids.end);

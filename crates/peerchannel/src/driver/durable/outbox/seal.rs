@@ -1,10 +1,12 @@
-//! Writes the seal of each signed batch, and notifies the core when the batch may be sent.
+//! Stores the signature of each outgoing batch (its *seal*), and notifies the core when the batch may be
+//! sent.
 //!
 //! # Invariant
-//! An entry that is on disk without a seal has not been sent, unless the store has failed.
+//! An entry that is on disk without a signature has not been sent, unless the store has failed.
 //!
-//! A batch with an already written entry therefore waits until its seal is synced. A directly published
-//! message is *staged* in memory until it is signed, shares a commit with its seal, and is sent immediately.
+//! If any entry of a batch is already on disk, the batch is therefore not sent until its signature is synced.
+//! A message that bypasses the queue avoids this wait. It is kept in memory (*staged*) until it is signed, is
+//! written in the same commit as its signature, and is sent immediately.
 
 use std::time::Duration;
 
@@ -24,20 +26,21 @@ use crate::driver::host::Host;
 use crate::driver::replay::record_of;
 use crate::types::Left;
 
-/// Interval at which the outbox checks for messages that are still waiting in memory for their signature.
+/// Interval at which the outbox checks for messages that are still waiting in memory to be signed.
 ///
-/// A message that has waited one to two intervals is written to disk without a seal. Signing takes about a
-/// millisecond unless the links are congested or the node is rejoining.
+/// A message that has waited one to two intervals is written to disk without its signature. Signing takes
+/// about a millisecond unless the links are congested or the node is rejoining.
 const STAGED_MAX: Duration = Duration::from_millis(20);
 
-/// An entry that is kept in memory until its batch is signed, so that both are written in one commit.
+/// An entry that is kept in memory until its batch is signed, so that the entry and the signature are written
+/// in one commit.
 pub(super) struct Staged {
     entry: OutboxEntry,
     stamp_ms: Option<u64>,
     promise: Promise,
 }
 
-/// A batch that must not be sent until its seal is on disk.
+/// A batch that must not be sent until its signature is on disk.
 pub(super) struct Syncing {
     stream: StreamId,
     first: Sequence,
@@ -47,8 +50,11 @@ pub(super) struct Syncing {
 /// `SharedCore` calls `stage`, `seal` and the `note_*` methods under the core's lock, so they see the core's
 /// events in order.
 impl Outbox {
-    /// Keeps a message that bypassed the queue in memory until its batch is signed, and returns the receipt
-    /// for its later write. Returns `None` if the message was filtered or the outbox is full or closed.
+    /// Adds a message that bypassed the queue. The message stays in memory until its batch is signed, and is
+    /// then written to disk.
+    ///
+    /// Returns a receipt for that write, or `None` if the propagation filter blocked the message or the
+    /// outbox is full or closed.
     pub(crate) fn stage(
         &self,
         accepted: &Accepted,
@@ -68,7 +74,8 @@ impl Outbox {
         Some(state.stage(kept.id, entry, stamp_ms))
     }
 
-    /// Records that the core has accepted an on-disk entry.
+    /// Records that the core has accepted a stored entry for sending, and notifies the publisher if it is
+    /// waiting.
     pub(crate) fn note_accepted(&self, id: u64, entry: &OutboxEntry, accepted: &Accepted) {
         let (mut state, kept) = (self.lock(), EntryRef { id, cost: entry.cost() });
         state.waiting.remove(&id).inspect(|waiting| _ = waiting.send_replace(Some(accepted.clone())));
@@ -80,7 +87,7 @@ impl Outbox {
     }
 
     /// Stores the signature of a batch whose first message is at `position`. Returns `true` if the batch may
-    /// be sent immediately, and `false` if it must wait for the sync.
+    /// be sent immediately, and `false` if it must wait until the signature is on disk.
     pub(crate) fn seal(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool {
         let LoggedBatch { stream, batch, .. } = logged;
         let Some(range) = StreamRange::new(stream.clone(), batch.first(), batch.last()) else { return true };
@@ -99,8 +106,8 @@ impl Outbox {
         let (mut entries, mut staged) = (Vec::new(), Vec::new());
         for (index, (sequence, _)) in (0..).zip(batch.messages()) {
             let entry = kept.remove(&position.plus(index)).unwrap_or_else(|| {
-                // The outbox was full, but a batch must be stored whole. The publish window bounds the
-                // excess.
+                // The outbox was full, but a batch must be stored whole. The excess is bounded, because the
+                // core limits the number of unacknowledged messages.
                 let entry = entry_of(logged, sequence);
                 let (kept, is_value) = (state.admit_anyway(entry.cost()), !entry.key.is_empty());
                 state.stage(kept.id, entry, is_value.then(|| batch.published_ms()));
@@ -108,7 +115,7 @@ impl Outbox {
             });
             entries.push(entry);
             if let Some(mut new) = state.staged.remove(&entry.id) {
-                // For compatibility with releases that predate seals.
+                // For compatibility with releases that do not store signatures.
                 new.entry.sent_as = Some((stream.origin, stream.epoch, sequence));
                 staged.push((entry.id, new));
             }
@@ -132,18 +139,19 @@ impl Outbox {
         self.arrived.notify_one();
     }
 
-    /// Removes the stored signatures of uncommitted messages, because the core renumbers them after a rejoin.
+    /// Removes the stored signatures of the messages that no custodian has acknowledged. After a rejoin, the
+    /// core gives those messages new sequence numbers and signs them again.
     pub(crate) fn note_rejoined(&self) {
         let signed = self.lock().in_flight.restart();
         self.unseal(&signed);
     }
 
-    /// Removes the seals of entries that are about to get new sequence numbers.
+    /// Removes the stored signatures of entries that are about to get new sequence numbers.
     pub(super) fn unseal(&self, entries: &[EntryRef]) {
         self.writer.submit(|changes| entries.iter().for_each(|kept| changes.unseal_outbox(kept.id)));
     }
 
-    /// Lets the core send each batch once its seal is synced.
+    /// Runs the task that lets the core send each waiting batch once its signature is on disk.
     pub(in crate::driver::durable) async fn send_sealed(&self, host: &Host) -> Result<(), Left> {
         loop {
             let Some(Syncing { stream, first, receipt }) = self.lock().syncing.pop_front() else {
@@ -151,13 +159,13 @@ impl Outbox {
                 continue;
             };
             // Send even on failure: a full disk must not keep the outbox from draining. The writer retries
-            // the seal.
+            // storing the signature.
             let _ = receipt.synced().await;
             host.core()?.send_signed(&stream, first);
         }
     }
 
-    /// Writes the staged entries that have waited too long for their signature.
+    /// Runs the task that writes entries to disk when they have waited too long in memory to be signed.
     pub(in crate::driver::durable) async fn write_overdue(&self) {
         loop {
             self.staged.notified().await;
@@ -167,7 +175,8 @@ impl Outbox {
         }
     }
 
-    /// Writes the staged entries below an id.
+    /// Writes to disk the entries that are waiting in memory to be signed and whose ids are less than
+    /// `below`.
     pub(super) fn write_staged(&self, below: u64) {
         let mut state = self.lock();
         let later = state.staged.split_off(&below);
@@ -191,8 +200,8 @@ impl Outbox {
         })
     }
 
-    /// Leaves a channel's unsigned entries up to `through` on disk for the next run. The core will never sign
-    /// them, because it evicted them before a rejoin.
+    /// Leaves a channel's unsigned entries up to position `through` on disk for the next run. This run cannot
+    /// send them: the core evicted them before a rejoin, and will never sign them.
     fn postpone_lost(&self, state: &mut State, channel: &ChannelName, through: Sequence) {
         for kept in state.in_flight.take_unsigned(channel, through).into_values() {
             self.finish_locked(state, &[kept], Disposition::Postponed);

@@ -1,4 +1,5 @@
-//! The archives that an outbox has seen, and therefore waits for. No I/O.
+//! Tracks the archives that an outbox has seen. If one of them stores a message's channel, the outbox keeps
+//! the message until an archive confirms it. No I/O.
 
 use std::num::NonZeroU64;
 
@@ -23,7 +24,10 @@ impl SeenArchives {
         Self { scopes, changed: false }
     }
 
-    /// Records the channels that an archive advertises, replacing those known for its store.
+    /// Records that the archive with id `store` advertises the channels in `kept`.
+    ///
+    /// For a known archive, `kept` replaces the previous list. An unknown archive is added only if it is the
+    /// first one seen to store `published_in`.
     pub(super) fn note_advertised(
         &mut self,
         store: NonZeroU64,
@@ -61,8 +65,8 @@ impl SeenArchives {
         self.scopes.iter().filter(keeps).map(|scope| scope.store)
     }
 
-    /// Stops waiting for a store, and returns whether it was known. Its entry remains with no channels,
-    /// because the member table may still list the store for a while.
+    /// Stops waiting for the archive with id `store`, and returns whether it was known. Its entry remains
+    /// with an empty channel list, because the member table may still list the archive for a while.
     pub(super) fn forget(&mut self, store: NonZeroU64) -> bool {
         let Some(scope) = self.scopes.iter_mut().find(|scope| scope.store == store) else {
             self.add(ArchiveScope::new(store, Vec::new()));
@@ -72,7 +76,8 @@ impl SeenArchives {
         true
     }
 
-    /// Returns the stores that were retired and have not been seen alive since.
+    /// Returns the store ids of the archives that the operator has retired and that have not been seen alive
+    /// since.
     pub(super) fn retired(&self) -> Vec<NonZeroU64> {
         self.scopes.iter().filter(|scope| scope.channels.is_empty()).map(|scope| scope.store).collect()
     }

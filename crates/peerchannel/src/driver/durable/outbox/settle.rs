@@ -1,4 +1,5 @@
-//! Executes the actions of the [`Settlement`].
+//! The task that removes sent batches from the outbox, makes them available to archives, or resends them, as
+//! decided by the [`Settlement`].
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,14 +17,15 @@ use crate::driver::host::Host;
 use crate::driver::replay::Verifier;
 use crate::types::{Left, StoreId};
 
-/// Delay between settlement rounds. It groups removals from the outbox, each of which could otherwise cost a
-/// disk sync.
+/// Delay between two rounds of checking which sent batches can leave the outbox. It lets several removals
+/// share one disk sync.
 const RELEASE_DELAY: Duration = Duration::from_millis(5);
 
-/// Poll interval for channels with unsettled batches.
+/// Interval at which sent batches are checked again while any remain in the outbox.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Releases, offers and resends the sent messages of one outbox.
+/// Follows up on the sent batches of one outbox. It removes those that the mesh has, lets archives fetch
+/// those that they lack, and resends those that were lost.
 pub(in crate::driver::durable) struct Settler {
     host: Arc<Host>,
     outbox: Arc<Outbox>,
@@ -79,13 +81,14 @@ impl Settler {
         }
     }
 
-    /// Releases the batches confirmed so far. Called when the node leaves the mesh.
+    /// Removes from the outbox the batches that have been confirmed so far. Called when the node leaves the
+    /// mesh.
     pub(in crate::driver::durable) fn finish(&self) {
         self.decide(None).into_iter().for_each(|action| self.record(action));
     }
 
-    /// Returns the archives that the outbox is waiting for: those of the channels that still have sent
-    /// batches.
+    /// Returns the archives that the outbox is waiting for. These are the archives of every channel that
+    /// still has sent batches in the outbox.
     pub(in crate::driver::durable) fn awaited(&self) -> Vec<StoreId> {
         let channels: Vec<_> = self.lock().channels().cloned().collect();
         self.archives_of(&channels)
@@ -99,7 +102,7 @@ impl Settler {
         settlement.decide(now, &mut Inquiry::new(&self.host, &self.receipts, &self.outbox.lineage, surveys))
     }
 
-    /// Executes an action that needs no disk read.
+    /// Executes an action, unless it is `Offer` or `Resend`. Those two need a disk read and are ignored here.
     fn record(&self, action: Action) {
         match action {
             Action::Release(sent, disposition) => {
@@ -124,7 +127,7 @@ impl Settler {
     }
 
     async fn offer(&self, channel: &ChannelName, id: u64) -> Result<(), Left> {
-        // If the store cannot be read, the settlement repeats the offer later.
+        // If the store cannot be read, a later round repeats the offer.
         let Ok(sealed) = self.outbox.writer.read(move |store| store.outbox_batch(id)).await else {
             return Ok(());
         };

@@ -1,5 +1,8 @@
-//! Decides whether to release, offer or resend the sent messages that are still in the outbox. No I/O.
+//! Decides what to do with each sent batch that is still in the outbox. No I/O.
 //!
+//! To *release* a batch is to stop tracking it. To *offer* it is to load it into memory, from where archives
+//! fetch it. That requires the batch to be *sealed*: its signature is on disk. To *trace* a batch is to ask
+//! archives and other members whether they have it.
 //! ```text
 //!           ┌─ an archive has it ───────────────────────────────────────────► release
 //!  sent ────┼─ an archive lacks it, and it is sealed ───────────────────────► offer the same batch
@@ -8,8 +11,8 @@
 //!                                               └─ no source lists it ───────► resend under a new number
 //! ```
 //!
-//! Batches of earlier runs *hold* their channel, so that no later message overtakes them. Channels are
-//! independent of each other (docs/protocol.md section 9.4).
+//! Batches of earlier runs block (*hold*) their channel, so that no later message overtakes them. Channels
+//! are independent of each other (docs/protocol.md section 9.4).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,16 +23,18 @@ use tokio::time::Instant;
 use super::in_flight::EntryRef;
 use crate::driver::durable::receipts::Custody;
 
-/// Maximum number of waiting batches that one round examines per channel. It bounds the work that each
-/// receipt triggers while an archive is far behind.
+/// Maximum number of still unconfirmed batches that one call of `decide` examines per channel. Every receipt
+/// from an archive triggers a call, so this bounds the work while an archive is far behind.
 const WAITING_MAX: usize = 256;
 
-/// Maximum time that a channel's new messages wait for a live archive to store the batches of an earlier run.
-/// The timeout applies only if the members already have those batches. It allows for many pulls by the
-/// archive (a guess).
+/// Maximum time that a channel stays blocked while a live archive stores the batches of an earlier run.
+///
+/// After this time, new messages are sent, provided that the other members already have those batches. The
+/// value leaves the archive time for many fetch attempts (a guess).
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a channel may be stalled before a warning is logged (a guess: longer than a restart).
+/// How long a channel's sent batches may wait in the outbox without progress before a warning is logged. It
+/// is longer than a typical restart (a guess).
 const REPORT_AFTER: Duration = Duration::from_secs(60);
 
 /// The batches that were sent but are still in the outbox. The outbox's size limit bounds their number.
@@ -37,8 +42,8 @@ const REPORT_AFTER: Duration = Duration::from_secs(60);
 pub(super) struct Settlement {
     // Invariant: every channel has at least one batch.
     channels: BTreeMap<ChannelName, Channel>,
-    /// Maximum bytes of batches that are offered to archives at once, across all channels. Each channel may
-    /// always offer one batch.
+    /// Maximum total size in bytes of the batches that are kept in memory for archives to fetch. All channels
+    /// share this budget, but each may always have one such batch.
     offer_bytes: u64,
 }
 
@@ -46,14 +51,16 @@ pub(super) struct Settlement {
 struct Channel {
     sent: VecDeque<Sent>,
     is_held: bool,
-    /// The highest entry id among this run's released batches.
+    /// The id of the newest batch that this run has both sent and stopped tracking. A batch's id is that of
+    /// its first entry.
     released: Option<u64>,
-    /// When a batch of this channel was last released or resent.
+    /// When this channel last made progress, that is, when one of its batches stopped being tracked or was
+    /// resent.
     since: Instant,
     is_reported: bool,
 }
 
-/// Entries that were sent together.
+/// A batch that was sent, or may have been sent by an earlier run, and the outbox entries that it contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Sent {
     pub(super) range: StreamRange,
@@ -70,61 +77,65 @@ pub(super) enum Proof {
     Committed,
     /// An earlier run signed the batch, and may have sent it.
     Sealed,
-    /// An earlier run stored only the message's sequence number, without a seal.
+    /// An earlier run stored the message's sequence number but not its signature, so the batch cannot be
+    /// rebuilt.
     Marked,
 }
 
-/// The current state of the mesh, as input to settlement decisions.
+/// The questions that the outbox asks about the mesh to decide whether a sent batch can be removed or must be
+/// resent.
 pub(super) trait Facts {
-    /// Returns whether an archive has stored a batch. Also requests receipts for its stream, which makes
-    /// archives fetch the messages that they lack.
+    /// Returns whether an archive has stored a batch. As a side effect, requests receipts for the batch's
+    /// stream, which makes archives fetch the messages that they lack.
     fn custody(&mut self, range: &StreamRange) -> Custody;
     fn expects_archive(&mut self, channel: &ChannelName) -> bool;
     fn has_live_archive(&mut self, channel: &ChannelName) -> bool;
     /// Returns whether an archive could fetch a batch from this node's memory.
     fn is_retained(&mut self, range: &StreamRange) -> bool;
-    /// Returns whether live delivery has advanced past a batch.
+    /// Returns whether this node's own position in the batch's stream has reached the end of the batch.
     fn has_passed(&mut self, range: &StreamRange) -> bool;
-    /// Returns which members have a batch, or `None` until they have answered.
+    /// Asks archives and other members whether they have a batch. Returns `None` until they have answered.
     fn trace(&mut self, range: &StreamRange) -> Option<Trace>;
 }
 
-/// The result of asking archives and other members whether they have a batch. It is used for batches that the
-/// outbox cannot offer to an archive.
+/// The result of asking archives and other members whether they have a batch. The outbox relies on it when no
+/// archive can fetch the batch from this node.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Trace {
     pub(super) is_stored: bool,
     /// Whether running members have received the batch.
     pub(super) is_delivered: bool,
     pub(super) custodian_answered: bool,
-    /// Whether an archive has answered and none is absent.
+    /// Whether an archive of the channel has answered, and none of the channel's known archives is offline.
     pub(super) archives_answered: bool,
     pub(super) expects_archive: bool,
 }
 
-/// An action for the settler. Actions must be executed in sequence.
+/// An action for the `Settler` to execute. Actions must be executed in the order in which they are returned.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Release(Sent, Disposition),
-    /// Make the sealed batch with this id available in this node's memory, for archives to fetch.
+    /// Rebuild the batch whose first entry has this id, and keep it in memory for archives to fetch.
     Offer(ChannelName, u64),
     /// Publish the entries as new messages.
     Resend(Sent),
-    /// Make this batch of an earlier run the predecessor of this run's stream.
+    /// Record that this run's messages in the channel must be delivered after this batch, which is from an
+    /// earlier run.
     Follow(StreamRange),
-    /// Make this batch the predecessor of the next run's stream.
+    /// Save this batch as the last one of its channel, so that the next run's messages are delivered after
+    /// it.
     SetTail(StreamRange),
-    /// Later messages of the channel may be sent.
+    /// Unblock the channel, so that its later messages are sent.
     Resume(ChannelName),
     /// Warn the operator that the channel is waiting for an archive.
     Report(ChannelName),
 }
 
-/// The outcome for a message that this run has finished with.
+/// What happens to a message on disk when this run stops tracking it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Disposition {
     Removed,
-    /// The message stays on disk for a later run to settle.
+    /// The message stays on disk, and a later run decides whether to remove or resend it.
     Postponed,
 }
 
@@ -153,8 +164,8 @@ impl Settlement {
         channel.sent.push_back(sent);
     }
 
-    /// Marks a batch as impossible to offer to archives, because it cannot be rebuilt from its seal or the
-    /// mesh would reject it.
+    /// Records that archives cannot fetch batch `id` from this node. Either the batch cannot be rebuilt from
+    /// the stored entries and signature, or the mesh would reject it.
     pub(super) fn note_unusable(&mut self, channel: &ChannelName, id: u64) {
         let all = self.channels.get_mut(channel).into_iter().flat_map(|channel| &mut channel.sent);
         all.filter(|sent| sent.id() == id).take(1).for_each(|sent| sent.can_offer = false);
@@ -176,14 +187,17 @@ impl Settlement {
         actions
     }
 
-    /// Returns the channels with unsettled batches.
+    /// Returns the channels that have sent batches still waiting in the outbox.
     pub(super) fn channels(&self) -> impl Iterator<Item = &ChannelName> {
         self.channels.keys()
     }
 }
 
 impl Channel {
-    /// Decides the next action for each batch. Returns whether any batch was released or resent.
+    /// Decides what to do with the channel's sent batches, and appends the result to `actions`. `share` is
+    /// the channel's byte budget for batches kept in memory for archives to fetch.
+    ///
+    /// Returns whether any batch stopped being tracked or is to be resent.
     fn settle(
         &mut self,
         name: &ChannelName,
@@ -227,8 +241,10 @@ impl Channel {
         self.sent.len() < before
     }
 
-    /// Unblocks a channel once new messages can no longer overtake a batch of an earlier run. If the members
-    /// have received all those batches, the channel does not wait for a failed archive.
+    /// Unblocks the channel once new messages can no longer overtake a batch of an earlier run.
+    ///
+    /// Normally that is when an archive has stored all such batches. If the archive is offline or too slow,
+    /// it is enough that the other members have received them.
     fn resume(
         &mut self,
         name: &ChannelName,
@@ -266,7 +282,7 @@ impl Sent {
         self.proof != Proof::Committed
     }
 
-    /// Returns the lowest entry id, which identifies the batch's seal.
+    /// Returns the lowest entry id in the batch. The store keeps the batch's signature under this id.
     fn id(&self) -> u64 {
         self.entries.iter().map(|kept| kept.id).min().unwrap_or_default()
     }
@@ -356,8 +372,8 @@ mod tests {
         }
     }
 
-    /// Returns a settlement with one 100-byte batch per element, numbered from 1. Its budget allows two
-    /// offers at once.
+    /// Returns a `Settlement` with one sent batch of 100 bytes per element of `batches`, numbered from 1. Its
+    /// byte budget lets two batches be offered to archives at once.
     fn settlement(batches: &[(&str, Proof)]) -> (Settlement, Instant) {
         let (mut settlement, now) = (Settlement::new(200), Instant::now());
         for (id, (channel, proof)) in (1..).zip(batches) {
