@@ -87,7 +87,7 @@ mod tests {
     const NEIGHBOR: NodeId = NodeId::from_bytes([1; 32]);
 
     #[test]
-    fn member_is_read_again_only_if_its_fetch_failed() {
+    fn archive_fetches_from_a_member_again_only_if_the_last_attempt_failed() {
         let (mut plan, now) = (PullPlan::default(), Instant::now());
         assert_eq!([(); 2].map(|()| plan.start_sweep(now, &[NEIGHBOR])), [Some(Pull::Sweep(None)), None]);
         plan.on_completed(Pull::Sweep(None));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn pulls_from_one_publisher_do_not_overlap() {
+    fn archive_runs_only_one_fetch_per_publisher_at_a_time() {
         let (mut plan, pull) = (PullPlan::default(), Pull::Publisher(NEIGHBOR));
         assert_eq!([(); 2].map(|()| plan.start_publisher(NEIGHBOR)), [Some(pull), None]);
         assert_eq!(plan.room(), FETCHES_MAX - 1);

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_copied_again_after_source_is_restored() {
+    fn values_are_copied_again_after_the_source_is_restored_from_a_backup() {
         let mut plan = SyncPlan::default();
         assert_eq!(asked(plan.on_messages(&SHARE, page(7, false, Some(0)), end(3))), (Some(7), 0));
         assert_eq!(asked(plan.on_messages(&SHARE, page(9, true, None), end(4))), (None, 0));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn partially_copied_archive_has_no_watermark() {
+    fn archive_reports_no_watermark_for_a_source_that_it_copied_incompletely() {
         let mut plan = SyncPlan::default();
         plan.on_messages(&SHARE, page(7, false, None), end(3));
         assert_eq!(plan.watermarks().count(), 1);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_compared_again_only_after_new_loss() {
+    fn damaged_batches_are_requested_again_only_if_either_archive_finds_new_damage() {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };
         let listed = |bounds| Listed {
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn source_is_listed_again_if_its_revision_goes_back() {
+    fn copying_restarts_from_the_beginning_if_the_source_reports_a_lower_revision() {
         let mut plan = SyncPlan::default();
         plan.on_messages(&SHARE, None, end(5));
         assert_eq!(asked(plan.begin(&SHARE)), (Some(0), 0), "its values are not here yet");

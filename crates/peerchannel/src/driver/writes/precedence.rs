@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn storage_time_in_archive_decides_write_order_despite_writer_clocks() {
+    fn writes_are_ordered_by_the_archive_clock_even_if_writer_clocks_are_wrong() {
         for own_ms in [5, NOW - 30_000, NOW] {
             for published_ms in [NOW + 10, FAR] {
                 check(&write(own_ms), published_ms, Some(NOW - 1), Earlier);
@@ -108,20 +108,20 @@ mod tests {
     }
 
     #[test]
-    fn nearly_simultaneous_rival_counts_as_later_only_if_clocks_agree() {
+    fn nearly_simultaneous_value_is_considered_newer_only_if_the_clocks_agree() {
         check(&write(NOW), NOW + 1, Some(NOW + 5), Later);
         check(&write(NOW - 100), NOW + 1, Some(NOW + 5), Earlier);
     }
 
     #[test]
-    fn write_order_is_unknown_with_clock_skew_and_no_archive() {
+    fn order_of_writes_is_unknown_if_clocks_differ_and_no_archive_has_the_value() {
         check(&write(NOW), NOW + 5000, None, Later);
         check(&write(NOW), FAR, None, Unknown);
         check(&write(5), NOW - 5000, None, Unknown);
     }
 
     #[test]
-    fn write_order_is_unknown_if_timestamps_are_untrusted() {
+    fn order_of_writes_is_unknown_if_the_timestamps_cannot_be_trusted() {
         check(&write(NOW), FAR, Some(FAR), Unknown);
         check(&Publication { source_ms: None, ..write(NOW) }, NOW + 5, Some(NOW + 5), Unknown);
         check(&Publication { trusts_storage_time: false, ..write(NOW) }, FAR, Some(NOW + 5000), Unknown);

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn blocked_channel_is_sent_in_order_once_resumed() {
+    fn entries_of_a_blocked_channel_are_sent_in_order_once_it_is_resumed() {
         let (disk, mut backlog) = ("abcabcabc", Backlog::new(9));
         backlog.hold(&name('a'));
         backlog.hold(&name('b'));

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uncommitted_batches_need_signing_again_after_rejoin() {
+    fn unacknowledged_batches_must_be_signed_again_after_a_rejoin() {
         let (channel, at) = (ChannelName::new("c").unwrap(), |number| Sequence::new(number).unwrap());
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let stream = StreamId { origin, epoch, channel: channel.clone() };

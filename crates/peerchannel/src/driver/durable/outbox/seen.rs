@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn archive_is_awaited_only_for_channels_it_still_stores() {
+    fn outbox_waits_for_an_archive_only_in_channels_that_it_still_stores() {
         let [a, b] = ["a", "b"].map(|name| ChannelName::new(name).unwrap());
         let mut seen = SeenArchives::new(Vec::new());
         seen.note_receipt(NonZeroU64::MIN, &a);

@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn sealed_batch_is_offered_to_archive_not_resent() {
+    fn signed_batch_of_an_earlier_run_is_offered_to_the_archive_instead_of_resent() {
         let state = &mut settlement(&[("c", Proof::Sealed)]);
         let nobody = Some(Trace { archives_answered: true, ..Trace::default() });
         check(state, 0, Mesh { trace: nobody, ..ABSENT }, "");
@@ -414,12 +414,12 @@ mod tests {
     }
 
     #[test]
-    fn offers_to_archives_stay_within_the_byte_budget() {
+    fn batches_offered_to_archives_do_not_exceed_the_byte_budget() {
         check(&mut settlement(&[("c", Proof::Sealed); 3]), 0, LACKING, "Offer 1, Offer 2");
     }
 
     #[test]
-    fn missing_archive_delays_no_other_channel() {
+    fn waiting_for_the_archive_of_one_channel_does_not_delay_other_channels() {
         let state = &mut settlement(&[("c", Proof::Sealed), ("d", Proof::Sealed), ("e", Proof::Committed)]);
         check(
             state,
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn absent_archive_stops_blocking_once_members_have_the_batch() {
+    fn channel_is_unblocked_without_its_archive_once_members_have_the_pending_batch() {
         let state = &mut settlement(&[("c", Proof::Sealed)]);
         check(state, 0, Mesh { has_passed: true, ..LACKING }, "Offer 1");
         check(state, 1, Mesh { has_passed: true, ..ABSENT }, "Follow 1, Resume c");
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_evicted_from_retention_is_offered_again() {
+    fn outbox_reloads_a_batch_for_the_archive_after_it_is_evicted_from_memory() {
         let state = &mut settlement(&[("c", Proof::Committed)]);
         check(state, 0, Mesh { is_retained: true, ..LACKING }, "");
         check(state, 1, LACKING, "Offer 1");
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_that_cannot_be_offered_is_resent_only_if_no_node_has_it() {
+    fn batch_that_archives_cannot_fetch_is_resent_only_if_no_node_has_it() {
         let silent = Trace { expects_archive: true, ..Trace::default() };
         for (trace, expected) in [
             (silent, ""),
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_resent_before_an_earlier_batch_is_settled() {
+    fn batch_is_not_resent_while_an_earlier_batch_waits_for_the_archive() {
         let state = &mut settlement(&[("c", Proof::Sealed), ("c", Proof::Marked)]);
         let trace = Some(Trace::default());
         check(state, 0, Mesh { trace, ..LACKING }, "Offer 1");
