@@ -350,7 +350,9 @@ enum Kind {
 }
 
 /// Returns the part of a batch that this node may store and serve to others. Messages that the propagation
-/// filter blocks are left out. Returns `None` if the publisher lacks a valid certificate.
+/// filter blocks are left out.
+///
+/// Returns `None` if no message remains, or if the publisher lacks a certificate that this node accepts.
 fn permitted(logged: LoggedBatch, checked: &Checked) -> Option<LoggedBatch> {
     let Some(verdicts) =
         checked.verdicts.as_ref().filter(|verdicts| verdicts.iter().any(|verdict| !verdict.propagates()))

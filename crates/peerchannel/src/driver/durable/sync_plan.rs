@@ -13,11 +13,10 @@ use peerchannel_wire::{
     Watermark,
 };
 
-/// Maximum number of streams tracked as possibly damaged in both this archive and a source, each as a
-/// [`Doubt`] (a guess).
+/// Maximum number of [`Doubt`]s: streams that may be damaged both in this archive and in a source (a guess).
 ///
-/// At most this many are collected from one list of a source's streams. At most this many are also remembered
-/// as already checked; above the limit, all of those are forgotten.
+/// The limit applies to the streams collected from one reply of a source. It also applies to the set of
+/// streams that were already checked, which is cleared when it would exceed the limit.
 pub(super) const DOUBTS_MAX: usize = 1 << 16;
 
 /// Another archive, identified by its store, or by its node if it advertises no store.

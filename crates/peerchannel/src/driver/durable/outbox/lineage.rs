@@ -66,8 +66,8 @@ impl Lineage {
         }
     }
 
-    /// Saves a message as the last one that the outbox has sent in its channel. After a restart, the node
-    /// announces that its new stream follows this message.
+    /// Saves a message as the last one in its channel that this run has sent and stopped tracking. After a
+    /// restart, the node announces that its new stream follows this message.
     pub(super) fn note_released(&self, stream: &StreamId, contiguous: Sequence) {
         self.writer
             .submit(|changes| changes.set_outbox_tail(Position { stream: stream.clone(), contiguous }));
