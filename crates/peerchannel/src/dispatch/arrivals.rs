@@ -8,7 +8,7 @@ use peerchannel_wire::{Sequence, StreamId};
 
 use crate::types::{Incoming, Incomplete};
 
-/// Maximum number of buffered loss reports: one per reason for a few channels (a guess).
+/// Maximum number of loss reports to buffer. It allows one report of each kind for a few channels (a guess).
 const REPORTS_MAX: usize = 64;
 
 /// Records the position at which live delivery began in each stream, and any loss reports. The live messages

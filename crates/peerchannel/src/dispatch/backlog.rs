@@ -40,7 +40,7 @@ pub(crate) struct Backlog {
     entries: VecDeque<Entry>,
     streams: HashMap<StreamId, Pending>,
     inline_bytes: usize,
-    /// Number of messages dropped at a limit and not yet reported to the reader.
+    /// Number of messages that the backlog dropped because it was full. Reset when the reader is notified.
     missed: u64,
 }
 
@@ -81,8 +81,10 @@ impl Backlog {
         self.missed = self.missed.saturating_add(item.lag_count());
     }
 
-    /// Removes and returns the next items. `replay` reads the first items of a range back from retention, and
-    /// returns none if they are not available yet.
+    /// Removes and returns the next items.
+    ///
+    /// If the next entry is a sequence range, `replay` is called to read the first items of that range from
+    /// retention. It returns an empty vector if they are not available yet.
     pub(crate) fn pop(&mut self, replay: impl FnOnce(&StreamRange) -> Vec<PastItem>) -> Vec<Incoming> {
         match std::mem::take(&mut self.missed) {
             0 => self.pop_entry(replay),

@@ -12,7 +12,8 @@ pub(crate) type CursorKey = (NodeId, Epoch);
 pub(crate) struct Checkpoint {
     /// The cursor's new archive watermarks, and its new start time in ms since 1970.
     pub(crate) coverage: Option<(Coverage, u64)>,
-    /// Positions that the cursor must list explicitly, because live delivery may repeat their messages.
+    /// Stream positions to add to the cursor. They are needed because live delivery may repeat messages of
+    /// these streams.
     pub(crate) named: Vec<(CursorKey, Sequence)>,
     /// The stream positions that the new watermarks make redundant. The cursor drops each of these streams,
     /// unless the application has since read past the position given here.
@@ -20,7 +21,7 @@ pub(crate) struct Checkpoint {
     pub(crate) purge: Option<Purge>,
 }
 
-/// A request to drop from a cursor the old streams that are no longer available anywhere.
+/// A request to remove old streams from a cursor if no source has their messages anymore.
 #[derive(Debug)]
 pub(crate) struct Purge {
     pub(crate) available: HashSet<CursorKey>,
@@ -47,7 +48,8 @@ impl Checkpoint {
             || self.purge.as_ref().is_some_and(is_purged)
     }
 
-    /// Returns whether this checkpoint only updates watermarks, so that a later one can replace it.
+    /// Returns whether this checkpoint only updates the archives' watermarks. A later checkpoint can replace
+    /// such a checkpoint.
     pub(super) fn is_replaceable(&self) -> bool {
         self.named.is_empty() && self.covered.is_empty() && self.purge.is_none()
     }

@@ -1,4 +1,5 @@
-//! The driver's end of one message subscription: its queue, and the backlog behind a lossless one.
+//! The driver's end of one message subscription. It holds the subscription's queue and, if the subscription
+//! is lossless, the backlog of items that did not fit.
 
 use std::sync::{Arc, Weak};
 

@@ -24,12 +24,12 @@ use crate::types::Incoming;
 /// recently active half.
 const STREAMS_MAX: usize = 1 << 16;
 
-/// Maximum number of parked streams, equal to the core's default stream limit. Further gaps are reported
-/// immediately.
+/// Maximum number of streams that can be parked (paused until a hole is filled). It equals the core's default
+/// stream limit. At the limit, the gate reports further gaps immediately.
 const PARKED_MAX: usize = 1 << 14;
 
-/// Number of entries at which the gate prunes its `deferred` map. It exceeds the number of streams that a
-/// backlog can hold.
+/// Size at which the gate removes obsolete entries from its `deferred` map. It is larger than the number of
+/// streams that a backlog can hold.
 const DEFERRED_MAX: usize = 1 << 19;
 
 /// Tracks one subscription's position in each stream, to drop duplicates and to hold back messages after a
@@ -38,12 +38,13 @@ const DEFERRED_MAX: usize = 1 << 19;
 pub(super) struct Gate {
     streams: HashMap<StreamId, Track>,
     parked: BTreeMap<StreamId, Parked>,
-    /// Per stream, the last sequence that went into the subscription's backlog and will reach the gate later.
+    /// The last sequence of each stream that was put in the subscription's backlog. Items in the backlog
+    /// reach the gate later.
     deferred: HashMap<StreamId, Sequence>,
     /// Remaining capacity for buffering the live items of parked streams, in bytes.
     room: usize,
-    /// Whether to park a stream at a gap instead of reporting the gap. Set if an archive may have the
-    /// messages.
+    /// Whether the gate holds a stream back at a gap instead of reporting the gap. Set if an archive may have
+    /// the missing messages.
     parks: bool,
     /// The streams of the subscription's history, or `None` for a subscription without history.
     ///
@@ -66,8 +67,10 @@ struct Track {
     /// The last message that the gate has let through. It is tracked apart from `passed`, so that a message
     /// is still delivered after it was reported lost.
     delivered: Sequence,
-    /// Whether a live item of the stream has arrived. Until one has, the core may skip messages as history.
-    /// Afterwards, the core delivers or filters every message up to its own position in the stream.
+    /// Whether live delivery has supplied any item of this stream.
+    ///
+    /// Before the first such item, the core may skip messages that it considers history. After it, every
+    /// message up to the core's position has been either delivered or filtered out.
     is_live: bool,
     /// When the stream was last active, in ms since 1970.
     active_ms: u64,
@@ -78,7 +81,8 @@ struct Parked {
     /// The last sequence of the hole.
     through: Sequence,
     held: Vec<Incoming>,
-    /// The sequence just before the first live item. `Some` only while the stream's read position is unknown.
+    /// The sequence just before the stream's first live item. Set only while the gate does not know how far
+    /// the subscription has read the stream.
     unplaced: Option<Sequence>,
 }
 
@@ -89,13 +93,13 @@ pub(crate) struct Standing {
     pub(crate) read: HashMap<StreamId, Sequence>,
     /// The end of the hole in each parked stream.
     pub(crate) holes: HashMap<StreamId, Sequence>,
-    /// Maps each parked stream whose read position is unknown to the sequence just before its first live
-    /// item.
+    /// The parked streams whose read position is unknown. Each value is the sequence just before the stream's
+    /// first live item.
     pub(crate) unplaced: HashMap<StreamId, Sequence>,
     /// The parked streams that have not delivered any message yet.
     pub(crate) undelivered: HashSet<StreamId>,
-    /// The time up to which the gate has evicted positions, in ms since 1970. A stream last active by then
-    /// may be missing from `read`.
+    /// The latest activity time among the streams whose positions the gate has evicted, in ms since 1970.
+    /// `read` may lack any stream that has been idle since then.
     pub(crate) forgotten_ms: u64,
 }
 
@@ -134,8 +138,8 @@ impl Gate {
         }
     }
 
-    /// Stores the positions that a checkpoint is about to drop, so that the gate can still detect duplicates
-    /// in those streams.
+    /// Stores the stream positions that the cursor is about to drop. The gate needs them to keep detecting
+    /// duplicates in those streams.
     pub(super) fn take_over(&mut self, positions: Vec<(StreamId, Sequence)>, horizon_ms: u64) {
         self.horizon_ms = horizon_ms;
         positions.into_iter().for_each(|(stream, position)| self.place(&stream, position));
@@ -145,8 +149,8 @@ impl Gate {
         self.parks = parks;
     }
 
-    /// Processes a live item, and returns the part to deliver now. Returns `None` if the item is a duplicate
-    /// or its stream is parked.
+    /// Processes an item from live delivery, and returns the part of it to deliver now. Returns `None` if the
+    /// item is a duplicate, or if its stream is waiting for catch-up.
     pub(super) fn admit(&mut self, item: Incoming) -> Option<Incoming> {
         let Some((stream, first, last)) = item.span() else { return Some(item) };
         let published_ms = if let Incoming::Message(message) = &item { message.published_ms() } else { 0 };
@@ -229,8 +233,8 @@ impl Gate {
         self.deferred = HashMap::new();
     }
 
-    /// Parks a new stream until catch-up has delivered its predecessor, unless the predecessor was already
-    /// delivered.
+    /// Holds back a new stream from an outbox until catch-up has delivered `predecessor`, the last message of
+    /// that outbox's previous run. Does nothing if that message was already delivered.
     pub(super) fn order_after(&mut self, stream: &StreamId, predecessor: &Position) {
         let is_next =
             self.streams.get(&predecessor.stream).is_some_and(|track| track.passed >= predecessor.contiguous);
@@ -263,7 +267,8 @@ impl Gate {
         true
     }
 
-    /// Unparks the streams whose hole catch-up has filled, and returns their held items.
+    /// Resumes each parked stream whose hole has been filled, and returns the items that were buffered for
+    /// it. `read` returns how far catch-up has read a stream.
     pub(super) fn release(&mut self, read: impl Fn(&StreamId) -> Option<Sequence>) -> Vec<Incoming> {
         let filled = self.parked.extract_if(.., |stream, parked| read(stream) >= Some(parked.through));
         let mut held = Vec::new();
@@ -279,8 +284,9 @@ impl Gate {
 
     /// Returns a snapshot of the read positions and holes, for catch-up.
     ///
-    /// `delivered` holds the core's recent positions. If a stream is neither parked nor backlogged, messages
-    /// up to that position that never reached the gate were filtered out, and count as read.
+    /// `delivered` holds the core's recent stream positions. The core may be ahead of the gate in a stream
+    /// that is not parked and has no backlog. The messages in between were then filtered out, so the snapshot
+    /// counts them as read.
     pub(super) fn standing(&mut self, delivered: &HashMap<StreamId, Sequence>) -> Standing {
         let changed = std::mem::take(&mut self.changed);
         let read = |stream: &StreamId| {
@@ -315,8 +321,9 @@ impl Gate {
         self.changed.len()
     }
 
-    /// Returns whether a stream must be parked until catch-up finds its read position. That is the case if
-    /// its first live item may be a duplicate or may follow unread messages.
+    /// Returns whether a stream must wait until catch-up has found out how far the subscription has read it.
+    ///
+    /// It must wait if its first live item may be a duplicate, or if unread messages may precede that item.
     fn needs_position(&self, stream: &StreamId, first: Sequence, published_ms: u64) -> bool {
         if self.streams.contains_key(stream)
             || self.parked.contains_key(stream)

@@ -17,7 +17,7 @@ use super::queue::QueueSender;
 use crate::platform::{SleepClock, WallClock};
 use crate::types::{Incoming, Incomplete};
 
-/// The catch-up task is woken to shrink the cursor once this many streams have advanced.
+/// Number of streams that must advance before the inlet wakes the catch-up task to shrink the cursor.
 const CHANGED_MAX: usize = 512;
 
 /// A queue behind a [`Gate`]. The gate stays locked while items enter the queue, which preserves their order.
@@ -88,8 +88,8 @@ impl Inlet {
         }
     }
 
-    /// Sets whether a gap parks its stream instead of being reported. Enable this only if a catch-up task
-    /// waits on [`due`](Self::due).
+    /// Sets whether a stream waits for catch-up at a gap, instead of reporting the gap. Enable this only if a
+    /// catch-up task waits on [`due`](Self::due).
     pub(crate) fn set_parks(&self, parks: bool) {
         self.lock().set_parks(parks);
     }
@@ -136,7 +136,8 @@ impl Inlet {
         self.lock().standing(delivered)
     }
 
-    /// Waits until a stream is parked or `CHANGED_MAX` streams have advanced. Cancel safe.
+    /// Waits until catch-up has work: a stream is blocked at a hole, or `CHANGED_MAX` streams have advanced.
+    /// Cancel safe.
     pub(crate) async fn due(&self) {
         self.due.notified().await;
     }
@@ -159,8 +160,8 @@ impl Inlet {
         &self.channels
     }
 
-    /// Returns the time since the inlet was created, including time in system suspend. Suspend counts only in
-    /// whole seconds, because smaller amounts are clock noise.
+    /// Returns the time since the inlet was created, including any time for which the system was suspended.
+    /// The suspended time is rounded down to whole seconds, because smaller amounts are clock noise.
     pub(crate) fn age(&self) -> Duration {
         self.began.elapsed() + Duration::from_secs(self.sleep.peek().as_secs())
     }

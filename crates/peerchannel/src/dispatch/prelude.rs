@@ -1,4 +1,5 @@
-//! The prelude of a subscription: history that is streamed with backpressure before the live queue.
+//! A subscription's prelude: the history that the reader receives before any live message. It is sent through
+//! a bounded channel, so the reader sets the pace.
 
 use std::task::{Context, Poll, ready};
 
@@ -14,12 +15,12 @@ const STEPS_MAX: usize = 4;
 /// One step of a prelude.
 #[derive(Debug)]
 pub(crate) enum Step<T> {
-    /// The subscription's starting cursor, and the final item of its latest values, if any. The application
-    /// gets a cursor only once it has read this step.
+    /// The subscription's starting cursor, with the last of the latest values if any were requested. The
+    /// application cannot obtain a cursor until it has read this step.
     Start(Reader, Vec<T>),
     Items(Vec<T>),
     Checkpoint(Checkpoint),
-    /// The final step: all further items come from this queue, which may repeat some earlier ones.
+    /// The final step. All further items come from this live queue, which may repeat items of earlier steps.
     Live(QueueReceiver<T>),
 }
 

@@ -324,9 +324,9 @@ impl<T: Queued> QueueSender<T> {
 impl<T> State<T> {
     /// Returns whether catch-up may push another item.
     ///
-    /// Catch-up may fill half of the queue; the rest is reserved for live items. However, a backlog can keep
-    /// a lossless queue full indefinitely. In a lossless queue, catch-up may therefore also push one byte for
-    /// each byte that the reader takes.
+    /// Catch-up may fill half of the queue, and the rest is reserved for live items. However, a backlog can
+    /// keep a lossless queue full indefinitely. To avoid starvation there, catch-up may also push one byte
+    /// for each byte that the reader takes.
     fn has_paced_room(&self, limits: QueueLimits) -> bool {
         (self.items.len() <= limits.entries / 2 && self.bytes <= limits.bytes / 2)
             || (self.lossless.is_some() && self.unpaid == 0)
@@ -477,7 +477,8 @@ impl<T> QueueReceiver<T> {
         lock(&self.shared).missed > 0
     }
 
-    /// Stops accepting new items. The queue ends after those already offered.
+    /// Stops accepting new items. The reader still receives the items that were offered earlier, and then the
+    /// queue ends.
     pub(crate) fn drain(&self) {
         let mut state = lock(&self.shared);
         state.draining = true;
@@ -491,7 +492,8 @@ impl<T> QueueReceiver<T> {
         state.held || state.beginning > 0
     }
 
-    /// Removes the next checkpoint if all items before it were read or reported as dropped.
+    /// Removes and returns the next checkpoint if it is due. It is due once every item before it has been
+    /// read or reported as dropped.
     pub(crate) fn take_checkpoint(&self) -> Option<Checkpoint> {
         let state = &mut *lock(&self.shared);
         let is_due = |(place, _): &mut (u64, Checkpoint)| *place <= state.items.popped() && state.missed == 0;

@@ -11,8 +11,8 @@ use peerchannel_wire::Sequence;
 use super::yielded::Yielded;
 use crate::types::{Baseline, Incoming, Incomplete, Lane, Message};
 
-/// Maximum number of tracked keys, which then take about 200 MiB. An archive with default limits stores a
-/// similar number of small values.
+/// Maximum number of keys to track. At this limit they take about 200 MiB. An archive with default limits
+/// stores about as many small values.
 const KEYS_MAX: usize = 1 << 20;
 
 /// A last-writer-wins register for each key that a subscription has seen.
@@ -21,8 +21,8 @@ pub(crate) struct Registers {
     keys: HashMap<ValueKey, Register>,
     /// Whether a key was left untracked because of `KEYS_MAX`.
     overflowed: bool,
-    /// Whether the subscription resumes a cursor, so that the application already has values from earlier
-    /// runs.
+    /// Whether the subscription resumes from a cursor. If so, the application already has values from earlier
+    /// runs of the program.
     is_resumed: bool,
     yielded: Yielded,
 }
@@ -61,8 +61,10 @@ impl Registers {
         &self.yielded
     }
 
-    /// Returns whether to yield an item, which is `false` for a superseded value. The second result is a loss
-    /// report to yield after it, when the key limit is first exceeded.
+    /// Returns whether the subscription should yield an item, which is `false` for a superseded value.
+    ///
+    /// The second result is a loss report to yield after the item. It is set only for the first item that
+    /// exceeds the key limit.
     pub(crate) fn screen(&mut self, item: &Incoming) -> (bool, Option<Incoming>) {
         let Incoming::Message(message) = item else { return (true, None) };
         let (had_room, is_news) = (!self.overflowed, self.admit(message));

@@ -24,15 +24,15 @@ use super::queue::{Beginning, Load, QueueLimits, QueueReceiver, QueueSender, Que
 use crate::platform::WallClock;
 use crate::types::{Incoming, IncomingDirect, Incomplete, MeshEvent, Refusal};
 
-/// Maximum number of events buffered for the first event subscription. It bounds the memory of a program that
-/// never reads events (a guess).
+/// Maximum number of events to buffer until the application first subscribes to events. The limit bounds
+/// memory use in a program that never reads events (a guess).
 const EARLY_EVENTS_MAX: usize = 4096;
 
-/// How long after the node joins the registry keeps buffering messages that have no subscriber yet.
+/// How long the registry buffers messages that have no subscriber, measured from when the node joins.
 const EARLY_FOR: Duration = Duration::from_secs(1);
 
-/// Maximum bytes buffered for a first subscription that does not exist yet (a guess: more than a neighbor
-/// sends to a new node within `EARLY_FOR`).
+/// Maximum bytes of messages to buffer until the application first subscribes. The value is meant to exceed
+/// what a neighbor sends to a new node within `EARLY_FOR` (a guess).
 const EARLY_BYTES_MAX: usize = 4 << 20;
 
 /// Minimum interval between reports of rejected peers, so that unauthenticated peers cannot flood the event
@@ -171,8 +171,8 @@ impl Registry {
         (beginning, Arc::downgrade(&inlet), receiver)
     }
 
-    /// Subscribes to events. The first subscription starts at the join, so that it misses no event; later
-    /// ones start now.
+    /// Subscribes to events. The first subscription receives all events since the node joined. Later
+    /// subscriptions receive only new events.
     pub(crate) fn events(&self) -> QueueReceiver<MeshEvent> {
         let (sender, receiver) = queue(self.limits);
         let mut subscribed = self.lock();
@@ -205,7 +205,7 @@ impl Registry {
         receiver.set_lossless(self.catch_up.clone());
     }
 
-    /// Wakes the driver, so that it reports to the core how far the subscriptions and the store are behind.
+    /// Wakes the driver, which then reports to the core how far the subscriptions and the store lag behind.
     pub(crate) fn request_catch_up(&self) {
         self.catch_up.notify_one();
     }
@@ -215,8 +215,8 @@ impl Registry {
         self.catch_up.notified().await;
     }
 
-    /// Refills lossless subscriptions from their backlogs. Returns the slowest subscription's position in
-    /// each stream that still has a backlog.
+    /// Refills the queues of lossless subscriptions from their backlogs. For each stream that still has a
+    /// backlog, returns the position of the slowest subscription.
     pub(crate) fn catch_up(
         &self,
         replay: impl Fn(&StreamRange) -> Vec<PastItem>,
@@ -247,8 +247,8 @@ impl Registry {
         }
     }
 
-    /// Returns the subscribed channels, or all channels right after the join, when the application may not
-    /// have subscribed yet.
+    /// Returns the channels that have subscribers. Right after the node joins, returns all channels, because
+    /// the application may not have subscribed yet.
     pub(crate) fn interest(&self) -> Interest {
         let mut subscribed = self.lock();
         if subscribed.early().is_some() || !subscribed.all.is_empty() {
@@ -272,14 +272,16 @@ impl Registry {
         self.interest.notified().await;
     }
 
-    /// Wakes the driver to update the channels that the node subscribes to, and whether it is a custodian.
+    /// Wakes the driver, which then updates this node's subscribed channels and its custodian status.
     pub(crate) fn note_interest_change(&self) {
         self.interest_changed.store(true, Ordering::Release);
         self.interest.notify_one();
     }
 
-    /// Parks a new stream in every subscription that has not read the stream's predecessor. Catch-up then
-    /// delivers both in order.
+    /// Makes subscriptions deliver the runs of an outbox in order.
+    ///
+    /// `predecessor` is the last message of the run before `stream`. A subscription that has not read that
+    /// message holds `stream` back until catch-up has delivered the message.
     pub(crate) fn order_after(&self, stream: &StreamId, predecessor: Option<&Position>) {
         if let Some(predecessor) = predecessor {
             self.lock().deliver(&stream.channel, |feed| {
@@ -467,8 +469,8 @@ impl Early {
         }
     }
 
-    /// Moves the matching items to a subscription. Only the first subscription gets them, so a program that
-    /// resubscribes sees no duplicates.
+    /// Moves the buffered items of `channels` to a subscription. The items leave the buffer, so a program
+    /// that subscribes again sees no duplicates.
     fn hand_over(&mut self, channels: &Channels, to: &Inlet) {
         let wanted = |other: &ChannelName| channels.contains(other);
         let dropped = self.dropped.extract_if(|other, _| wanted(other));

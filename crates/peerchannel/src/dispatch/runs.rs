@@ -1,4 +1,5 @@
-//! The items of a subscription queue, where a batch of messages is one entry until it is read.
+//! Storage for the items of a subscription's queue. A batch of messages occupies a single entry until it is
+//! read.
 
 use std::collections::VecDeque;
 use std::fmt;

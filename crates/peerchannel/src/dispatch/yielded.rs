@@ -13,8 +13,10 @@ use crate::types::Message;
 /// Maximum number of keys whose timestamps are remembered. At this limit they take 36 kB in a cursor.
 const KEYS_MAX: usize = 512;
 
-/// A reserved key hash that serves as a flag in the map of timestamps. It is present if the map has recorded
-/// every value that was yielded with this cursor, in any run of the program.
+/// A reserved key hash that serves as a flag in the map of timestamps.
+///
+/// The flag means that the map is complete: it has recorded every value that the subscription yielded, in
+/// this run of the program and in all earlier ones.
 const COMPLETE: u64 = 0;
 
 #[derive(Debug)]
@@ -47,8 +49,10 @@ impl Yielded {
         Self { order: keys.map(|(key, (published_ms, _))| (*published_ms, *key)).collect(), dates }
     }
 
-    /// Records a value's timestamp. Returns `false` instead if a newer value of the key was yielded from
-    /// another stream. Values of the same stream are ordered by the cursor's position.
+    /// Records the timestamp of a value, and returns whether the subscription may yield the value.
+    ///
+    /// Returns `false` if the subscription has yielded a newer value of the key from another stream. Within
+    /// one stream, the cursor's position determines the order instead.
     pub(super) fn admit(&mut self, message: &Message) -> bool {
         let (key, published_ms) = (key_hash(&message.channel, &message.key), message.published_ms());
         let stream = hash(&[message.from.as_bytes(), &message.epoch.get().to_be_bytes()]);
@@ -69,13 +73,14 @@ impl Yielded {
         true
     }
 
-    /// Returns whether a newer value of a key may have been yielded, although its timestamp is no longer
-    /// remembered.
+    /// Returns whether the subscription may have yielded a value of `key` that is newer than `published_ms`,
+    /// and has since evicted that value's timestamp.
     pub(crate) fn may_supersede(&self, channel: &ChannelName, key: &[u8], published_ms: u64) -> bool {
         published_ms < self.dates.forgotten_ms && !self.dates.keys.contains_key(&key_hash(channel, key))
     }
 
-    /// Returns whether this value is certainly unread: neither it nor a newer value of its key was yielded.
+    /// Returns `true` if it is certain that the subscription has yielded no value of `key` that was published
+    /// at or after `published_ms`.
     pub(crate) fn lacks(&self, channel: &ChannelName, key: &[u8], published_ms: u64) -> bool {
         match self.dates.keys.get(&key_hash(channel, key)) {
             Some((known_ms, _)) => *known_ms < published_ms,

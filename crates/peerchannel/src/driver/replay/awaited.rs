@@ -1,4 +1,4 @@
-//! Tracks the archives that did not answer, to decide whether one of them may have a missing message. No I/O.
+//! Tracks the archives that did not answer, because one of them may have a missing message. No I/O.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -6,12 +6,13 @@ use std::num::NonZeroU64;
 use peerchannel_wire::limits::DAMAGED_STORES_MAX;
 use peerchannel_wire::{ChannelName, Channels, DamagedBatch, Sequence};
 
-/// The archives that did not answer, as pairs of archived channels and store id (`None` if unknown).
+/// The archives that did not answer. Each entry holds channels that an archive stores, and the id of its
+/// store (`None` if unknown).
 #[derive(Debug, Clone, Default)]
 pub(super) struct Awaited(Vec<(Channels, Option<NonZeroU64>)>);
 
 impl Awaited {
-    /// Returns a set with one unknown archive that may have any message.
+    /// Returns a set that stands for an unidentified archive, which may have any message of any channel.
     pub(super) fn everything() -> Self {
         Self(vec![(Channels::All, None)])
     }
@@ -44,12 +45,12 @@ impl Awaited {
     }
 }
 
-/// The range of messages, starting right after a stream's read position, that archives report as lost to disk
-/// damage.
+/// The messages that archives report as lost to disk damage. Only the contiguous range that directly follows
+/// a stream's read position is tracked.
 #[derive(Debug, Default)]
 pub(super) struct Damage {
     last: Sequence,
-    /// Per store, the end of the contiguous range that the store lacks.
+    /// The end of the contiguous range that each store lacks, keyed by store id.
     stores: BTreeMap<NonZeroU64, Sequence>,
 }
 
@@ -94,8 +95,8 @@ mod tests {
         Sequence::new(number).unwrap()
     }
 
-    /// Returns the sequence up to which the hole `1..=9` is lost. `absent` lists the stores that did not
-    /// answer (0 for an unknown store). Each report is `(first, last, stores that lack the range)`.
+    /// Returns the last sequence of the hole `1..=9` that is certainly lost. `absent` lists the stores that
+    /// did not answer (0 for an unknown store). Each report is `(first, last, stores that lack the range)`.
     fn lost_through(absent: &[u64], reports: &[(u64, u64, &[u64])]) -> u64 {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };

@@ -1,4 +1,5 @@
-//! A tentative replay plan, which a plan from a later survey may replace. No I/O.
+//! A tentative plan of which messages a replay reads. The replay may discard it and query the sources again.
+//! No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +14,10 @@ use super::positions::Positions;
 use super::survey::{Offer, Survey};
 use crate::dispatch::{Checkpoint, Standing};
 
-/// The state of a running subscription, against which a survey is compared.
+/// The state of a running subscription. Catch-up compares it with the sources' listings to find missed
+/// messages.
 pub(super) struct Live<'a> {
-    /// The core's stream positions just before the gate's snapshot `standing` was taken.
+    /// The core's position in each stream, recorded just before the `standing` snapshot was taken.
     pub(super) cut: &'a Cut,
     pub(super) standing: &'a Standing,
     /// The publisher whose messages are skipped: this node, if `echo` is off.
@@ -24,7 +26,8 @@ pub(super) struct Live<'a> {
     pub(super) age_ms: u64,
 }
 
-/// The streams that a plan adds to the cursor, as `(stream, position, is_unverified)`.
+/// The stream positions that a plan adds to the cursor. Each entry holds the stream, its position, and
+/// whether that position is unverified.
 #[derive(Debug, Default)]
 pub(super) struct CursorAdditions {
     pub(super) streams: Vec<(StreamId, Sequence, bool)>,
@@ -55,16 +58,16 @@ pub(super) struct Draft {
     parts: Vec<Part>,
     /// The publish time at which the requested history starts, in ms since 1970.
     since_ms: u64,
-    /// The watermarks that the archives' scans reach with this plan. `None` if the plan omits streams, so
-    /// that the next scan lists them again.
+    /// The watermarks at which the archives' next scans start if this plan is adopted. `None` if the plan
+    /// omits streams, because the next scans must then list those streams again.
     advance: Option<Advance>,
-    /// A time in ms since 1970. For messages up to this time, only an absent archive knows whether the
-    /// subscription has already read them.
+    /// The time up to which it is unknown whether the subscription has read a message, in ms since 1970. Only
+    /// an archive that is currently absent could tell.
     doubt_ms: u64,
     outlook: Outlook,
     is_doubted: bool,
-    /// The blind time of each archive, indexed by source. The archive cannot tell whether the subscription
-    /// has read messages up to that time. Zero if the subscription wants no messages that old.
+    /// For each source, by index, the time up to which that archive cannot tell whether the subscription has
+    /// read a message. Zero if the subscription wants no messages that old.
     blind: Vec<u64>,
 }
 
@@ -87,8 +90,8 @@ impl Draft {
         }
     }
 
-    /// Returns whether the plan must omit a stream that has no position, because the subscription may already
-    /// have read its messages.
+    /// Returns whether the plan must omit a stream that is missing from the cursor. It must if the available
+    /// archives cannot tell whether the subscription has already read the stream's messages.
     pub(super) fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
         let mut is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
         if !is_doubted && offers.iter().any(|offer| placement::is_forgotten(offer) && offer.expired > read) {
@@ -111,7 +114,7 @@ impl Draft {
         self.parts.push(part);
     }
 
-    /// Sorts the parts oldest first, and sets the start of the window to `since_ms`.
+    /// Sorts the streams to read, oldest first, and records that the requested history starts at `since_ms`.
     pub(super) fn finish(mut self, since_ms: u64) -> Self {
         self.since_ms = since_ms;
         let start_ms =
@@ -120,7 +123,7 @@ impl Draft {
         self
     }
 
-    /// Returns the parts, the start time of the window, and the scan progress.
+    /// Returns the ranges to read, the start time of the requested history, and the archives' new watermarks.
     pub(super) fn into_parts(self) -> (Vec<Part>, u64, Option<Advance>) {
         (self.parts, self.since_ms, self.advance)
     }
@@ -135,7 +138,7 @@ impl Draft {
         self.is_doubted.then_some(self.outlook)
     }
 
-    /// Leaves the watermarks where they are, so that the next scan lists the current page again.
+    /// Keeps the archives' watermarks unchanged, so that the next scans list the same streams again.
     pub(super) fn repeat_page(&mut self) {
         self.advance = None;
     }
@@ -145,8 +148,8 @@ impl Draft {
         self.advance.is_some()
     }
 
-    /// Returns the publishers that have wanted messages which no source holds. Such messages may still be in
-    /// flight. Messages that an archive has expired are not counted.
+    /// Returns the publishers of the messages that the plan needs but no source holds. Such messages may
+    /// still be in flight. Messages that an archive has expired are not counted.
     pub(super) fn holes(&self) -> BTreeSet<NodeId> {
         self.missing_after(|part| {
             part.offers.iter().map(|offer| offer.expired).fold(part.read, Sequence::max)

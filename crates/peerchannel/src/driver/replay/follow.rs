@@ -1,12 +1,12 @@
-//! Catches a running subscription up whenever live delivery may have missed something.
+//! Fetches the messages that a running subscription may have missed in live delivery.
 //!
 //! ```text
 //!    ┌─► a hole, a disruption or a timer ─► survey ─► plan ─► read ─► release ─► checkpoint ─┐
 //!    └───────────────────── sooner while a hole or an archive is open ◄──────────────────────┘
 //! ```
 //!
-//! Each round is a replay pass, as used for the subscription's history. Live delivery continues meanwhile,
-//! and the subscription's [`Inlet`] merges the two.
+//! Each catch-up round works like the replay of the subscription's history. Live delivery continues during
+//! the round, and the subscription's [`Inlet`] merges the messages from both.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -33,12 +33,14 @@ use crate::driver::host::{Disruptions, Host};
 use crate::platform::millis;
 use crate::types::Left;
 
-/// Delay before a round, because disruptions come in bursts and a missing message may still be in flight.
+/// Delay before a catch-up round starts. Reconnects and similar events come in bursts, and a missing message
+/// may still be in flight.
 const SETTLE: Duration = Duration::from_millis(500);
 
-/// Interval at which archives are polled for messages that bypassed live delivery, such as those from a site
-/// that was offline. Subscriptions without a cursor use the longer `PLAIN_POLL`, because an idle mesh may
-/// have many.
+/// Interval at which a subscription polls the archives. Polling finds messages that bypassed live delivery,
+/// such as those from a site that was offline.
+///
+/// Subscriptions without a cursor use the longer `PLAIN_POLL`, because an idle mesh may have many of them.
 const POLL: Duration = Duration::from_secs(15);
 const PLAIN_POLL: Duration = Duration::from_secs(60);
 
@@ -56,7 +58,7 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Creates a follower for a subscription without a replayed history.
+    /// Creates the catch-up task for a subscription that requested no history.
     pub(crate) fn from_now(host: Arc<Host>, turns: Arc<Semaphore>, inlet: Arc<Inlet>) -> Self {
         inlet.set_parks(host.knows_archive(inlet.channels()));
         // A new subscription has missed nothing yet.
@@ -80,8 +82,8 @@ impl Follower {
         }
     }
 
-    /// Creates a follower for a subscription whose history came from the core instead of a replay. `cursor`
-    /// is the position after that history.
+    /// Creates the catch-up task for a subscription that got its history directly from the core, without a
+    /// replay. `cursor` is the position at the end of that history.
     pub(crate) fn after_gathered(
         host: Arc<Host>,
         turns: Arc<Semaphore>,
@@ -260,8 +262,8 @@ impl Follower {
         survey
     }
 
-    /// Shrinks the cursor if it has too many positions, by dropping those of old streams that no source still
-    /// has.
+    /// Shrinks the cursor if it has too many positions. Drops the positions of old streams that are no longer
+    /// available from any source.
     async fn purge(&mut self) -> Result<(), Left> {
         if self.progress.wants_purge() {
             let survey = self.survey(Recall::All(BTreeSet::new()), &Cut::new()).await;

@@ -5,10 +5,13 @@
 //!    └───────────── the queue overflowed, or a source had less than it listed ◄─────────────┴─► live
 //! ```
 //!
-//! The reader sets the pace, and no publisher waits for it: messages that the live queue drops in the
-//! meantime are read from the sources in the next pass. While an archive has more than one page of streams to
-//! list, passes read only its pages, without a live queue. Once the subscription is live, a [`Follower`]
-//! takes over its position.
+//! The *cut* is the core's position in each stream when the live queue opens. The reader sets the pace, and
+//! no publisher waits for it. If the live queue drops messages in the meantime, the next pass reads them from
+//! the sources.
+//!
+//! An archive with many streams lists them in several replies (*pages*). While more pages remain, each pass
+//! reads only the streams of the current pages, and opens no live queue. Once the subscription is live, a
+//! [`Follower`] takes over its position.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -36,17 +39,20 @@ use crate::dispatch::{Arrivals, Beginning, Inlet, PreludeSender, Step};
 use crate::driver::host::{Disruptions, Host};
 use crate::types::{Incoming, Left};
 
-/// How long an archive node waits for a neighbor before it replays from its own store alone.
+/// How long a node that is itself an archive waits for a neighbor. After that, it replays from its own store
+/// alone.
 const ALONE_AFTER: Duration = Duration::from_secs(1);
 
-/// Delays before a survey is repeated because missing messages may be in flight.
+/// Delays before the replay queries the sources again. They give missing messages that are still in flight
+/// time to arrive.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];
 
-/// Number of consecutive passes without output after which missing messages are reported as gaps.
+/// Number of consecutive read passes that may deliver nothing before the replay reports missing messages as
+/// gaps.
 const IDLE_PASSES_MAX: u32 = 3;
 
-/// Maximum number of extra passes that ask the archives about a stream's predecessor. The [`Follower`] does
-/// any further lookups.
+/// Maximum number of extra read passes for finding the previous run of an outbox in the archives. That run
+/// must be delivered before the next one. After this many passes, the [`Follower`] continues the search.
 const LOOKUP_PASSES_MAX: u32 = 3;
 
 /// The parameters of a subscription at the time it began.
@@ -75,11 +81,11 @@ pub(crate) struct Replay {
     /// Set if the subscription requested latest values.
     latest: Option<Latest>,
     started: bool,
-    /// Whether the replay has stopped reading the archives' pages. It stops if only an absent archive knows
-    /// which messages the subscription has already read.
+    /// Whether the replay has stopped paging through the archives' stream listings. It stops if it cannot
+    /// tell which messages the subscription has already read, because the only archive that knows is absent.
     is_blocked: bool,
-    /// The disruption counters (reconnects and similar events) at the start of the last survey. `None` if
-    /// that survey was incomplete, for example because a live archive did not answer.
+    /// The counters of reconnects and similar events, as of when the replay last queried the sources. `None`
+    /// if the answers were incomplete, for example because a live archive did not answer.
     surveyed: Option<Disruptions>,
 }
 
@@ -224,8 +230,9 @@ impl Replay {
         })
     }
 
-    /// Parks each stream that the last pass could not finish, so that its live messages wait for catch-up.
-    /// Returns `false` if live delivery has already skipped the hole of such a stream.
+    /// Holds back the live messages of each stream that still has planned messages to read, until catch-up
+    /// has supplied them. Returns `false` if live delivery has already moved past the unread messages of such
+    /// a stream.
     fn park_unfinished(&self, inlet: &Inlet) -> bool {
         self.progress.unfinished().all(|(stream, read, end)| inlet.park(stream, read, end))
     }
@@ -249,7 +256,8 @@ impl Replay {
         self.list_expired_values().await
     }
 
-    /// Reads the archives' messages one page of streams at a time, until no archive has another page.
+    /// Reads the archives' messages when their stream listings span several replies. Reads the streams of one
+    /// reply before it requests the next, until every listing has ended.
     async fn read_backlog(&mut self, missing: Missing) -> Result<(), Left> {
         let (cut, mut recall, mut stalls) = (Cut::new(), Recall::Nothing, Stalls::default());
         // Set when the next pass only finishes the previous one, so that a checkpoint can follow.
@@ -295,8 +303,10 @@ impl Replay {
         }
     }
 
-    /// Reads a draft's messages without a live queue. Returns whether a stream is waiting for a predecessor
-    /// that the archives must be asked about.
+    /// Reads the messages that `draft` plans, without a live queue.
+    ///
+    /// Returns `true` if a stream is waiting for the previous run of its outbox, and the archives have not
+    /// been asked about that run yet.
     async fn read_stored(
         &mut self,
         survey: &Survey,
@@ -330,8 +340,11 @@ impl Replay {
         Ok(needs_lookup)
     }
 
-    /// Surveys the sources and plans a pass. Returns `None` if an archive has several pages, which the caller
-    /// must read first. The first plan also sends the reader the latest values and its starting cursor.
+    /// Asks the sources which streams they hold, and plans which messages to read. The first plan also sends
+    /// the reader the latest values and its starting cursor.
+    ///
+    /// Returns `None` if an archive needs several replies to list its streams. The caller must then call
+    /// `read_backlog` first.
     async fn plan(&mut self, cut: &Cut) -> Result<Option<Plan>, Left> {
         let (mut delays, mut recall) = (RETRY_DELAYS.into_iter(), None);
         let (survey, is_unanswered, value_sources, draft) = loop {
@@ -394,8 +407,9 @@ impl Replay {
 
     /// Returns the position at which live delivery began in each stream.
     ///
-    /// `earlier` holds the positions from before the last survey. Streams that have arrived since are added,
-    /// unless their read position must first be looked up in an archive.
+    /// `earlier` holds these positions as they were before the sources were last queried. This method adds
+    /// the streams whose live delivery has begun since then. It omits a stream if an archive must first be
+    /// asked how far the subscription has read it.
     fn arrivals_since(&self, mut earlier: Cut) -> Cut {
         let later = self.arrivals.beginnings().into_iter();
         earlier.extend(later.filter(|(stream, before)| {
@@ -438,8 +452,8 @@ impl Replay {
         self.former.set_fallback(report(&self.channels, IncompleteReason::HistoryInterrupted));
     }
 
-    /// Asks the sources which streams they hold. `known` names further streams to look up, each with its last
-    /// sequence.
+    /// Asks the sources which streams they hold. `known` holds further streams to ask the archives about,
+    /// each with its last sequence.
     async fn survey(&mut self, recall: Recall, known: &[&Cut]) -> Survey {
         let _turn = self.output.turn().await;
         let ask = |progress: &Progress| progress.inquiry(&self.channels, recall.clone(), 0);

@@ -1,7 +1,7 @@
 //! Asks all sources concurrently which streams they hold, and collects the answers in a [`Survey`].
 //!
-//! An archive lists only the streams that grew since its watermark, so a second step looks up in each archive
-//! the streams that other sources listed.
+//! An archive lists only the streams that have grown since its watermark. A second step therefore asks each
+//! archive explicitly about the streams that only other sources listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -30,40 +30,42 @@ use crate::types::StreamError;
 /// member takes some seconds.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// Capacity of the frame channel from the sources to the survey.
+/// Capacity of the channel that carries the sources' reply frames to the task that collects them.
 const FRAMES_MAX: usize = 256;
 
-/// Delay before the next page is requested after an empty one, so that an archive cannot make this node
-/// busy-loop.
+/// Delay before this node asks an archive to continue its listing, if the last reply listed no streams. It
+/// prevents an archive from keeping this node in a busy loop.
 const IDLE_PAGE_DELAY: Duration = Duration::from_millis(250);
 
-/// Maximum number of publishers that one survey asks directly for their messages (a guess).
+/// Maximum number of publishers to query directly, in addition to the usual sources (a guess).
 const PUBLISHERS_MAX: usize = 8;
 
-/// The parameters of a survey.
+/// The parameters for asking all sources which streams they hold.
 #[derive(Debug)]
 pub(super) struct Inquiry {
     pub(super) query: ReplayQuery,
     pub(super) recall: Recall,
-    /// The watermark at which each store's scan resumes. `None` requests a listing of all streams.
+    /// The watermark at which each archive resumes its scan, keyed by store id. If `None`, the archives list
+    /// all streams.
     pub(super) watermarks: Option<BTreeMap<NonZeroU64, Watermark>>,
-    /// The stores that have answered before. Their scans may omit unchanged streams, whereas other stores
-    /// must list all streams. If `None`, every store may omit unchanged streams.
+    /// The ids of the stores that have answered before. These stores may omit unchanged streams from their
+    /// listings, and all others must list every stream. If `None`, any store may omit unchanged streams.
     pub(super) known: Option<BTreeSet<NonZeroU64>>,
-    /// The window to request in archive scans, instead of the one in `query`.
+    /// The range of history (the last N messages, or those since a time) to request in archive scans. It
+    /// replaces the range in `query`.
     pub(super) scan_window: Window,
     /// See [`Scan::age_ms`], as of the start of [`run`](Self::run).
     pub(super) age_ms: Option<u64>,
 }
 
-/// Which messages a survey asks members to list from memory. It always asks the archives.
+/// Selects the messages that members are asked to list from their memory. Archives are queried in every case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Recall {
     Nothing,
-    /// Only the messages in this window, if a live archive stores all of the channels. Otherwise all
-    /// messages.
+    /// Only the messages in this range of history, provided that a live archive stores all of the channels.
+    /// Without such an archive, all messages.
     Recent(Window),
-    /// All messages. The survey also asks the given publishers directly, if they are alive.
+    /// All messages. The given publishers are also queried directly, if they are alive.
     All(BTreeSet<NodeId>),
 }
 
@@ -113,7 +115,10 @@ pub(super) async fn survey(
 }
 
 impl Inquiry {
-    /// Runs the survey. `wanted` selects the streams to look up in every archive that did not list them.
+    /// Queries all sources and returns their combined listings.
+    ///
+    /// `wanted` receives the first answers and returns the streams of interest. Each archive that omitted any
+    /// of these streams is then asked about them explicitly.
     pub(super) async fn run(
         &self,
         host: &Arc<Host>,
@@ -193,8 +198,10 @@ impl Inquiry {
         ReplayRequest::Scan(tier, Box::new(scan))
     }
 
-    /// Discards an archive's answer if its scan page belongs to another store or does not advance the
-    /// watermark. Returns whether the caller may request the next pages without delay.
+    /// Validates the archives' scan replies. Discards a reply if it names the wrong store, or if it announces
+    /// more streams without advancing the watermark.
+    ///
+    /// Returns whether the caller may ask the archives to continue their listings without a delay.
     fn check_pages(&self, survey: &mut Survey, store_of: impl Fn(Source) -> Option<NonZeroU64>) -> bool {
         let mut is_productive = true;
         for source in 0..survey.sources.len() {
@@ -213,7 +220,8 @@ impl Inquiry {
         is_productive
     }
 
-    /// Builds lookup requests for the streams that a source may have omitted from its page.
+    /// Builds the requests that ask an archive about those of `streams` that its scan did not list. Returns
+    /// no requests if the scan listed every stream that the archive has.
     fn lookups(&self, survey: &Survey, source: usize, streams: &[StreamId]) -> Vec<ReplayRequest> {
         let Some(page) = survey.page(source).filter(|page| !page.is_exhaustive) else { return Vec::new() };
         let unlisted: Vec<_> =
@@ -293,8 +301,8 @@ pub(super) fn store_of(host: &Host, archives: &Archives, member: Option<NodeId>)
     }
 }
 
-/// Sends `requests` to a source and forwards its replies to `frames`, omitting every `End` frame but the
-/// last. `began` is when the requests were built.
+/// Sends `requests` to a source and forwards its replies to `frames`. Of the `End` frames, only the last is
+/// forwarded. `began` is the time at which the requests were built.
 async fn list(
     host: &Arc<Host>,
     (index, source): (usize, Source),

@@ -1,15 +1,17 @@
-//! Compacts a cursor by deciding which positions the archives' watermarks can replace. No I/O.
+//! Compacts a cursor by deciding which stream positions the archives' watermarks can replace. No I/O.
 //!
-//! A watermark means that everything its archive had stored up to that point was read. A stream's position
-//! can therefore be dropped once it equals the stream's end at a watermark, and is looked up in the archive
-//! if the stream reappears.
+//! A watermark in a cursor means that the subscription has read everything that the archive had stored up to
+//! that point. If a stream was read to where it ended at a watermark, the cursor can drop its position. If
+//! the stream reappears, the archive is asked for that position.
 //!
 //! # Invariants
 //! * A watermark is saved only when everything before it was read, so no message is skipped.
-//! * A dropped stream is no newer than the *horizon*. An archive that lacked a dropped stream is *blind* up
-//!   to that stream's time, until it has copied another archive that had the stream.
-//! * A single archive can therefore determine whether a message was read if the message is newer than the
-//!   archive's blind time.
+//! * No dropped stream is newer than a time called the *horizon*.
+//! * If an archive lacked a stream when the cursor dropped it, the archive is *blind* up to that stream's
+//!   time: it cannot tell which messages up to then were read. It stays blind until it has copied another
+//!   archive that had the stream.
+//! * A single archive can therefore tell whether a message was read, provided that the message is newer than
+//!   the archive's blind time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU64;
@@ -20,19 +22,19 @@ use peerchannel_wire::{Channels, Coverage, NodeId, Sequence, StreamId, Watermark
 
 use super::survey::Survey;
 
-/// Number of streams up to which a cursor keeps all positions, even if watermarks could replace them. Such a
-/// cursor does not depend on any particular archive.
+/// Number of streams up to which a cursor keeps every position, even those that watermarks could replace. A
+/// cursor that has all its positions does not depend on any particular archive.
 pub(super) const NAMED_MAX: usize = 256;
 
-/// Maximum number of positions that a cursor keeps because some archive has not stored their streams yet.
-/// Above this limit, a position is dropped as soon as any one archive's watermark covers it.
+/// Maximum number of positions that a cursor keeps while it waits for all archives to store their streams.
+/// Above this limit, the cursor drops a position as soon as the watermark of any one archive covers it.
 const UNSETTLED_MAX: usize = 1024;
 
 /// Maximum number of watermarks in a cursor. At this limit they take 7 kB.
 pub(super) const ARCHIVES_MAX: usize = 96;
 
-/// Minimum time in ms from a stream's epoch to its newest message for the stream to count as long-lived. The
-/// cursor keeps the position of a long-lived stream while its publisher is alive.
+/// Minimum time in ms between a stream's epoch and its newest message for the stream to count as long-lived.
+/// The cursor keeps the position of a long-lived stream while its publisher is alive.
 const LONG_LIVED_MS: u64 = 60_000;
 
 /// Upper bound for the timestamps that archives report. Later ones are bogus and could overflow a cursor.
@@ -45,24 +47,25 @@ type Marks = BTreeMap<NonZeroU64, (Watermark, u64)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// The cursor's watermark and blind time for each store, keyed by store id. A store cannot tell whether
-    /// the subscription has read messages up to its blind time.
+    /// The watermarks saved in the cursor, keyed by store id. Each comes with the time up to which that store
+    /// cannot tell whether the subscription has read a message (its *blind time*).
     saved: Marks,
-    /// The watermarks at which the next scans begin. All earlier messages were read or are in a plan.
+    /// The watermark at which each store's next scan begins, keyed by store id. Every message before it has
+    /// been read or is planned to be read.
     scanned: BTreeMap<NonZeroU64, Watermark>,
-    /// The channels of the stores that answered the last survey.
+    /// The stores that answered the last query, keyed by store id, with the channels that each one archives.
     answering: BTreeMap<NonZeroU64, Vec<Channels>>,
     /// The channels of the archives that do not support scans. Positions in these channels are never dropped,
     /// because such an archive would keep offering the stream as unread.
     unscanned: Vec<Channels>,
-    /// The stores that have answered in this run.
+    /// The ids of the stores that have answered since this subscription began.
     known: BTreeSet<NonZeroU64>,
-    /// The watermarks that each lagging store must copy up to, keyed by store id. A store is lagging if it
-    /// lacked a stream when the cursor dropped that stream.
+    /// The watermarks that each lagging store must reach in copying the other stores, keyed by the lagging
+    /// store's id. A store is lagging if it lacked a stream when the cursor dropped that stream's position.
     ///
     /// Each value is a snapshot of `saved` from when the store last fell behind. Once the store has copied
-    /// another store up to the watermark in the snapshot, its blind time is lowered to that of the other
-    /// store.
+    /// another store up to the watermark in the snapshot, it knows as much as that store about which messages
+    /// were read. Its time in `saved` is then lowered to that of the other store.
     owed: BTreeMap<NonZeroU64, Arc<Marks>>,
     /// How far the archives had copied each other at their last scan. Each pair holds the id of the copying
     /// store, and the watermark that it has reached in the other store.
@@ -70,22 +73,23 @@ pub(super) struct Ledger {
     streams: HashMap<StreamId, Ends>,
     horizon_ms: u64,
     history_ms: u64,
-    /// Whether an archive has too many streams to list them all. The ledger then drops positions as early as
-    /// possible, because a later run would not learn that a watermark covers them.
+    /// Whether an archive has too many streams to list them all. If so, the ledger drops positions as early
+    /// as possible, because a later run of the program would not learn that a watermark covers them.
     is_crowded: bool,
-    /// The earliest clock reading among the archives of the last survey, in ms since 1970.
+    /// The earliest clock reading among the archives that answered the last query, in ms since 1970.
     now_ms: u64,
 }
 
-/// Where one stream ends in each store, as of that store's scanned watermark. Also holds the time of the
-/// stream's newest message.
+/// The last sequence of one stream in each store, as of the watermark that the store's scan has reached. Also
+/// holds the time of the stream's newest message.
 #[derive(Debug, Default)]
 struct Ends {
     stores: Vec<(NonZeroU64, Sequence)>,
     time_ms: u64,
 }
 
-/// The watermarks and stream ends that a survey reported. The ledger applies them when the plan is adopted.
+/// The watermarks that the archives reported, and where each stream ended at those watermarks. The ledger
+/// applies them only if the plan based on these answers is adopted.
 #[derive(Debug, Default)]
 pub(super) struct Advance {
     watermarks: Vec<Watermark>,
@@ -93,20 +97,21 @@ pub(super) struct Advance {
     ends: Vec<(StreamId, NonZeroU64, Sequence, u64)>,
 }
 
-/// The old messages that the subscription may or may not have read. Only an absent archive could tell.
+/// A period for which it is unknown which messages the subscription has read. Only an archive that is
+/// currently absent could tell.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Doubt {
-    /// The time of the newest message in doubt, in ms since 1970, or zero if there is none.
+    /// The end of the period in ms since 1970, or zero if there is no such period.
     pub(super) until_ms: u64,
     pub(super) outlook: Outlook,
 }
 
-/// The prospect that an absent archive comes back. It matters if only that archive knows which messages the
+/// How likely an absent archive is to come back. This matters if only that archive knows which messages the
 /// subscription has read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outlook {
-    /// The archive's watermark is unusable: its store was restored from a backup, or its node runs a release
-    /// without scans.
+    /// The cursor's watermark for the archive can no longer be used. Either its store was restored from a
+    /// backup, or its node runs a release that does not support scans.
     #[default]
     Lost,
     /// The archive is not in the member table.
@@ -125,7 +130,8 @@ impl Ledger {
         }
     }
 
-    /// Records which archives answered a survey, and which no longer recognize their watermark.
+    /// Records which archives have answered. Discards the watermark of any archive that could not resume its
+    /// scan from it.
     pub(super) fn review(&mut self, survey: &Survey) {
         self.answering.clear();
         for page in survey.pages() {
@@ -176,10 +182,10 @@ impl Ledger {
         advance
     }
 
-    /// Moves the start of the next scans to the watermarks in `advance`. Also records where each stream ends,
-    /// but only if `has_position` returns `true` for the stream.
+    /// Makes the archives' next scans start at the watermarks in `advance`. Also records where each stream
+    /// ends, if `has_position` returns `true` for the stream.
     ///
-    /// Call this only when every message of the survey has been read or is in a plan.
+    /// Call this only when every message that the archives listed has been read or is planned to be read.
     pub(super) fn adopt(&mut self, advance: Advance, has_position: impl Fn(&StreamId) -> bool) {
         self.copies = advance.copies;
         for watermark in advance.watermarks {
@@ -197,10 +203,11 @@ impl Ledger {
         }
     }
 
-    /// Saves the scanned watermarks for the cursor, and returns the positions that they make redundant.
+    /// Saves the watermarks that the scans have reached, and returns the stream positions that the cursor no
+    /// longer needs.
     ///
-    /// Call only when all plans have been read. No position is dropped while at most `named_max` streams are
-    /// tracked. `now_ms` is this node's clock.
+    /// Call this only when all planned messages have been read. No position is dropped unless more than
+    /// `named_max` streams are tracked. `now_ms` is this node's clock.
     pub(super) fn commit(
         &mut self,
         position: impl Fn(&StreamId) -> Option<Sequence>,
@@ -306,8 +313,8 @@ impl Ledger {
         }
     }
 
-    /// Raises the horizon to at least `time_ms`. Call this after dropping positions that a watermark may not
-    /// cover.
+    /// Records that the cursor may have dropped the positions of streams as recent as `time_ms`. Call this
+    /// after dropping positions that a watermark may not cover.
     pub(super) fn raise_horizon(&mut self, time_ms: u64) {
         self.horizon_ms = self.horizon_ms.max(time_ms);
     }
@@ -332,7 +339,7 @@ impl Ledger {
         &self.known
     }
 
-    /// Returns the streams that an archive has scanned and that still have a position.
+    /// Returns the streams that appeared in an archive's scan and whose positions the cursor still keeps.
     pub(super) fn streams(&self) -> impl ExactSizeIterator<Item = &StreamId> {
         self.streams.keys()
     }

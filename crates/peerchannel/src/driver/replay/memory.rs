@@ -1,4 +1,5 @@
-//! The core's retention as a [`Log`], so that memory is replayed like an archive.
+//! Implements [`Log`] for the batches that the core retains in memory, so that they can be replayed like an
+//! archive.
 
 use std::sync::Arc;
 
@@ -12,18 +13,18 @@ use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
 use crate::platform::wall_ms;
 
-/// Maximum number of entries read while holding the core's lock. Reading them takes well under a millisecond
-/// (a guess).
+/// Maximum number of entries to read each time the core's lock is taken. Reading them takes well under a
+/// millisecond (a guess).
 const PAGE_ENTRIES: usize = 256;
 
-/// Size in bytes at which a page of values ends, as in the store.
+/// Number of bytes of latest values after which one read stops. The message store uses the same limit.
 const PAGE_BYTES: usize = 512 << 10;
 
 pub(super) struct Memory<'a>(pub(super) &'a SharedCore, pub(super) &'a Host);
 
 impl Memory<'_> {
-    /// Returns the batch that contains `sequence`, or else the next one, from retention or the outbox's
-    /// offers.
+    /// Returns the batch that contains `sequence`, or else the next batch of the stream. Searches both the
+    /// core's retention and the batches that the outbox offers to archives.
     fn next_batch(&self, stream: &StreamId, sequence: Sequence) -> Option<Arc<Batch>> {
         self.0.with_offers(|core, offers| {
             let batches =

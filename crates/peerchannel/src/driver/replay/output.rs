@@ -1,4 +1,5 @@
-//! Delivers a replay's items to its subscription, and shares session slots (*turns*) with other replays.
+//! Delivers a replay's items to its subscription. Also makes this node's replays take turns, because only a
+//! few may have sessions open at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ const TURN_MAX: Duration = Duration::from_secs(2);
 
 /// The destination of replayed items.
 pub(super) enum Target {
-    /// The prelude, which is read before the live queue.
+    /// The channel for history, which the subscription reads before its live queue.
     Prelude(Arc<PreludeSender<Incoming>>),
     /// The queue of a running subscription. Items are marked as history only if the subscription requested
     /// history.
@@ -135,8 +136,8 @@ impl Output {
         }
     }
 
-    /// Waits until the reader has capacity, and returns whether the replay may keep the turn that it took at
-    /// `began`. If not, the caller must close its sessions.
+    /// Waits until the reader has capacity, and returns whether the replay may keep its permit to open
+    /// sessions. If not, the caller must close its sessions. `began` is when the replay acquired the permit.
     pub(super) async fn keeps_turn(&mut self, began: Instant) -> bool {
         let stalled_since = Instant::now();
         loop {

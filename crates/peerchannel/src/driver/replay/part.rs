@@ -20,7 +20,8 @@ pub(super) struct Part {
     pub(super) floor_ms: Option<u64>,
     /// Messages after this sequence are not marked as history.
     pub(super) live_after: Option<Sequence>,
-    /// Whether the next message is in a hole, which live delivery will not fill.
+    /// Whether live delivery has skipped the next message, so that the stream cannot continue without
+    /// catch-up.
     pub(super) is_blocked: bool,
     pub(super) damage: Damage,
 }
@@ -86,7 +87,8 @@ impl Part {
     }
 }
 
-/// Removes a source's doubtful ranges from its offer wherever another source has the messages intact.
+/// Makes the replay prefer intact copies. If a source reports a range as possibly incomplete and another
+/// source has it intact, removes the range from the first source's offer.
 pub(super) fn prefer_certain(offers: &mut [Offer]) {
     if offers.iter().any(|offer| offer.doubtful.first().is_some()) {
         let certain: SequenceSet = offers

@@ -1,8 +1,10 @@
-//! Decides from the sources' listings where to start reading a stream that has no position. No I/O.
+//! Decides where to start reading a stream that is missing from the cursor, based on the sources' listings.
+//! No I/O.
 //!
-//! Watermarks show which messages were read. Any other message is skipped only if its publisher's clock and
-//! every archive's clock date it before the subscription, and no archive has received it live since the
-//! subscription began.
+//! The archives' watermarks show which messages were already read. Any other message is skipped only if both
+//! of these hold:
+//! * The clocks of its publisher and of every archive date it before the subscription began.
+//! * No archive has received it live since the subscription began.
 
 use std::collections::HashMap;
 
@@ -93,7 +95,7 @@ pub(super) fn covered(offers: &[Offer], is_compacted: bool) -> Sequence {
 }
 
 /// Returns whether an archive is unable to tell how far the subscription has read a stream. That happens if
-/// the archive has expired messages of the stream, and no longer knows the stream's position at the
+/// the archive has expired messages of the stream and no longer knows where the stream ended at the cursor's
 /// watermark.
 pub(super) fn is_forgotten(offer: &Offer) -> bool {
     offer.expired > Sequence::ZERO && offer.growth.is_some_and(|growth| growth.before == Sequence::ZERO)
@@ -141,21 +143,21 @@ pub(super) fn before_start(
     offers.iter().filter_map(first).min().map(Sequence::previous)
 }
 
-/// Returns whether an archive has finished fetching the start of a stream.
+/// Returns whether some archive has finished fetching the beginning of a stream.
 ///
-/// The fetch counts as finished unless the archive stored the stream's first message recently, that is,
-/// within the last `Scan::age_ms`.
+/// An archive may still be fetching if it stored its earliest message of the stream recently, that is, within
+/// the last `Scan::age_ms`.
 pub(super) fn has_settled(offers: &[Offer], survey: &Survey) -> bool {
     let is_settled =
         |offer: &Offer| offer.growth.is_none_or(|growth| growth.stored_since != offer.held.first());
     offers.iter().any(|offer| survey.is_archive(offer.source) && is_settled(offer))
 }
 
-/// Picks the source whose listing decides which messages are the last `count`. One must be picked because
-/// each source selects its own last messages.
+/// Picks the source whose listing determines the last `count` messages. Each source selects its own last
+/// messages, so the listings may disagree.
 ///
-/// Returns the source's index and the time of its oldest selected message. The index is `None` if no source
-/// has `count` messages.
+/// Returns the source's index and the time of the oldest message that it selected. The index is `None` if no
+/// source has `count` messages.
 pub(super) fn choose_leader(
     streams: &HashMap<StreamId, Vec<Offer>>,
     sources: usize,
@@ -181,7 +183,7 @@ pub(super) fn choose_leader(
 }
 
 /// Returns the position just before a stream's first message in the requested history, or `None` if it has no
-/// such message. The listing of `leader` takes priority.
+/// such message. If the source with index `leader` lists the stream, only that listing is used.
 pub(super) fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> Option<Sequence> {
     if let Some(offer) = offers.iter().find(|offer| Some(offer.source) == leader) {
         return Some(offer.start.map_or(offer.end(), |(first, _)| first.previous()));
@@ -212,7 +214,8 @@ pub(super) fn expired(offers: &[Offer], survey: &Survey) -> Sequence {
     stored.map(|offer| offer.expired).min().filter(|_| !survey.has_silent_archive()).unwrap_or_default()
 }
 
-/// Returns whether every archive's offer of a stream comes from a scan, not from a plain listing.
+/// Returns whether all archives that list a stream did so in reply to a scan. Unlike a plain listing, a scan
+/// reports how the stream has grown.
 pub(super) fn has_scans(offers: &[Offer], survey: &Survey) -> bool {
     offers.iter().all(|offer| offer.growth.is_some() || !survey.is_archive(offer.source))
 }

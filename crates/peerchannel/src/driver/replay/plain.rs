@@ -15,16 +15,17 @@ use super::survey::{Offer, Survey};
 #[derive(Debug)]
 pub(super) struct Plain {
     began_ms: u64,
-    /// The time from which streams without a position are read, in ms since 1970.
+    /// The time from which catch-up reads a stream whose position is unknown, in ms since 1970.
     floor_ms: u64,
     /// The streams in which catch-up may still be skipping batches older than `floor_ms`.
     approaching: HashSet<StreamId>,
-    /// The streams whose hole is known to contain new messages, not history. The evidence is that an archive
-    /// received the hole's first message live after the subscription began. Only one scan reports this, so it
-    /// must be remembered.
+    /// The streams whose missing messages are known to be newer than the subscription.
+    ///
+    /// The evidence is that an archive received the first missing message live after the subscription began.
+    /// Only one scan reports this, so the result must be remembered.
     dated: HashSet<StreamId>,
-    /// The core's stream positions when the subscription began, if known. The core's later positions are not
-    /// used, because it may have skipped messages of unknown age to reach them.
+    /// The core's position in each stream when the subscription began, if known. Later positions are not
+    /// used, because the core may have reached them by skipping messages of unknown age.
     start: Cut,
 }
 
@@ -59,10 +60,10 @@ impl Plain {
         Some((if is_whole { Sequence::ZERO } else { start }.max(known.unwrap_or_default()), None))
     }
 
-    /// Returns the position after skipping the part of a hole that is older than the subscription.
+    /// Returns a stream's position after skipping the missing messages that are older than the subscription.
     ///
-    /// This applies to a stream that has delivered no message yet. The hole of such a stream may be history:
-    /// if the neighbors learned of old messages late, the core mistakes them for new ones.
+    /// This applies to a stream that has delivered no message yet. Its missing messages may be history,
+    /// because the core mistakes old messages for new ones if its neighbors learned of them late.
     pub(super) fn skip_history(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
@@ -119,10 +120,11 @@ impl Plain {
         age_ms.saturating_sub(self.floor_ms.saturating_sub(self.began_ms))
     }
 
-    /// Raises `floor_ms` past `forgotten_ms`. Returns the new floor if it changed.
+    /// Moves `floor_ms`, the time from which catch-up reads, past `forgotten_ms`. Returns the new time if it
+    /// changed.
     ///
     /// The gate has evicted the positions of streams that were last active at or before `forgotten_ms`.
-    /// Without a higher floor, catch-up would deliver those streams again.
+    /// Catch-up must start later than that, or it would deliver those streams again.
     pub(super) fn skip_forgotten(&mut self, forgotten_ms: u64) -> Option<u64> {
         // An archive stores a message a little after its delivery.
         let floor_ms = forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);

@@ -1,7 +1,7 @@
-//! Decides what a replay reads of each stream, and from which source. No I/O.
+//! Decides which messages of each stream a replay reads, and from which source. No I/O.
 //!
-//! The first plan turns the requested history into a position per stream and a start time. Later plans treat
-//! these as a cursor: a stream without a position is unread from that time on, unless a watermark covers it.
+//! The first plan converts the requested history into a cursor: stream positions and a start time. In later
+//! plans, a stream without a position is unread from that time on, unless a watermark covers it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -25,7 +25,7 @@ use super::survey::{Offer, Survey};
 use crate::dispatch::{Checkpoint, Purge, Standing};
 use crate::platform::millis;
 
-/// A subscription without a cursor drops positions covered by watermarks once it has more than this many.
+/// Number of positions above which a subscription without a cursor drops those that watermarks cover.
 const PLAIN_NAMED_MAX: usize = 4096;
 
 /// Minimum age of an unavailable stream before its position is dropped (a guess: partitions heal sooner).
@@ -37,7 +37,7 @@ pub(super) type Cut = HashMap<StreamId, Sequence>;
 /// The read state of one subscription's replay.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// The requested history window. `None` after the first plan, and when resuming a cursor.
+    /// The history to fetch (last N messages, or since a time). `None` once planned, or if resuming a cursor.
     window: Option<Window>,
     positions: Positions,
     ledger: Ledger,
@@ -47,20 +47,20 @@ pub(super) struct Progress {
     plain: Option<Plain>,
     predecessors: Predecessors,
     is_widened: bool,
-    /// A request for the last N messages, if no source had that many. It is kept until an archive answers.
+    /// A request for the last N messages that no source could satisfy. It is kept until an archive answers.
     unfilled: Option<Window>,
-    /// When the subscription, or the first run with its cursor, began; in ms since 1970.
+    /// When the subscription began, or the start time of the cursor that it resumes, in ms since 1970.
     began_ms: u64,
     /// Whether an archive is expected to supply history, but none has answered yet.
     is_unsurveyed: bool,
     /// Whether `began_ms` was checked against an archive's clock.
     is_calibrated: bool,
-    /// A purge is due once more than this many positions are not covered by any watermark.
+    /// Limit on the positions that no watermark can replace. Above it, unavailable streams are dropped.
     purge_above: usize,
 }
 
 impl Progress {
-    /// Creates the state for a channel or pattern `name`. A resumed cursor skips messages from `silent`.
+    /// Creates the state for the channel or pattern `name`. A resumed cursor skips the publisher `silent`.
     pub(super) fn new(name: ChannelName, history: History, now_ms: u64, silent: Option<NodeId>) -> Self {
         let new = Cursor { channel: name, since_ms: now_ms, positions: BTreeMap::new() };
         let (window, cursor) = match history {
@@ -107,7 +107,7 @@ impl Progress {
         }
     }
 
-    /// Builds the parameters of the next survey. `age_ms` is the subscription's age.
+    /// Builds the next query for the sources' stream listings. `age_ms` is the subscription's age.
     pub(super) fn inquiry(&self, channels: &Channels, recall: Recall, age_ms: u64) -> Inquiry {
         Inquiry {
             query: ReplayQuery { window: self.window(), ..ReplayQuery::new(channels.clone()) },
@@ -126,17 +126,17 @@ impl Progress {
         self.window.or(self.unfilled).unwrap_or(Window::Since(self.unread_since_ms()))
     }
 
-    /// Returns the request for members' memory. It asks for the recent messages that an archive may lack.
+    /// Returns which messages to request from members' memory: the recent ones, which an archive may lack.
     pub(super) fn recent(&self) -> Recall {
         Recall::Recent(self.window.unwrap_or(Window::Since(self.live_since_ms())))
     }
 
-    /// Returns the time from which streams without a position are unread.
+    /// Returns the time from which messages count as unread in a stream that has no position.
     const fn unread_since_ms(&self) -> u64 {
         self.positions.cursor().since_ms.saturating_sub(CLOCKS_DIFFER_MS)
     }
 
-    /// Returns the time after which a stream without a position is unread, whatever the watermarks show.
+    /// Returns the time after which a stream with no position is unread, even if a watermark covers it.
     pub(super) fn live_since_ms(&self) -> u64 {
         self.unread_since_ms().max(self.ledger.horizon_ms())
     }
@@ -197,23 +197,24 @@ impl Progress {
         stream.epoch.get() > self.horizon_ms() || self.position(stream).is_some()
     }
 
-    /// Returns whether a stream's position may have been dropped, and is not being looked up yet.
+    /// Returns whether the cursor may have dropped a stream's position and no lookup for it is pending.
     pub(super) fn needs_lookup(&self, stream: &StreamId) -> bool {
         !self.can_place(stream) && !self.predecessors.contains(stream)
     }
 
-    /// Whether the last plan left a stream unfinished, or another stream waits for it.
+    /// Returns whether a stream has planned messages left, or a later run of its outbox is waiting for it.
     pub(super) fn is_pending(&self, stream: &StreamId) -> bool {
         self.is_unfinished(stream) || self.predecessors.contains(stream)
     }
 
-    /// Records the results of a survey's lookups, then drops all but the unfinished streams from the survey.
+    /// Records the read positions found in `survey`, then keeps only its streams with planned messages left.
     pub(super) fn limit_to_unfinished(&mut self, survey: &mut Survey) {
         self.predecessors.note_lookups(survey, &self.positions);
         survey.streams.retain(|stream, _| self.is_unfinished(stream));
     }
 
-    /// Returns a batch's predecessor if it must be read first. Later surveys then look up that predecessor.
+    /// Returns the last message of the previous run of a batch's outbox, if that message must be read first.
+    /// Later queries then ask the archives about that run.
     pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
         let predecessor = logged.batch.follows()?;
         let stream = &predecessor.stream;
@@ -252,8 +253,8 @@ impl Progress {
         self.positions.unfinished()
     }
 
-    /// Records a survey before a plan is drafted from it. `now_ms` is this node's clock. If this changes the
-    /// [`window`](Self::window), the survey must be repeated.
+    /// Records the sources' answers before a plan is drafted. `now_ms` is this node's clock. If this changes
+    /// the [range of history](Self::window) to request, the caller must query the sources again.
     pub(super) fn review(&mut self, survey: &Survey, now_ms: u64) {
         let is_first = self.has_cursor() && self.ledger.scanned().is_empty() && !self.relies_on_archive();
         let is_expected = !survey.has_archive() && (survey.may_be_archived() || self.relies_on_archive());
@@ -272,7 +273,7 @@ impl Progress {
         self.is_calibrated = true;
     }
 
-    /// Converts the requested history to a start time, because an archive needs several pages to list it.
+    /// Converts the requested history to a start time, for an archive that lists it in several replies.
     pub(super) fn begin_backlog(&mut self, since_ms: u64) {
         if self.window.take().is_some() {
             self.positions.cursor_mut().since_ms =
@@ -283,8 +284,8 @@ impl Progress {
         }
     }
 
-    /// Raises N in a request for the last N messages by the number published since the subscription began.
-    /// These then displace no history. Returns `true`, at most once, if the caller must survey again.
+    /// Extends a request for the last N messages, so that messages published since the subscription began do
+    /// not count towards N. Returns `true`, at most once, if the caller must query the sources again.
     pub(super) fn widen(&mut self, survey: &Survey, cut: &Cut, arrivals: &Cut) -> bool {
         let Some(Window::Last(count @ 1..)) = self.window.filter(|_| !self.is_widened) else {
             return false;
@@ -297,7 +298,7 @@ impl Progress {
         self.is_widened
     }
 
-    /// Drafts the ranges to read, oldest first. Changes no state, so it can be repeated with a later survey.
+    /// Drafts the ranges to read, oldest first. Changes no state, so it can be repeated with newer listings.
     /// `arrivals` holds the positions at which live delivery to the subscription began.
     pub(super) fn draft(&self, survey: &mut Survey, cut: &Cut, arrivals: &Cut) -> Draft {
         let mut draft = Draft::of(survey, &self.ledger, self.unread_since_ms());
@@ -344,7 +345,7 @@ impl Progress {
         draft.finish(since_ms)
     }
 
-    /// Applies the positions of a draft. Returns the unread parts and the streams to add to the cursor.
+    /// Commits to a draft. Returns the ranges that remain to be read, and the streams to add to the cursor.
     pub(super) fn adopt(&mut self, draft: Draft, cut: &Cut) -> (Vec<Part>, CursorAdditions) {
         let (mut parts, since_ms, advance) = draft.into_parts();
         let is_first = self.is_open();
@@ -377,7 +378,7 @@ impl Progress {
         (parts, additions)
     }
 
-    /// Returns whether the cursor can omit a stream, because a resume would derive the same position.
+    /// Returns whether the cursor can omit a stream, because resuming would compute the same position.
     fn implies(&self, Part { stream, read, end, offers, .. }: &Part, cut: &Cut) -> bool {
         let is_new = stream.epoch.get() >= self.unread_since_ms();
         let is_covered = *read > Sequence::ZERO && placement::covered(offers, self.horizon_ms() > 0) == *read;
@@ -385,7 +386,7 @@ impl Progress {
         is_covered || (is_plausible && self.resumption().position(stream, offers) == *read)
     }
 
-    /// Returns a reader positioned at the start of the first plan.
+    /// Returns the subscription's initial cursor state, from before any planned message is read.
     pub(super) fn reader(&self, additions: &CursorAdditions) -> Reader {
         additions.reader(&self.positions)
     }
@@ -503,7 +504,7 @@ impl Progress {
         }
     }
 
-    /// Adopts a draft from [`missed`](Self::missed), and returns its unread parts.
+    /// Commits to a draft from [`missed`](Self::missed), and returns the ranges that remain to be read.
     pub(super) fn adopt_missed(&mut self, draft: Draft) -> Vec<Part> {
         let (mut parts, _, advance) = draft.into_parts();
         parts.iter().for_each(|part| self.positions.advance(&part.stream, part.read));
@@ -524,13 +525,14 @@ impl Progress {
         }
     }
 
-    /// Stops waiting for an absent archive. Skips the old messages whose read state only that archive knows.
+    /// Gives up on an absent archive, and skips the old messages whose read state only that archive knows.
     pub(super) fn give_up(&mut self, draft: &Draft) {
         let cursor = self.positions.cursor_mut();
         cursor.since_ms = cursor.since_ms.max(draft.doubt_ms().saturating_add(CLOCKS_DIFFER_MS + 1));
     }
 
-    /// Returns a checkpoint and the positions it drops. `None` if a plan is unfinished or no scan has run.
+    /// Returns a cursor update and the positions it drops, once all planned messages are read and an archive
+    /// has been scanned.
     pub(super) fn checkpoint(
         &mut self,
         now_ms: u64,
@@ -551,7 +553,7 @@ impl Progress {
         Some((checkpoint, dropped))
     }
 
-    /// Returns whether too many positions have accumulated that no watermark will replace.
+    /// Returns whether the cursor holds too many positions that no archive's watermark can replace.
     pub(super) fn wants_purge(&self) -> bool {
         self.positions.len().saturating_sub(self.ledger.streams().len()) > self.purge_above
     }

@@ -1,4 +1,4 @@
-//! A subscription's read position and planned end in each tracked stream. No I/O.
+//! Tracks how far a subscription has read each stream, and how far the current plan will read it. No I/O.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,8 +14,8 @@ pub(super) struct Positions {
     read: HashMap<StreamId, Sequence>,
     /// The sequence up to which the last plan reads each stream. The sources may have disappeared since.
     ends: HashMap<StreamId, Sequence>,
-    /// For each stream whose end is known only from a neighbor's unverified listing, the last sequence that
-    /// is proven to exist.
+    /// The last sequence that is proven to exist in a stream. A stream has an entry only if its planned end
+    /// comes from a neighbor's listing, which cannot be verified.
     certain: HashMap<StreamId, Sequence>,
 }
 
@@ -96,8 +96,8 @@ impl Positions {
         self.cursor.positions.retain(|key, read| !Cursor::is_stream(key) || !checkpoint.drops(key, *read));
     }
 
-    /// Drops the positions recorded since the subscription began, except in streams with planned messages
-    /// left.
+    /// Drops the positions recorded since the subscription began. Keeps those of streams in which planned
+    /// messages remain to be read.
     pub(super) fn drop_finished(&mut self) {
         self.read = self.unfinished().map(|(stream, read, _)| (stream.clone(), read)).collect();
         self.certain.retain(|stream, _| self.read.contains_key(stream));

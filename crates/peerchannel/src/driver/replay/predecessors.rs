@@ -1,7 +1,8 @@
-//! Tracks the earlier outbox runs that a subscription must read before it delivers a later run. No I/O.
+//! Tracks the earlier runs of an outbox that a subscription must read before it delivers a later run. No I/O.
 //!
-//! The publisher's clock may be behind, so a run is also dated relative to the batch that names it as
-//! predecessor.
+//! Each run publishes its own stream, and names the last message of the run before it (its *predecessor*).
+//! The publisher's clock may be slow, so the age of the earlier run is also estimated from the timestamp of
+//! the batch that names it.
 
 use std::collections::HashMap;
 
@@ -11,7 +12,8 @@ use super::placement;
 use super::positions::Positions;
 use super::survey::Survey;
 
-/// Maximum number of predecessors awaited at once. One lookup request can name them all.
+/// Maximum number of earlier outbox runs that a subscription waits for at once. A single request to an
+/// archive can name them all.
 const AWAITED_MAX: usize = 1024;
 
 /// The current time by this node's wall clock and monotonic clock.
@@ -24,8 +26,8 @@ pub(super) struct Now {
 }
 
 impl Now {
-    /// Returns the ms elapsed since a subscription began. For a subscription with a cursor this includes
-    /// earlier runs of the program, so the wall clock is used too.
+    /// Returns the time in ms since a subscription began. A cursor may have been created by an earlier run of
+    /// the program, so the wall clock is consulted too if `has_cursor` is set.
     pub(super) fn since(self, began_ms: u64, has_cursor: bool) -> u64 {
         self.age_ms.max(if has_cursor { self.wall_ms.saturating_sub(began_ms) } else { 0 })
     }
@@ -33,10 +35,14 @@ impl Now {
 
 #[derive(Debug, Default)]
 pub(super) struct Predecessors {
-    /// Maps each awaited stream to the subscription's start time by that publisher's clock, in ms since 1970.
+    /// The streams of the earlier outbox runs that must be read first. Each value is the time at which the
+    /// subscription began according to that stream's publisher, in ms since 1970.
     awaited: HashMap<StreamId, u64>,
-    /// The stream positions that the last checkpoint dropped from the cursor, and those looked up since. They
-    /// are kept because a stream in an archive's next page may name one of these streams as its predecessor.
+    /// The stream positions that the cursor dropped at its last checkpoint, and those obtained from archives
+    /// since.
+    ///
+    /// An archive may still list a later run of the same outbox as one of these streams. The position then
+    /// shows whether the later run must wait.
     dropped: HashMap<StreamId, Sequence>,
 }
 
@@ -44,16 +50,16 @@ impl Predecessors {
     /// Estimates when the subscription began, by the clock of the batch's publisher.
     ///
     /// The estimate assumes that the batch was just published, so it is the batch's publish time minus
-    /// `age_ms`. If the batch's stream is itself an awaited predecessor, the result is no earlier than the
-    /// estimate already stored for that stream. Without this bound, each outbox run would make the run before
-    /// it look recent.
+    /// `age_ms`. If a later outbox run is waiting for the batch's stream, the result is no earlier than the
+    /// estimate already stored for that stream. Without this bound, each run would make the run before it
+    /// look recent.
     pub(super) fn start_ms(&self, logged: &LoggedBatch, age_ms: u64) -> u64 {
         let inherited = self.awaited.get(&logged.stream).copied().unwrap_or_default();
         logged.batch.published_ms().saturating_sub(age_ms).max(inherited)
     }
 
-    /// Adds an awaited stream. At the limit, streams with a position are evicted first, because they need no
-    /// lookup.
+    /// Records that a later outbox run is waiting for `stream`. If the map is full, first evicts the streams
+    /// whose position is known, because no archive needs to be asked about them.
     pub(super) fn insert(&mut self, stream: StreamId, start_ms: u64, positions: &Positions) {
         if self.awaited.len() >= AWAITED_MAX {
             self.awaited.retain(|other, _| positions.get(other).is_none());
@@ -70,8 +76,8 @@ impl Predecessors {
         }
     }
 
-    /// Records how far each awaited stream without a position was read, according to the archives'
-    /// watermarks.
+    /// Uses the archives' watermarks to record how far the subscription has read the earlier outbox runs that
+    /// it is waiting for. Only runs without a known position are considered.
     pub(super) fn note_lookups(&mut self, survey: &Survey, positions: &Positions) {
         for stream in self.awaited.keys().filter(|stream| positions.get(stream).is_none()) {
             let covered = survey.streams.get(stream).map(|offers| placement::covered(offers, true));

@@ -1,4 +1,4 @@
-//! Reads the parts of a plan, always from the source with the most contiguous messages.
+//! Reads the message ranges of a plan, always from the source that can supply the most contiguous messages.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -23,7 +23,8 @@ use crate::types::{Gap, Incoming, Left};
 /// How a pass handles messages that no source has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Missing {
-    /// End the pass and survey again if a source supplied less than it listed. Otherwise report a gap.
+    /// If a source supplied less than it listed, stop reading and query the sources again. Otherwise report a
+    /// gap.
     Retry,
     Gap,
     /// Report a gap, even if an archive that did not answer may have the messages.
@@ -32,19 +33,19 @@ pub(super) enum Missing {
     Stop,
 }
 
-/// One read pass over the parts of a plan.
+/// One attempt to read all message ranges of a plan from the sources.
 pub(super) struct Pass<'a> {
     host: &'a Arc<Host>,
     progress: &'a mut Progress,
     output: &'a mut Output,
     verifier: Verifier,
     awaited: Awaited,
-    /// The streams that wait for their predecessor. Each value holds the predecessor, and the last sequence
-    /// of the waiting stream that this pass has skipped.
+    /// The streams that are waiting for the previous run of their outbox to be read. Each value holds the
+    /// last message of that run, and the last sequence that this pass has skipped in the waiting stream.
     deferred: HashMap<StreamId, (Position, Sequence)>,
     needs_lookup: bool,
-    /// The streams that have waited too long for their predecessor. If `Some`, all other streams keep
-    /// waiting, because a later page may contain the predecessor.
+    /// The streams that have waited too long for the previous run of their outbox. If `Some`, all other
+    /// streams keep waiting, because an archive may list that run in a later reply.
     overdue: Option<HashSet<StreamId>>,
 }
 
@@ -72,13 +73,13 @@ impl<'a> Pass<'a> {
         Self { awaited, ..self }
     }
 
-    /// Sets the streams that have waited too long for their predecessor. All other streams keep waiting,
-    /// because a later pass may find the predecessor.
+    /// Sets the streams that have waited too long for the previous run of their outbox. All other streams
+    /// keep waiting, because a later pass may find that run.
     pub(super) fn in_backlog(self, overdue: Option<HashSet<StreamId>>) -> Self {
         Self { overdue, ..self }
     }
 
-    /// Reads all parts. Returns `false` if the sources must be surveyed again.
+    /// Reads all planned ranges. Returns `false` if the caller must first ask the sources for new listings.
     pub(super) async fn read(
         &mut self,
         sources: &[Source],
@@ -134,8 +135,10 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Handles each part whose next message no source has, by reporting a gap or by ending the part there.
-    /// Returns whether any gap was reported. A gap may cover only the start of a hole.
+    /// Handles each stream whose next message is not available from any source. Either reports a gap, or
+    /// stops reading the stream at that point.
+    ///
+    /// Returns whether any gap was reported. A gap may cover only the first of the missing messages.
     async fn pass_holes(&mut self, parts: &mut [Part], missing: Missing) -> Result<bool, Left> {
         let mut gaps = Vec::new();
         for part in parts {
@@ -167,10 +170,11 @@ impl<'a> Pass<'a> {
         Ok(true)
     }
 
-    /// Returns the predecessor that a batch must wait for, if any.
+    /// Returns the last message of the previous run of a batch's outbox, if the batch must wait for that
+    /// message.
     ///
-    /// Only the publisher claims that the predecessor exists. It therefore delays no other stream, and is
-    /// never reported as a gap.
+    /// Only the publisher's claim shows that the message exists. The wait therefore delays no other stream,
+    /// and the message is never reported as a gap.
     fn awaited_predecessor(&mut self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
         let needs_lookup = self.progress.needs_lookup(&logged.batch.follows()?.stream);
         let predecessor = self.progress.await_predecessor(logged, self.output.now())?;
@@ -193,14 +197,14 @@ impl<'a> Pass<'a> {
         !self.awaited.is_empty()
     }
 
-    /// Returns whether a stream waits for a predecessor that the archives have not been asked about. The next
-    /// survey may show that the predecessor was already read.
+    /// Returns whether a stream is waiting for the previous run of its outbox, and the archives have not been
+    /// asked about that run yet. Their answer may show that the subscription has already read it.
     pub(super) const fn needs_lookup(&self) -> bool {
         self.needs_lookup
     }
 
-    /// Reads parts from one source until the reply ends or the replay must give up its turn. Returns whether
-    /// the source supplied less than it listed.
+    /// Reads ranges from one source until its reply ends, or until the replay must release its permit to open
+    /// sessions. Returns whether the source supplied less than it listed.
     async fn read_turn(
         &mut self,
         (index, source): (usize, Source),

@@ -6,7 +6,8 @@ use tokio::time::Instant;
 
 use super::read::Missing;
 
-/// Initial delay after a round that left work unfinished. It doubles up to [`BACKOFF_MAX`].
+/// Initial delay before the next catch-up round if messages or an archive's answer are still missing. The
+/// delay doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
@@ -18,8 +19,8 @@ const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// duration of a reboot (a guess). The timeout does not apply if `is_patient` is set.
 const ABANDON_AFTER: Duration = Duration::from_secs(60);
 
-/// Number of rounds without progress after which catch-up reports a gap for messages that a source lists but
-/// never sends.
+/// Number of catch-up rounds without progress after which missing messages are reported as a gap. This
+/// handles a source that lists messages but never sends them.
 const IDLE_ROUNDS_MAX: u32 = 3;
 
 /// The outcome of a catch-up round.
@@ -33,26 +34,28 @@ pub(super) struct Round {
     pub(super) has_holes: bool,
     /// Whether an archive that may have the missing messages failed to answer.
     pub(super) awaits_archive: bool,
-    /// Whether some archived channels got no answer from any of their archives.
+    /// Whether there are archived channels for which none of the archives answered.
     pub(super) lacks_archive: bool,
     /// Whether a live archive failed to answer.
     pub(super) has_silent_archive: bool,
-    /// Whether a stream waits for a predecessor that no archive was asked about yet.
+    /// Whether a stream is waiting for the previous run of its outbox, and no archive has been asked about
+    /// that run yet.
     pub(super) needs_lookup: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// Whether a hole waits indefinitely for an archive, so that the cursor never skips it.
+    /// Whether catch-up waits indefinitely for an archive that may have missing messages. The cursor then
+    /// never skips those messages.
     is_patient: bool,
     /// Whether this node was offline and no archive has answered since.
     was_offline: bool,
     waiting_since: Option<Instant>,
-    /// The last round's `Round::needs_lookup`.
+    /// The value of `Round::needs_lookup` in the previous round.
     needed_lookup: bool,
     idle_rounds: u32,
-    /// Number of consecutive rounds that filled no part of any hole, although no archive was being waited
-    /// for.
+    /// Number of consecutive rounds that recovered none of the missing messages. A round that was waiting for
+    /// an archive resets the count.
     fruitless_rounds: u32,
 }
 

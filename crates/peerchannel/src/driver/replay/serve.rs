@@ -16,25 +16,28 @@ use super::source::{LocalAnswer, SESSION_TIMEOUT};
 use crate::driver::durable::Durable;
 use crate::net::MemberStream;
 
-/// Maximum number of sessions served at once. It allows one receipt session per connection of the node, and
-/// an idle session costs little.
+/// Maximum number of sessions served at once. It is high enough for each of the node's connections to keep a
+/// session open for storage receipts. An idle session costs little.
 const SESSIONS_MAX: usize = 1024;
 
-/// Maximum number of sessions per member: enough for its concurrent replays, archive sync and receipts.
+/// Maximum number of sessions that one member may have open. It is enough for the member's concurrent
+/// replays, its archive synchronization and its storage receipts.
 const SESSIONS_PER_MEMBER_MAX: usize = 16;
 
-/// Maximum number of requests answered concurrently. Each holds a page and up to 8 MiB of positions.
+/// Maximum number of requests answered concurrently. Each one holds a buffer of reply frames and up to 8 MiB
+/// of stream positions.
 const ANSWERS_MAX: usize = 64;
 
-/// Maximum number of reply pages in progress. It bounds memory, because one page may hold a 64 MiB message.
+/// Maximum number of reply pages in progress. A page is a group of frames that this node reads and sends
+/// together. The limit bounds memory use, because one page may hold a 64 MiB message.
 ///
 /// A page counts against the limit while this node reads it from its store or memory. A page larger than
 /// [`SMALL_PAGE`] also counts while it is being sent.
 const PAGES_MAX: usize = 4;
 const SMALL_PAGE: usize = 2 << 20;
 
-/// Maximum time to wait for recent batches to be synced before answering a listing request. The requester
-/// gives up on an archive after 3 s.
+/// Maximum time that an archive waits for recent batches to reach its disk before it answers a listing
+/// request. The requester gives up on an archive after 3 s.
 const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
 struct Server {

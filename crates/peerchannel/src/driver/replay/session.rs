@@ -23,8 +23,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// link.
 const RATE_MIN: usize = 8 << 10;
 
-/// Read buffer size for replies: a full batch. The request buffer is smaller, because requests are small and
-/// a server has many sessions.
+/// Size of the read buffer for replies, which fits a full batch. The buffer for requests is smaller, because
+/// requests are small and a server has many sessions.
 const REPLY_BUFFER: usize = 64 << 10;
 const REQUEST_BUFFER: usize = 4 << 10;
 

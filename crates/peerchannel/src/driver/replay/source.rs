@@ -119,7 +119,7 @@ impl Reading {
 pub(super) struct LocalAnswer {
     host: Arc<Host>,
     tier: Tier,
-    /// Frames that precede the first page.
+    /// Frames to send at the start of the reply, before any results.
     preamble: Vec<ReplayReply>,
     // The state that produces the reply pages. `None` while a page is being built, and after a failure.
     answer: Option<Answer>,

@@ -1,7 +1,8 @@
-//! Detects when a subscription must list the latest values again. No I/O.
+//! Detects when a subscription must fetch the latest values again. No I/O.
 //!
-//! A latest-value subscription skips older messages, because its listing of values replaces them. If an
-//! archive receives such a message only after the listing, the subscription would never get its value.
+//! A subscription to latest values skips older messages, because it fetches the current value of each key
+//! instead. An archive may receive such a message only after that fetch. Without another fetch, the
+//! subscription would never get the message's value.
 
 use std::collections::HashMap;
 
@@ -13,8 +14,8 @@ use super::survey::{Offer, Survey};
 
 /// Maximum number of entries in `holes`. The map is cleared when it is full.
 ///
-/// Later surveys restore the entries of streams that still grow. In the other streams, `note_survey` detects
-/// new messages.
+/// Clearing is safe. A stream that still grows gets its entry back when an archive next lists it. In any
+/// other stream, `note_survey` detects newly stored messages without an entry.
 const HOLES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -42,7 +43,8 @@ impl Staleness {
         });
     }
 
-    /// Returns whether an archive may have filled a hole since the last survey.
+    /// Records the ranges that each archive lacks, and returns whether an archive may have filled such a
+    /// range since the last call.
     pub(super) fn note_holes(&mut self, survey: &Survey) -> bool {
         let mut is_filled = false;
         for (stream, offer, _) in scanned(survey) {

@@ -22,18 +22,20 @@ pub(crate) struct Survey {
     /// Each source, with the `End` frame of its answer if the answer was complete.
     pub(super) sources: Vec<(Source, Option<ReplayEnd>)>,
     pub(super) streams: HashMap<StreamId, Vec<Offer>>,
-    /// Whether relevant streams were dropped at a limit.
+    /// Whether streams that may matter were left out because the survey reached its size limit.
     pub(super) truncated: bool,
-    /// The frame that ended each archive's scan page, by source index. It carries the next watermark.
+    /// The final frame of each archive's scan reply, keyed by source index. It carries the watermark at which
+    /// the next scan resumes.
     pages: BTreeMap<usize, ScanEnd>,
-    /// The stores in the member table, with their channels.
+    /// The archives in the member table, keyed by store id, with the channels that each one stores.
     stores: BTreeMap<NonZeroU64, Vec<Channels>>,
     /// The channels of the archives that do not support scans.
     unscanned: Vec<Channels>,
-    /// Per source index, the watermarks up to which the source has copied other archives.
+    /// How far each source has copied other archives, keyed by source index. Each watermark is a position in
+    /// the store of one of those archives.
     copied: BTreeMap<usize, Vec<Watermark>>,
     ranges: usize,
-    /// The indices of the sources that are a custodian's memory.
+    /// The indices in `sources` of the custodians that are asked for the messages in their memory.
     custodians: Vec<usize>,
     /// Whether a custodian refused the request, because its release does not support replay sessions.
     is_refused: bool,
@@ -56,7 +58,7 @@ pub(super) struct Offer {
     pub(super) start: Option<(Sequence, u64)>,
     /// Set if the offer comes from an archive's scan.
     pub(super) growth: Option<Growth>,
-    /// Whether the source listed this stream only on request (a lookup), not in its scan page.
+    /// Whether the archive listed this stream only when asked for it by name, and not in its scan reply.
     pub(super) is_lookup: bool,
 }
 
@@ -75,8 +77,8 @@ impl Survey {
         }
     }
 
-    /// Records the frame that ends an archive's scan page. Further such frames come from lookups, and are
-    /// ignored.
+    /// Records the final frame of an archive's scan reply. Only the first such frame is kept, because later
+    /// ones answer requests for specific streams.
     pub(super) fn note_page(&mut self, source: usize, page: ScanEnd) {
         if self.is_archive(source) {
             self.pages.entry(source).or_insert(page);
@@ -172,8 +174,9 @@ impl Survey {
         });
     }
 
-    /// Removes from the survey the messages that lie beyond the archives' current scan pages. The
-    /// subscription then reads messages in the order in which the archives stored them. Streams for which
+    /// Removes the messages that the archives' scans have not reached yet.
+    ///
+    /// The subscription then reads messages in the order in which the archives stored them. Streams for which
     /// `is_exempt` returns `true` are left unchanged.
     pub(super) fn clip(&mut self, is_exempt: impl Fn(&StreamId) -> bool) {
         let partial =
@@ -191,7 +194,7 @@ impl Survey {
         });
     }
 
-    /// Returns the frame that ended a source's scan page, if the source answered completely.
+    /// Returns the final frame of a source's scan reply, if the source answered completely.
     pub(super) fn page(&self, source: usize) -> Option<&ScanEnd> {
         self.pages.get(&source).filter(|_| self.sources[source].1.is_some())
     }
@@ -200,14 +203,14 @@ impl Survey {
         self.pages.keys().filter_map(|source| self.page(*source))
     }
 
-    /// Returns the earliest time from which the archives' remaining scan pages list streams, or `None` if no
-    /// archive has more pages.
+    /// Returns the earliest time from which an archive still has streams to list, or `None` if every archive
+    /// has completed its listing.
     pub(super) fn more_since_ms(&self) -> Option<u64> {
         self.pages().filter_map(|page| page.more_since_ms).min()
     }
 
-    /// Returns whether streams are missing, because of a local limit or because an archive has lost track of
-    /// them.
+    /// Returns whether streams are missing from the survey. Either it reached its size limit, or an archive
+    /// has lost track of streams.
     pub(super) fn is_truncated(&self) -> bool {
         self.truncated || self.pages().any(|page| page.is_truncated)
     }
@@ -221,7 +224,7 @@ impl Survey {
         &self.unscanned
     }
 
-    /// Returns whether a store has answered, with a scan page or a plain listing.
+    /// Returns whether the archive with this store id has answered, whether or not it supports scans.
     pub(super) fn has_listed(&self, store: NonZeroU64) -> bool {
         self.sources.iter().any(|(_, end)| end.is_some_and(|end| end.store == Some(store)))
     }
@@ -232,8 +235,8 @@ impl Survey {
     }
 
     /// Returns how far the archives have copied each other. Each pair holds the id of the copying store, and
-    /// the watermark that it has reached in the other store. Only archives that have sent their last page are
-    /// included.
+    /// the watermark that it has reached in the other store. An archive is included only if it has no more
+    /// streams to list.
     pub(super) fn copies(&self) -> impl Iterator<Item = (NonZeroU64, Watermark)> {
         let complete = |source| self.page(source).filter(|page| page.more_since_ms.is_none());
         let copies = self
@@ -286,7 +289,7 @@ impl Survey {
         self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_none())
     }
 
-    /// Returns whether some archived channels got no answer from any of their archives.
+    /// Returns whether there are archived channels for which none of the archives answered.
     pub(super) fn lacks_archive(&self) -> bool {
         let is_covered = |channels| self.answered.iter().any(|kept| kept.covers(channels));
         !self.is_archived() && !self.unanswered.channels().all(is_covered)
@@ -318,7 +321,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns whether an archive is awaited when store 1 has answered and `silent_store` has not.
+    /// Returns whether a replay waits for a second archive that did not answer. That archive advertises the
+    /// store id `silent_store`, and the archive that did answer has the store id 1.
     fn awaits(silent_store: u64) -> bool {
         let archive = |id| Source { member: Some(NodeId::from_bytes([id; 32])), tier: Tier::Archive };
         let mut survey = Survey::new(vec![archive(1), archive(2)], |_| false);

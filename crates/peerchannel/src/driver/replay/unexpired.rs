@@ -1,7 +1,8 @@
-//! A view of an archive node's retention that hides the messages which its store has expired or purged.
+//! A view of the messages in an archive node's memory. It hides those that the node's store has expired or
+//! purged.
 //!
-//! Retention itself keeps those messages, because live repair may need them however small the store's limits
-//! are.
+//! The core still retains the hidden messages, because live repair may need them however small the store's
+//! limits are.
 
 use peerchannel_store::{Head, Log, Page, Store, StoreError, ValueKey};
 use peerchannel_wire::{

@@ -32,12 +32,13 @@ const NEIGHBORS_MAX: usize = 2;
 /// values that it already has.
 pub(super) struct Latest {
     query: ReplayQuery,
-    /// The sources from which the values were last fetched. The field `steps` holds the result of
-    /// `Output::steps` after that fetch.
+    /// The sources from which the values were last fetched. The next field, `steps`, holds the value that
+    /// `Output::steps` returned after that fetch.
     listed: Vec<Source>,
     steps: u64,
     staleness: Staleness,
-    /// The most recently fetched value, which is held back instead of being sent to the subscription.
+    /// The most recently fetched value. It is held back so that the last value of a fetch can be sent
+    /// together with the subscription's starting cursor.
     last: Vec<Incoming>,
     resumed: Option<Resumed>,
 }
@@ -98,11 +99,12 @@ impl Resumed {
 }
 
 /// A callback that returns whether a value will still arrive as an ordinary message, or `None` if its stream
-/// is unknown. A listing omits the values that will.
+/// is unknown. A fetch of the latest values skips the values for which it returns `Some(true)`.
 pub(super) type ComesLater<'a> = &'a (dyn Fn(&StreamId, Sequence) -> Option<bool> + Sync);
 
 impl Latest {
-    /// Creates the listing state, or returns `None` if the subscription did not request latest values.
+    /// Creates the state for fetching latest values, or returns `None` if the subscription did not request
+    /// them.
     pub(super) fn of(channels: &Channels, history: &mut History, resumes_latest: bool) -> Option<Self> {
         let resumed = match history {
             History::Latest => None,
@@ -162,8 +164,8 @@ impl Latest {
         }
     }
 
-    /// Lists the values again if a new archive has answered, if messages were missed, or if the listing is
-    /// [stale](Staleness).
+    /// Fetches the latest values again if they may have changed. That is the case if a new archive has
+    /// answered, if the subscription has missed messages, or if the previous fetch is [stale](Staleness).
     pub(super) async fn refresh(
         &mut self,
         host: &Arc<Host>,
@@ -244,8 +246,8 @@ impl Latest {
         }
     }
 
-    /// Sends values to `output` until the replay must give up its turn. Returns `true` if all values were
-    /// sent.
+    /// Sends values to `output` until the replay must release its permit to open sessions. Returns `true` if
+    /// all values were sent.
     async fn take_turn(
         &mut self,
         host: &Arc<Host>,
@@ -351,7 +353,7 @@ pub(crate) struct Value {
     pub(crate) logged: LoggedBatch,
 }
 
-/// A merge of the open value listings of several sources.
+/// Merges the latest values that several sources are sending, in the order of channel and key.
 struct Values {
     host: Arc<Host>,
     query: ReplayQuery,

@@ -12,11 +12,11 @@ use super::session::SessionError;
 use crate::driver::host::Host;
 use crate::platform::wall_ms;
 
-/// Maximum number of publisher records in the cache's `current` generation. When it is full, it replaces
+/// Maximum number of publisher records in the `current` map of the cache. When that map is full, it replaces
 /// `previous`.
 ///
-/// This never evicts a record that is still needed. Sources repeat the records in each page, and a page has
-/// fewer publishers than this limit.
+/// This never evicts a record that is still needed. A source sends its reply in pages, and repeats the
+/// publishers' records in each page. One page has fewer publishers than this limit.
 const GENERATION_MAX: usize = 4096;
 
 /// Verifies the batches of one replay, and caches their publishers' records.
@@ -52,9 +52,9 @@ impl Checked {
 impl Verifier {
     /// Creates a verifier for a subscription's history.
     ///
-    /// Only archives store the records of departed publishers. In a mesh without archives, the verifier
-    /// therefore accepts a single channel's batches without a record, as the core does (docs/protocol.md
-    /// section 2.6).
+    /// Only archives store the records of publishers that have left. If the mesh has no archive and the
+    /// subscription is to a single channel, the verifier therefore accepts batches without a publisher
+    /// record. The core does the same (docs/protocol.md section 2.6).
     pub(super) fn for_history(host: &Host, channels: &Channels) -> Self {
         Self {
             accepts_departed: channels.name().is_some() && !host.knows_archive(&Channels::All),
@@ -106,8 +106,8 @@ impl Verifier {
     }
 }
 
-/// Returns whether a publisher is admitted. Its certificate must have been valid when the record was seen,
-/// and must be trusted now, at least for history.
+/// Returns whether the mesh accepts a publisher's messages. The publisher's certificate must have been valid
+/// when its record was seen. This node must also still trust the certificate, at least for past messages.
 fn is_admitted(host: &Host, publisher: &PublisherRecord) -> bool {
     let Some(certification) = &host.certification else { return true };
     let seen = Duration::from_millis(publisher.seen_ms.min(wall_ms()));

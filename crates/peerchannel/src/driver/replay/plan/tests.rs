@@ -21,8 +21,8 @@ fn stream(origin: u8) -> StreamId {
     StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() }
 }
 
-/// One listed stream: source index, publisher, bounds of the held ranges, and first message in the window.
-/// Message `n` is published at `1000 * n` ms.
+/// One listed stream: the source's index, the publisher, the bounds of the held ranges, and the first message
+/// of the requested history. Message `n` is published at `1000 * n` ms.
 type Row<'a> = (usize, u8, &'a [u64], Option<u64>);
 
 fn draft(progress: &Progress, rows: &[Row<'_>], cut: &Cut) -> Draft {
