@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn buffer_overflow_extends_hole_over_dropped_messages() {
+    fn gate_treats_messages_dropped_from_its_full_buffer_as_missing() {
         let mut gate = parked();
         assert!((4..=7).all(|number| gate.admit(message(number)).is_none()));
         let standing = gate.standing(&[(stream(1), seq(7))].into());
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn message_is_delivered_even_after_a_gap_covered_it() {
+    fn message_is_delivered_even_after_it_was_reported_as_lost() {
         let mut gate =
             Gate::new(0, WallClock::custom(|| std::time::UNIX_EPOCH + std::time::Duration::from_millis(7)));
         let passed = [message(1), gap(1, 9), gap(2, 9), message(2)].map(|item| gate.admit(item));
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn possibly_read_stream_is_parked_until_its_position_is_known() {
+    fn gate_buffers_possible_duplicates_until_the_read_position_is_known() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.take_over(Vec::new(), 1);
         assert_eq!([1, 2, 3].map(|number| gate.admit(message(number))), [None, None, None]);
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_first_seen_midway_waits_for_catch_up() {
+    fn gate_waits_for_catch_up_if_an_unknown_stream_arrives_without_its_beginning() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.set_parks(true);
         gate.follow_history([stream(2)].into(), 0);
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn jump_between_history_and_live_delivery_opens_a_hole() {
+    fn gate_detects_messages_missing_between_history_and_live_delivery() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.set_parks(true);
         gate.follow_history([stream(1), stream(2)].into(), 0);
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn live_message_beyond_replayed_position_opens_a_hole() {
+    fn gate_detects_a_hole_if_a_live_message_skips_past_the_replayed_position() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.set_parks(true);
         gate.take_over(vec![(stream(1), seq(5))], 0);

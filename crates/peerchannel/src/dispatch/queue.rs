@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn queued_items_are_readable_after_sender_drop() {
+    async fn queued_items_are_readable_after_the_sender_is_dropped() {
         let (sender, receiver) = queue(limits(2, 100));
         sender.push([Item::Bytes(1)]);
         drop(sender);

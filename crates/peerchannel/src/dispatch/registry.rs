@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn first_subscription_receives_early_messages_once() {
+    async fn messages_that_arrive_before_subscribing_go_only_to_the_first_subscriber() {
         let registry = registry();
         for name in ["a", "a", "b"] {
             registry.deliver(&channel(name), &[Incoming::Lagged(1)]);
@@ -599,7 +599,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn first_event_subscription_starts_at_join() {
+    async fn only_the_first_event_subscription_receives_earlier_events() {
         let registry = registry();
         registry.event(MeshEvent::Online);
         let first = registry.events();
@@ -623,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn close_ends_current_and_future_subscriptions() {
+    fn closing_the_registry_ends_current_and_future_subscriptions() {
         let registry = registry();
         let before = registry.messages(&Channels::All, usize::MAX);
         registry.close();

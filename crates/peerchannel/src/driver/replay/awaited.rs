@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn hole_is_lost_only_if_all_absent_archives_lack_it() {
+    fn missing_message_counts_as_lost_only_if_every_absent_archive_is_known_to_lack_it() {
         assert_eq!(lost_through(&[], &[]), 9);
         assert_eq!(lost_through(&[1], &[]), 0);
         assert_eq!(lost_through(&[1], &[(1, 2, &[1]), (3, 4, &[1, 2])]), 4);

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_archive_is_awaited_after_reconnect() {
+    fn subscription_waits_for_an_absent_archive_after_the_node_reconnects() {
         let (mut schedule, now) = (Schedule::new(true), Instant::now());
         let down = Round { lacks_archive: true, awaits_archive: true, ..Round::default() };
         assert_eq!(schedule.on_round(now, down), None);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn first_predecessor_lookup_is_not_delayed_by_backoff() {
+    fn search_for_an_earlier_outbox_run_is_backed_off_only_when_repeated() {
         let (mut schedule, now) = (Schedule::new(true), Instant::now());
         let silent = Round { has_silent_archive: true, ..Round::default() };
         assert_eq!([(); 10].map(|()| schedule.on_round(now, silent))[9], Some(BACKOFF_MAX));
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn hole_waits_indefinitely_for_archive_only_if_configured() {
+    fn catch_up_stops_waiting_for_an_archive_unless_configured_to_wait_forever() {
         for (is_patient, expected) in [(true, Missing::Retry), (false, Missing::Abandon)] {
             let (mut schedule, now) = (Schedule::new(is_patient), Instant::now());
             for _ in 0..100 {

@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn archive_is_not_awaited_if_its_store_answered_as_another_node() {
+    fn replay_does_not_wait_for_an_archive_whose_store_answered_under_another_node_id() {
         assert!(!awaits(1));
         assert!(awaits(2));
         assert!(awaits(0), "an archive of release 0.2.0 names no store");

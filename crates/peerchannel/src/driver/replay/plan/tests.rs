@@ -61,12 +61,12 @@ fn last_n_messages_are_chosen_by_most_up_to_date_source() {
 }
 
 #[test]
-fn empty_history_still_reads_messages_that_the_core_has_not_received() {
+fn replay_of_zero_messages_still_fetches_those_that_the_core_has_not_received() {
     assert_eq!(plan(History::Last(0), &[(0, 1, &[1, 8], None)], &[(1, 6)]).0, [(1, 7, 8)]);
 }
 
 #[test]
-fn resuming_from_the_initial_cursor_plans_the_same_ranges() {
+fn replay_from_the_initial_cursor_selects_the_same_messages_as_the_original() {
     let rows: [Row<'_>; 3] =
         [(0, 1, &[1, 200], Some(100)), (0, 2, &[1, 50], None), (0, 3, &[300, 400], Some(300))];
     let (first, cursor) = plan(History::Since(Duration::from_secs(900)), &rows, &[]);
@@ -75,7 +75,7 @@ fn resuming_from_the_initial_cursor_plans_the_same_ranges() {
 }
 
 #[test]
-fn resumed_cursor_plans_all_unread_messages_of_every_stream() {
+fn replay_from_a_cursor_includes_the_unread_messages_of_every_stream() {
     let positions = [((stream(1).origin, stream(1).epoch), seq(3))].into();
     let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions };
     let rows: [Row<'_>; 2] = [(0, 1, &[5, 8], None), (0, 2, &[150, 200], Some(150))];
@@ -83,7 +83,7 @@ fn resumed_cursor_plans_all_unread_messages_of_every_stream() {
 }
 
 #[test]
-fn empty_history_still_reads_messages_published_since_subscribing() {
+fn replay_of_zero_messages_still_fetches_those_published_after_subscribing() {
     let progress = Progress::new(stream(0).channel, History::Last(0), NOW_MS, None);
     let (cut, arrivals) = ([(stream(1), seq(8))].into(), [(stream(1), seq(5))].into());
     let part = &progress.draft(&mut Survey::default(), &cut, &arrivals).into_parts().0[0];
@@ -105,7 +105,7 @@ fn unread_range_stays_planned_when_no_source_lists_it() {
 }
 
 #[test]
-fn stream_that_no_source_lists_is_planned_from_its_start() {
+fn replay_requests_a_stream_from_its_start_if_no_source_lists_it() {
     let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions: BTreeMap::new() };
     assert_eq!(plan(History::From(cursor), &[], &[(1, 500)]).0, [(1, 1, 500)]);
 }
@@ -153,7 +153,7 @@ fn missed(progress: &mut Progress, standing: &Standing) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn false_listing_does_not_hide_later_holes() {
+fn catch_up_still_fetches_missing_messages_after_a_source_overstates_a_stream() {
     let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(0), NOW_MS, None), Cut::new());
     let mut survey = Survey::default();
     survey.sources = vec![(Source { member: None, tier: Tier::Memory }, None)];
@@ -169,7 +169,7 @@ fn false_listing_does_not_hide_later_holes() {
 }
 
 #[test]
-fn evicting_idle_positions_keeps_unread_ranges_planned() {
+fn unread_messages_stay_in_the_plan_when_idle_streams_are_evicted() {
     let mut progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
     progress.adopt(draft(&progress, &[(0, 1, &[1, 9], Some(1))], &Cut::new()), &Cut::new());
     assert_eq!(missed(&mut progress, &Standing { forgotten_ms: NOW_MS, ..Standing::default() }), [(1, 9)]);
@@ -210,7 +210,7 @@ fn awaits_at(progress: &mut Progress, (earlier_ms, later_ms): (u64, u64), now: N
 }
 
 #[test]
-fn clock_jump_does_not_affect_waiting_for_a_predecessor() {
+fn clock_jump_does_not_change_which_outbox_runs_the_reader_waits_for() {
     for wall_ms in [0, 2 * NOW_MS] {
         let (mut progress, now) = (Progress::live(NOW_MS, Cut::new()), Now { wall_ms, age_ms: 25_000 });
         let runs = [(500_000, 510_000), (480_000, 510_000)];
@@ -226,7 +226,7 @@ fn reader_waits_only_for_recent_outbox_runs_if_publisher_clock_is_slow() {
 }
 
 #[test]
-fn wait_ends_if_predecessor_is_older_than_the_subscription() {
+fn reader_stops_waiting_for_an_outbox_run_that_predates_the_subscription() {
     let (earlier, standing) = (run(500_000), Standing::default());
     let mut progress = Progress::live(NOW_MS, [(earlier.clone(), seq(1))].into());
     assert!(awaits(&mut progress, (500_000, 510_000), NOW_MS + 25_000));
@@ -239,7 +239,7 @@ fn wait_ends_if_predecessor_is_older_than_the_subscription() {
 }
 
 #[test]
-fn old_predecessor_is_awaited_while_an_archive_is_absent() {
+fn reader_waits_for_an_old_outbox_run_while_an_archive_is_absent() {
     let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(9), NOW_MS, None), Cut::new());
     progress.adopt(draft(&progress, &[], &cut), &cut);
     let mut survey = survey(&[]);
@@ -262,13 +262,13 @@ fn plain_start(growth: Growth, start: Option<u64>, standing: &Standing, now_ms: 
 }
 
 #[test]
-fn future_timestamps_do_not_make_messages_new() {
+fn catch_up_does_not_treat_messages_as_new_because_of_future_timestamps() {
     let start = |now_ms| plain_start(Growth::default(), Some(5), &Standing::default(), now_ms);
     assert_eq!([9000, 8000].map(start), [Some(5), None]);
 }
 
 #[test]
-fn old_messages_just_fetched_by_archive_are_not_new() {
+fn catch_up_skips_old_messages_even_if_the_archive_has_just_fetched_them() {
     let mut growth = Growth::default();
     growth.stored_since = Some(seq(1));
     assert_eq!(
@@ -278,7 +278,7 @@ fn old_messages_just_fetched_by_archive_are_not_new() {
 }
 
 #[test]
-fn old_messages_in_a_hole_are_skipped_if_none_was_delivered() {
+fn catch_up_skips_old_missing_messages_only_if_the_stream_has_delivered_nothing() {
     let (read, holes) = ([(stream(1), seq(2))].into(), [(stream(1), seq(9))].into());
     let mut standing = Standing { read, holes, ..Standing::default() };
     assert_eq!(plain_start(Growth::default(), Some(5), &standing, 9000), Some(3));
@@ -287,7 +287,7 @@ fn old_messages_in_a_hole_are_skipped_if_none_was_delivered() {
 }
 
 #[test]
-fn missing_messages_archived_before_subscribing_are_skipped() {
+fn catch_up_skips_messages_that_were_archived_before_the_subscription_began() {
     let (read, holes) = ([(stream(1), seq(3))].into(), [(stream(1), seq(6))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
     let unread = |through_ms| {
@@ -305,7 +305,7 @@ fn missing_messages_archived_before_subscribing_are_skipped() {
 }
 
 #[test]
-fn missing_new_message_is_still_fetched_after_a_clock_jump() {
+fn catch_up_still_fetches_a_missed_message_after_the_clocks_jump_ahead() {
     let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(1))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
     let mut progress = Progress::live(30_000, Cut::new());
@@ -327,7 +327,7 @@ fn missing_new_message_is_still_fetched_after_a_clock_jump() {
 }
 
 #[test]
-fn first_messages_are_not_skipped_if_archive_lacks_them() {
+fn catch_up_does_not_skip_the_start_of_a_stream_that_the_archive_lacks() {
     let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(9))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
     let (mut progress, mut survey) = (Progress::live(500, Cut::new()), survey(&[]));
@@ -362,7 +362,7 @@ fn compacted() -> Progress {
 }
 
 #[test]
-fn predecessor_dropped_from_cursor_is_awaited_only_if_unread() {
+fn reader_waits_for_an_outbox_run_missing_from_its_cursor_only_if_it_is_unread() {
     for (before, is_unread) in [(seq(1), false), (Sequence::ZERO, true)] {
         let mut progress = compacted();
         assert!(awaits(&mut progress, (500_000, 900_000), NOW_MS));
