@@ -1,4 +1,5 @@
-//! Tracks whether the neighbors have completely listed their retained messages for one history request.
+//! Tracks whether the answers to one history request are complete. Each neighbor answers with a list of its
+//! retained messages, but a list may be truncated or may never arrive.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ pub(crate) struct Coverage {
     custodian_answered: bool,
     custodian_lost: bool,
     any_custodian_answered: bool,
-    /// The neighbors that sent a truncated list of retained messages, which may omit unread ones. `None`
+    /// The neighbors whose list of retained messages was truncated, and so may omit unread messages. `None`
     /// stands for this node's own list.
     truncated: BTreeSet<Option<LinkId>>,
     overflowed: bool,
@@ -26,7 +27,7 @@ impl Coverage {
         self.any_custodian_answered
     }
 
-    /// Records an answer from a custodian that was already in the mesh.
+    /// Records an answer from an established custodian, meaning one that has not just joined the mesh.
     pub(super) const fn note_custodian_answer(&mut self) {
         self.custodian_answered = true;
     }
@@ -42,9 +43,10 @@ impl Coverage {
         self.truncated.insert(of);
     }
 
-    /// Stops treating a neighbor's list of retained messages as truncated. Called when the subscriber has
-    /// already read all listed messages of one stream. The subscriber has then also read the older entries
-    /// that the list omits.
+    /// Stops treating a neighbor's list of retained messages as truncated.
+    ///
+    /// Called if the list includes a range that the subscriber has already read. The omitted entries are
+    /// older than that range, so the subscriber has read them too.
     pub(super) fn note_read_stream(&mut self, of: Option<LinkId>) {
         self.truncated.remove(&of);
     }

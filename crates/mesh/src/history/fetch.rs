@@ -27,19 +27,19 @@ pub(crate) type Key = (NodeId, Epoch);
 /// Maximum number of streams per history (a guess). Neighbors could otherwise list any number.
 const PARTS_MAX: usize = 4096;
 
-/// Maximum number of keyed values that one `Wanted::Latest` request fetches. This is twice as many as a
-/// neighbor running this release lists.
+/// Maximum number of keyed values that one `Wanted::Latest` request fetches. A neighbor running this release
+/// lists at most half as many.
 const VALUES_MAX: u64 = 16_384;
 
 /// Maximum number of ranges per pull.
 const PULL_RANGES_MAX: usize = 32;
 
-/// Maximum number of latest values per pull. Each value takes one range, and an answer can defer at most this
-/// many ranges.
+/// Maximum number of keyed values per pull. Each value takes one range, and the limit equals the number of
+/// ranges that a neighbor can defer in its answer.
 const PULL_VALUES_MAX: usize = 128;
 
-/// Maximum number of streams unknown to all neighbors that a cursor keeps. Such streams have usually ended,
-/// and must not crowd out active streams.
+/// Maximum number of cursor positions kept for streams that no neighbor knows. Such streams have usually
+/// ended, and must not crowd out active streams.
 const UNKNOWN_KEPT_MAX: usize = CURSOR_STREAMS_MAX / 4;
 
 /// The requested part of a channel's history.
@@ -75,7 +75,7 @@ pub(crate) struct Pulling {
 }
 
 impl Pulling {
-    /// Removes spans from the awaited ranges.
+    /// Stops waiting for the given sequence ranges of a stream.
     fn remove_awaited(&mut self, key: Key, spans: &[Span]) {
         let rest = |(other, awaited): (Key, Span)| {
             let rest = if other == key { without(&[awaited], spans) } else { vec![awaited] };
@@ -90,7 +90,7 @@ impl Pulling {
     }
 }
 
-/// A history that is being gathered.
+/// The state of one history request in progress.
 #[derive(Debug)]
 pub(crate) struct Fetch {
     pub(super) channel: ChannelName,
@@ -105,14 +105,14 @@ pub(crate) struct Fetch {
     pub(super) pulled_bytes: usize,
     /// Memory limit in bytes. Above it, the oldest batches are evicted.
     bytes_max: usize,
-    /// Publish time up to which batches were evicted, in ms since 1970.
+    /// Publish time of the newest evicted batch, in ms since 1970.
     evicted_through_ms: u64,
     /// Number of keyed values that a `Wanted::Latest` request has to fetch.
     values: u64,
     /// Neighbors with an outstanding list request, and the deadline of each.
     pub(super) asked: BTreeMap<LinkId, Time>,
     pub(super) listing: Listing,
-    /// Whether one list of retained ranges already covers the request, so that no further list is needed.
+    /// Whether one node's list of retained messages covers the request, so no further list is needed.
     pub(super) enough: bool,
     unlisted_wanted: bool,
     pub(super) coverage: Coverage,
@@ -120,7 +120,7 @@ pub(crate) struct Fetch {
     /// with echo disabled, because live delivery then omits this node's messages too.
     excluded_origin: Option<NodeId>,
     pub(super) pulling: Option<Pulling>,
-    /// Consecutive empty answers per neighbor. At `IDLE_MAX`, the neighbor is skipped.
+    /// Consecutive fruitless pulls per neighbor. At `IDLE_MAX`, the neighbor is skipped.
     idle: BTreeMap<LinkId, u32>,
     pub(super) backoff_until: Time,
 }
@@ -207,8 +207,7 @@ impl Fetch {
             && self.parts.is_empty()
     }
 
-    /// Returns whether the history may be incomplete without a reported gap, because neighbors did not
-    /// answer.
+    /// Returns whether the history may silently lack messages because neighbors did not answer.
     pub(super) fn is_unanswered(&self, others_exist: bool) -> bool {
         let unheard = self.listing == Listing::Asked || (self.listing == Listing::Unasked && others_exist);
         let unlisted = (unheard || !self.asked.is_empty() || self.coverage.lost_all_custodians())
@@ -276,8 +275,7 @@ impl Fetch {
         self.enough |= matches!(self.wanted, Wanted::Last(count) if listed >= u64::from(count));
     }
 
-    /// Marks individual messages of a stream as wanted, up to the stream's position at the start of the
-    /// fetch.
+    /// Marks keyed values of a stream as wanted, except those after the stream's position at fetch start.
     fn want_values(&mut self, neighbor: Option<LinkId>, key: Key, mut named: Vec<Span>) {
         let cut = self.cut.get(&key).copied();
         named.retain(|(first, _)| cut.is_none_or(|cut| *first <= cut));
@@ -322,9 +320,8 @@ impl Fetch {
         }
     }
 
-    /// Marks the last messages of known streams as wanted if no neighbor has listed those streams. A neighbor
-    /// may have skipped such a stream, and can fetch it on demand. Runs once per fetch, and returns whether
-    /// there are such streams.
+    /// Marks the last messages of each stream as wanted if no neighbor has listed the stream. A neighbor may
+    /// have skipped it, and can fetch it on demand. Runs once per fetch. Returns whether any was marked.
     pub(super) fn want_unlisted(&mut self) -> bool {
         let Wanted::Last(count) = self.wanted else { return false };
         if self.enough || std::mem::replace(&mut self.unlisted_wanted, true) {
@@ -380,8 +377,8 @@ impl Fetch {
         while (self.bytes > self.bytes_max || self.evicted_through_ms > 0) && self.evict_oldest() {}
     }
 
-    /// Evicts the oldest batch and returns `true` if the memory limit is exceeded. Also does so if a newer
-    /// batch was already evicted, because the history would otherwise have a hole.
+    /// Evicts the oldest batch if the memory limit is exceeded, or if a newer batch is already evicted and
+    /// the history would have a hole. Returns whether a batch was evicted.
     fn evict_oldest(&mut self) -> bool {
         // Clamp publish times, so that a future-dated message cannot cause others to be evicted.
         let latest = self.began.map_or(u64::MAX, |(_, wall_ms)| wall_ms.saturating_add(CLOCKS_DIFFER_MS));
@@ -412,8 +409,8 @@ impl Fetch {
 
     // ---- pulling -----------------------------------------------------------
 
-    /// Starts a pull from a neighbor and returns its ranges. Returns none if the neighbor has refused all
-    /// missing ranges.
+    /// Starts a pull from a neighbor and returns the ranges to request. The result is empty if the neighbor
+    /// has refused all missing ranges.
     pub(super) fn pull(&mut self, link: LinkId, until: Time) -> Vec<StreamRange> {
         if self.idle.get(&link).is_some_and(|times| *times >= IDLE_MAX) {
             return Vec::new();
@@ -439,7 +436,7 @@ impl Fetch {
         })
     }
 
-    /// Records ranges that the neighbor refused in answer to a pull, or deferred if `reason` is `None`.
+    /// Records that the neighbor refused these ranges of a pull, or deferred them if `reason` is `None`.
     pub(super) fn refuse(&mut self, ranges: &[StreamRange], reason: Option<GapReason>) {
         let Some(pulling) = &mut self.pulling else { return };
         for range in ranges {
@@ -459,8 +456,8 @@ impl Fetch {
         }
     }
 
-    /// Resets each neighbor's count of empty answers, so that a fetch that must report every gap retries busy
-    /// or silent neighbors. Returns whether any count was reset.
+    /// Resets each neighbor's count of empty answers, so that busy or silent neighbors are retried. Applies
+    /// only if the fetch must report every gap. Returns whether any count was reset.
     pub(super) fn reset_idle_counts(&mut self) -> bool {
         self.is_exhaustive() && !std::mem::take(&mut self.idle).is_empty()
     }
@@ -476,7 +473,7 @@ impl Fetch {
 
     // ---- assembling the result ---------------------------------------------
 
-    /// Omits from the history each stream that live delivery covers from its first message.
+    /// Removes a stream from the history if all its messages will be delivered live.
     pub(super) fn exclude_live_streams(&mut self, comes_live: impl Fn(&StreamId) -> bool) {
         let keys: Vec<Key> = self.parts.keys().filter(|key| !self.cut.contains_key(key)).copied().collect();
         for key in keys {
@@ -587,8 +584,8 @@ impl Fetch {
     }
 }
 
-/// Returns a stream's read position in a cursor. For a stream that the cursor does not list, returns zero if
-/// its origin joined after the cursor was made, and otherwise `None`.
+/// Returns a stream's read position in a cursor. If the cursor does not list the stream, returns zero if the
+/// publisher joined after the cursor was made, and otherwise `None`.
 fn read_through(cursor: &Cursor, key: Key) -> Option<Sequence> {
     let joined_later = key.1.get() >= cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS);
     cursor.positions.get(&key).copied().or(joined_later.then_some(Sequence::ZERO))

@@ -35,8 +35,8 @@ use crate::time::Time;
 /// Timeout for a neighbor to list the message ranges that it retains (a guess: a few round trips).
 const LIST_WAIT: Duration = Duration::from_secs(1);
 
-/// Timeout for a neighbor to list the message ranges that it retains. Applies to fetches that must report
-/// every missing message as a gap. Within this time, a stalled neighbor either recovers or loses its link.
+/// Timeout for a neighbor to list its retained messages, if the fetch must report every missing message as a
+/// gap. The timeout is long enough for a stalled neighbor to either recover or lose its link.
 const LIST_WAIT_EXHAUSTIVE: Duration = Duration::from_secs(10);
 
 /// Maximum time that a new fetch waits for more neighbors to connect (a guess). Applies while this node is
@@ -47,15 +47,17 @@ const SETTLING: Duration = Duration::from_secs(1);
 /// period.
 const DISCOVERY: Duration = Duration::from_secs(5);
 
-/// Poll interval while a fetch waits for more neighbors to connect, or for a local message to be signed.
+/// Polling interval of a waiting fetch. A fetch may wait for more neighbors to connect, or for one of this
+/// node's messages to be signed.
 const SETTLING_POLL: Duration = Duration::from_millis(50);
 
 /// Timeout for a pull that makes no progress. A guess: long enough to transfer a 1 MiB message at 2 Mbit/s.
 const PULL_WAIT: Duration = Duration::from_secs(5);
 
-/// Maximum extension of a fetch's deadline beyond `repair_limit`. The deadline is extended while data keeps
-/// arriving at `min_rate`, and live messages wait meanwhile. The value is a guess: enough to transfer the
-/// default retention at 2 Mbit/s.
+/// Maximum time by which a fetch may overrun `repair_limit`.
+///
+/// A fetch gets extra time as long as data arrives at `min_rate`, and live messages wait meanwhile. The value
+/// is a guess: enough to transfer the default retention at 2 Mbit/s.
 const EXTRA_TIME_MAX: Duration = Duration::from_secs(270);
 
 /// Delay before the next pull after a neighbor postponed all requested ranges instead of sending them.
@@ -115,7 +117,8 @@ impl Histories {
         env.cx.timers.cancel(&Timer::History(token));
     }
 
-    /// Starts all pending requests. Called once the baseline is known, before anything is delivered.
+    /// Starts all pending history requests. Called as soon as this node knows its baseline, before any
+    /// message is delivered.
     pub(crate) fn begin_histories(&mut self, env: &mut Env<'_>, now: Time) {
         self.complete_since_ms = env.cx.wall_ms(now);
         let tokens: Vec<u64> = self.fetches.keys().copied().collect();
@@ -150,7 +153,7 @@ impl Histories {
         self.advance_fetch(env, now, token);
     }
 
-    /// Asks a neighbor to list the message ranges that it retains, once for each open history request.
+    /// Asks a neighbor for a list of its retained messages, once for each open history request.
     pub(crate) fn request_lists(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let tokens: Vec<u64> = self.fetches.keys().copied().collect();
         for token in tokens {
@@ -292,12 +295,14 @@ impl Histories {
         (alone || fetch.needs_a_list()).then(|| now + SETTLING).or(lists_until)
     }
 
-    /// Returns whether further neighbors, which may retain more, are likely to connect.
+    /// Returns whether more neighbors are likely to connect. They may retain messages that the current
+    /// neighbors lack.
     fn expects_more_neighbors(&self, env: &Env<'_>) -> bool {
         !env.membership.is_synced() || env.links.flooding().count() < env.membership.members().alive()
     }
 
-    /// Fills missing ranges from the local store. Returns whether a wanted local message is still unsigned.
+    /// Fills a fetch's missing ranges from the local store. Returns whether the fetch must wait for one of
+    /// this node's own messages to be signed.
     fn fill_from_store(&self, env: &Env<'_>, fetch: &mut Fetch) -> bool {
         let mut unsigned = false;
         for (key, (first, last)) in fetch.missing() {
@@ -543,7 +548,7 @@ impl Histories {
     }
 }
 
-/// Returns the `HistoryPart` to request for a fetch.
+/// Converts a fetch's requested history to its wire form.
 fn part_of(fetch: &Fetch) -> HistoryPart {
     match &fetch.wanted {
         Wanted::Last(count) => HistoryPart::Last((*count).max(1)),

@@ -31,12 +31,12 @@ use crate::policy::Policy;
 use crate::publish::Publisher;
 use crate::store::Store;
 
-/// The history requests of the application.
+/// The history component: tracks the application's open history requests, and serves those of neighbors.
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
     /// The next request token.
     next: u64,
-    /// Open requests. Only the application adds to them.
+    /// The open requests, by token. Only the application can open a request; peers cannot.
     fetches: BTreeMap<u64, Fetch>,
     /// Wall clock time since which this node has received every message, in ms since 1970.
     complete_since_ms: u64,
@@ -83,7 +83,7 @@ impl Histories {
     }
 }
 
-/// Events that `node` routes from this component to others.
+/// An event of the history component. The `node` module routes it to the other components.
 #[derive(Debug)]
 pub(crate) enum HistoryEvent {
     /// Messages of this stream were pulled from a neighbor and added to retention.

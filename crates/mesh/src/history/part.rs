@@ -33,16 +33,18 @@ pub(crate) struct ReceivedBatch {
 pub(crate) struct Part {
     pub(super) first: Sequence,
     pub(super) last: Sequence,
-    /// For a latest-values request, the sequences of the wanted values. Messages between them are not wanted.
+    /// The sequence numbers of the wanted keyed values, if the request is for the latest value of each key.
+    /// Other messages of the stream are then not wanted.
     pub(super) values: Option<Vec<Span>>,
     /// Sequences of the keyed values that were evicted because the fetch reached its memory limit.
     pub(super) values_evicted: Vec<Span>,
-    /// For each neighbor, the sequences of the keyed values that it has listed and has not refused to send.
+    /// The keyed values that each neighbor offers, as sequence ranges. A value is added when the neighbor
+    /// lists it, and removed if the neighbor refuses to send it.
     pub(super) offered: BTreeMap<LinkId, Vec<Span>>,
-    /// Sequences of the keyed values that neighbors listed before their links closed. This is a subset of the
-    /// wanted values, so its size is bounded however many links close.
+    /// The keyed values offered by neighbors that have since disconnected, as sequence ranges. They are a
+    /// subset of the wanted values, so the list stays bounded however many links close.
     pub(super) orphaned: Vec<Span>,
-    /// The value of `first` before any batch was evicted.
+    /// The first wanted sequence number, including evicted messages. Eviction advances only `first`.
     pub(super) began: Sequence,
     // By first sequence.
     pub(super) received: BTreeMap<Sequence, ReceivedBatch>,
@@ -80,14 +82,14 @@ impl Part {
         without(&self.missing(), &united(of_link.collect()))
     }
 
-    /// Returns the missing values within `values`, one span each.
+    /// Returns the keyed values in `values` that have not arrived yet, as one range per value.
     fn missing_of(&self, values: &[Span]) -> Vec<Span> {
         let missing = self.missing();
         without(&missing, &united(without(&missing, values)))
     }
 
-    /// Moves the values that a closed link had listed to `orphaned`. They become gaps unless another neighbor
-    /// sends them.
+    /// Handles a closed link by moving the neighbor's offered values to `orphaned`. Those values are reported
+    /// as gaps unless another neighbor sends them.
     pub(super) fn forget_link(&mut self, link: LinkId) {
         if let Some(mut offered) = self.offered.remove(&link) {
             offered.append(&mut self.orphaned);
@@ -95,7 +97,7 @@ impl Part {
         }
     }
 
-    /// Records that a neighbor refused a span.
+    /// Records that a neighbor refused to send a range of messages.
     pub(super) fn refuse(&mut self, link: LinkId, span: Span, reason: GapReason) {
         if let Some(offered) = self.offered.get_mut(&link) {
             *offered = without(offered, &[span]);
@@ -167,10 +169,11 @@ fn split_into_singles(spans: &[Span]) -> Vec<Span> {
     numbers.filter_map(Sequence::new).map(|sequence| (sequence, sequence)).collect()
 }
 
-/// Returns a stream's items for a latest-values request, each with its publish time. Gaps for missing values
-/// come first, followed by the received values in order.
+/// Returns one stream's result for a request for the latest keyed values. Each item comes with its publish
+/// time. Gaps for missing values come first, followed by the received values in order.
 ///
-/// A value that was refused by every neighbor that listed it has been superseded, so it causes no gap.
+/// If all neighbors that listed a value then refuse to send it, a newer value has replaced it. No gap is
+/// reported in that case.
 pub(super) fn values(part: &Part) -> Vec<(u64, HistoryItem)> {
     let wanted = part.values.iter().flatten().flat_map(|(first, last)| first.get()..=last.get());
     let value = |number| {
@@ -195,8 +198,8 @@ pub(super) fn values(part: &Part) -> Vec<(u64, HistoryItem)> {
     evicted.chain(late).map(gap).chain(wanted.filter_map(value)).collect()
 }
 
-/// Returns a stream's messages and gaps in order, with publish times. `end_known` is set if this node knows
-/// the stream's last sequence itself, and not only from a neighbor's list.
+/// Returns a stream's messages and gaps in order, each with its publish time. `end_known` is `false` if this
+/// node knows the stream's last sequence number only from a neighbor's list.
 pub(super) fn units(part: &Part, end_known: bool) -> Vec<(u64, HistoryItem)> {
     let mut units = Vec::new();
     let mut next = part.first;

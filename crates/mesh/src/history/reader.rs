@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
 use peerchannel_wire::{Coverage, Cursor, Epoch, NodeId, Sequence};
 
-/// Maximum clock skew between members that cursors tolerate, in ms. The value is a guess, as is the tolerance
-/// for baselines.
+/// Maximum clock skew between members that cursors tolerate, in ms. The value is a guess.
 pub const CLOCKS_DIFFER_MS: u64 = 60_000;
 
 /// Idle time after which a stream may be dropped from a large cursor, in ms. One day is a guess, which
@@ -59,8 +58,8 @@ impl Reader {
         reader
     }
 
-    /// Marks a stream's position as unverified, because only another member reported it. A message at or
-    /// before that position is still treated as unread if it arrives.
+    /// Marks a stream's position as unverified, because only another member reported it. If a message at or
+    /// before the position arrives later, the reader treats the message as unread.
     pub fn doubt(&mut self, origin: NodeId, epoch: Epoch) {
         if self.cursor.positions.contains_key(&(origin, epoch)) {
             self.before_gap.insert((origin, epoch), Sequence::ZERO);
@@ -81,8 +80,8 @@ impl Reader {
         }
     }
 
-    /// Drops the positions for which `is_obsolete` returns true. The messages of such a stream count as
-    /// unread again, unless the cursor's archive watermarks or time cover them.
+    /// Removes from the cursor each stream position for which `is_obsolete` returns `true`. The messages of a
+    /// removed stream count as unread again, unless the cursor's archive watermarks or timestamp cover them.
     pub fn forget(&mut self, mut is_obsolete: impl FnMut(&(NodeId, Epoch), Sequence) -> bool) {
         for (key, _) in
             self.cursor.positions.extract_if(.., |key, at| Cursor::is_stream(key) && is_obsolete(key, *at))
@@ -109,8 +108,8 @@ impl Reader {
         }
     }
 
-    /// Marks a stream as read through a message. Returns `false` for a duplicate, which must not be delivered
-    /// to the application.
+    /// Marks a stream as read up to and including the message `through`. Returns `false` if the message is a
+    /// duplicate, which must not be delivered to the application.
     pub fn read(&mut self, origin: NodeId, epoch: Epoch, through: Sequence, published_ms: u64) -> bool {
         let key = (origin, epoch);
         let position = self.cursor.positions.entry(key).or_default();
@@ -141,7 +140,7 @@ impl Reader {
         true
     }
 
-    /// Returns the current cursor, which can be stored to resume from here.
+    /// Returns the current cursor. The application can store it and later resume reading from it.
     #[must_use]
     pub const fn cursor(&self) -> &Cursor {
         &self.cursor

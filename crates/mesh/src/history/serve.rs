@@ -22,13 +22,14 @@ use crate::publish::BACKFILL_NONCE;
 use crate::store::LISTED_MAX;
 use crate::time::Time;
 
-/// Maximum bytes sent in answer to one pull. The last batch may exceed it. A guess: this takes one round trip
-/// on a fast link, and a tenth of a second on a slow one.
+/// Maximum bytes sent in answer to one pull. The last batch may exceed the limit. The value is a guess:
+/// sending this much takes one round trip on a fast link, and a tenth of a second on a slow one.
 const PULL_BYTES_MAX: usize = 256 * 1024;
 
-/// Maximum number of requests for retained ranges that this node answers per neighbor in [`ASKS_WINDOW`].
-/// Each request scans all retained streams. The limit is still high, because a program may subscribe to a few
-/// hundred channels at once.
+/// Maximum number of times per [`ASKS_WINDOW`] that one neighbor may ask for a list of retained messages.
+///
+/// Each request makes this node scan all retained streams. The limit is high nevertheless, because a program
+/// may subscribe to a few hundred channels at once.
 const ASKS_MAX: usize = 512;
 
 /// The period over which [`ASKS_MAX`] applies.
@@ -64,8 +65,10 @@ impl Histories {
         }
     }
 
-    /// Answers a neighbor's request for the retained ranges of a channel. For a cursor request, also lists
-    /// streams whose new messages were all evicted, so that the neighbor pulls them and learns of the gap.
+    /// Lists the message ranges that this node retains for the requested part of a channel's history.
+    ///
+    /// If the requester resumes from a cursor, the list also includes streams whose messages were all
+    /// evicted. The requester then pulls those messages, is refused, and so learns of the gap.
     pub(super) fn list_history(
         &self,
         env: &Env<'_>,

@@ -8,7 +8,7 @@ use super::*;
 use crate::output::Output;
 use crate::time::Time;
 
-/// The dependencies of the component under test.
+/// The other components that `Histories` borrows in these tests.
 struct Lower {
     cx: Context,
     links: Links,

@@ -13,25 +13,25 @@ use crate::context::{Context, Timer};
 use crate::links::Links;
 use crate::time::Time;
 
-/// Grace period after joining. During it, a node that has a neighbor aims for one link fewer than
-/// `neighbors_low`.
+/// Time after joining during which a node dials fewer peers than usual. Once it has a neighbor, it aims for
+/// one link fewer than `neighbors_low`.
 ///
-/// Other joining nodes dial the node meanwhile, so it would otherwise end up with too many links. Until it
-/// learns the mesh size, it would also dial as many nodes as in a small mesh.
+/// Other joining nodes dial the new node meanwhile, so it would otherwise end up with too many links. It also
+/// does not know the mesh size yet, and would dial as many peers as in a small mesh.
 ///
 /// In the simulation `churn-10` with 300 nodes, each departure causes 12 new links with this delay, and 15
 /// without it.
 const JOIN_GRACE: Duration = Duration::from_secs(6);
 
-/// Time for which a node in a small mesh delays its dial to a node with a smaller id.
+/// Time for which a node in a small mesh waits before it dials a peer with a smaller id.
 ///
-/// Two unlinked nodes learn of each other simultaneously, and would otherwise both dial. The value equals
-/// `HEDGE`, the time after which a node stops waiting for a dial and tries another candidate.
+/// Two unlinked nodes learn of each other at the same time, and would otherwise both dial. The value equals
+/// `HEDGE`, the time after which a node treats an unanswered dial as unlikely to succeed.
 pub(super) const DIAL_DEFERRAL: Duration = HEDGE;
 
 impl Overlay {
-    /// Returns when `JOIN_GRACE` ends, until which this node aims for fewer links than usual. Returns `None`
-    /// if the grace period does not apply: the node has no link, or it knows all members of a small mesh.
+    /// Returns the end of the grace period after joining, during which this node aims for fewer links than
+    /// usual. Returns `None` if the node has no link yet, or knows all members of a small mesh.
     pub(super) fn join_grace_until(&self, env: &Env<'_>) -> Option<Time> {
         let knows_few = env.membership.is_synced() && env.membership.is_small(env.cx);
         (self.is_linked(env.links) && !knows_few).then(|| env.cx.started + JOIN_GRACE)
@@ -52,8 +52,10 @@ impl Overlay {
             && links < env.cx.config.neighbors_high
     }
 
-    /// Delays this node's dials to the members that are expected to dial it. Called when the member table
-    /// becomes complete. At that point, both nodes of each pair in a small mesh would otherwise dial.
+    /// Delays dialing the members that are expected to dial this node.
+    ///
+    /// Called when the member table becomes complete. In a small mesh, every two unlinked nodes would
+    /// otherwise dial each other at that moment.
     pub(crate) fn defer_dials_to_peers(&mut self, env: &mut Env<'_>, now: Time) {
         for node in self.passive.nodes() {
             if self.expects_dial_from(env, node) {
@@ -68,8 +70,8 @@ impl Overlay {
     /// Returns whether this node should wait for the member `other` to dial it. In a small mesh, the node
     /// with the smaller id dials.
     ///
-    /// Returns `false` while all neighbors are still joining. `other` may then hold earlier messages, and may
-    /// not know of this node.
+    /// Returns `false` while all of this node's neighbors are still joining. In that case `other` may have
+    /// earlier messages, and may not know that this node exists.
     pub(super) fn expects_dial_from(&self, env: &Env<'_>, other: NodeId) -> bool {
         env.membership.is_small(env.cx)
             && self.is_linked(env.links)

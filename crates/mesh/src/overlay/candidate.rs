@@ -39,15 +39,16 @@ pub(crate) struct Entry {
     pub(super) vouched: bool,
     pub(super) failures: u32,
     pub(super) not_before: Time,
-    /// The end of a backoff that was started because the candidate or this node had too many links. This node
-    /// ignores the backoff while it has too few links.
+    /// The end of the backoff after a link was pruned or refused because one end had too many links. This
+    /// node ignores the backoff while it has too few links.
     pub(super) spared_until: Time,
     /// The dial in progress, and its start time.
     pub(super) dialing: Option<(DialId, Time)>,
     pub(super) source: Source,
-    /// When this node last received evidence that the candidate was alive.
+    /// When this node last learned that the candidate was alive, either directly or from a peer's report.
     pub(super) seen: Time,
-    /// The age that the evidence already had when this node received it at `seen`.
+    /// How long before `seen` the candidate was actually observed alive. Nonzero if the information came from
+    /// a peer's report.
     pub(super) seen_age: Duration,
     pub(super) coordinate: Option<Coordinate>,
     /// The measured RTT, which takes precedence over any prediction.
@@ -65,8 +66,8 @@ impl Entry {
         self.dialing.is_none() && self.ready_at(needy) <= now
     }
 
-    /// Replaces the addresses with those from a resolver. The address that last worked is retained. It goes
-    /// first if the resolver still lists it, and otherwise last.
+    /// Replaces the candidate's addresses with a new list. The last working address is always kept: first if
+    /// the new list includes it, and otherwise last.
     pub(super) fn replace_addresses(&mut self, addresses: Vec<SocketAddr>) {
         self.addresses = addresses;
         let Some(good) = self.good else { return };

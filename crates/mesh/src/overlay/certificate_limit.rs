@@ -6,7 +6,7 @@
 //! other.
 //!
 //! While there is a crowd, this node dials other nodes. It first tries known members with another certificate
-//! name. The crowd may advertise only its own nodes, so this node then tries nodes known only from resolvers.
+//! name. It then tries nodes known only from resolvers, because the crowd may advertise only its own nodes.
 //! The crowd may fill unused neighbor slots, but must give them up to any other node (docs/protocol.md
 //! section 3.5).
 
@@ -27,17 +27,17 @@ use crate::time::Time;
 /// adds no neighbor (guesses). The maximum equals the default resolver interval.
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(300));
 
-/// Delay before this node queries the resolvers for better neighbors, such as ones with another certificate
-/// holder. The delay exists because a query costs other nodes more than a dial does.
+/// Delay before this node queries the resolvers in search of better neighbors, such as nodes with a different
+/// certificate. The query is delayed because it costs other nodes more than a dial does.
 pub(super) const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Backoff between dials that search for a specific kind of neighbor, such as one with another certificate
-/// holder.
+/// Backoff between dials in a search for a specific kind of neighbor, such as a node with a different
+/// certificate.
 #[derive(Debug)]
 pub(crate) struct SearchBackoff {
     pub(super) at: Time,
     pub(super) pause: Duration,
-    /// Number of neighbors of the wanted kind that this node had at the time of the last dial.
+    /// Number of neighbors of the wanted kind at the time of the last dial.
     others: usize,
 }
 
@@ -48,9 +48,10 @@ impl Default for SearchBackoff {
 }
 
 impl SearchBackoff {
-    /// Returns whether the next dial is due, and if so lengthens the backoff. `others` is the current number
-    /// of neighbors of the wanted kind. If it has grown, the backoff is reset, since more such nodes may be
-    /// available.
+    /// Returns whether the next dial is due, and if so lengthens the backoff.
+    ///
+    /// `others` is the current number of neighbors of the wanted kind. If that number has grown since the
+    /// last dial, the backoff is reset, because more such nodes may be available.
     pub(super) fn is_due(&mut self, now: Time, others: usize, rng: &mut Rng) -> bool {
         if others > self.others {
             *self = Self { others, ..Self::default() };
@@ -93,8 +94,9 @@ impl Overlay {
         crowd.is_some() && self.foreign_holder(env, link.peer) == crowd
     }
 
-    /// Returns the newest link to the dominant certificate holder, which may be evicted to admit a node of
-    /// the holder `name`. Returns `None` if no holder dominates the neighbors, or if `name` is that holder.
+    /// Picks a link to evict in favor of a node with the certificate name `name`. If one certificate holder
+    /// has too many of this node's links, returns the newest of them. Returns `None` if there is no such
+    /// holder, or if the holder is `name` itself.
     pub(super) fn crowd_link_to_evict(
         &self,
         env: &Env<'_>,
@@ -108,16 +110,17 @@ impl Overlay {
         able.max_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Returns how many neighbors this node wants from outside the dominant certificate holder's nodes. That
-    /// is half of the neighbor limit, but at most the neighbor target.
+    /// Returns how many neighbors should have other certificates while one certificate holder has too many of
+    /// this node's links. The result is half of the neighbor limit, but at most the neighbor target.
     fn wanted_outside_crowd(&self, env: &Env<'_>) -> usize {
         let most = self.neighbors_max_now(env.cx, env.membership);
         env.cx.config.neighbors_target.min(most - most / 2)
     }
 
-    /// Returns whether to dial now in search of a neighbor outside the dominant certificate holder's nodes.
+    /// Returns whether to dial a node with another certificate now, because one certificate holder has too
+    /// many of this node's links.
     ///
-    /// The search backs off when it fails, because the dominance may be harmless. If most members are
+    /// Failed searches back off, because the imbalance may be harmless. For example, if most members are
     /// undialable, the few dialable ones are neighbors of every node.
     pub(super) fn wants_outside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         let Some(crowd) = self.crowd(env) else {
@@ -139,8 +142,8 @@ impl Overlay {
         false
     }
 
-    /// Chooses a dial target outside the dominant certificate holder's nodes. Returns `None` if no holder
-    /// dominates the neighbors. The target takes priority over other candidates.
+    /// Chooses a node with another certificate to dial, if one certificate holder has too many of this node's
+    /// links. The chosen node takes priority over other candidates.
     pub(super) fn choose_outside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let crowd = self.crowd(env)?;
         let count = self.members_of_other_holders(env, now, &crowd).count();
@@ -153,8 +156,7 @@ impl Overlay {
         Some(CandidateKey::Node(node))
     }
 
-    /// Iterates over the members that appear dialable now and do not belong to the dominant certificate
-    /// holder.
+    /// Iterates over the members that appear dialable now and whose certificate name is not `crowd`.
     fn members_of_other_holders(
         &self,
         env: &Env<'_>,
@@ -172,8 +174,8 @@ impl Overlay {
             .filter_map(|address| env.links.dialable_addresses(env.cx, &address).map(Cow::into_owned))
     }
 
-    /// Returns a candidate from the passive view, skipping those known to belong to the dominant certificate
-    /// holder.
+    /// Returns a random candidate from the passive view, skipping nodes whose certificate name is known to be
+    /// `crowd`.
     fn candidate_outside_crowd(
         &mut self,
         env: &mut Env<'_>,

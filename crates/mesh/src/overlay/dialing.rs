@@ -15,21 +15,21 @@ use crate::links::Closed;
 use crate::membership::is_present;
 use crate::time::Time;
 
-/// Backoff after an admission refusal that is unlikely to change.
+/// Backoff before redialing a peer that refused admission for a lasting reason, such as a wrong credential.
 const BACKOFF_REFUSED: Duration = Duration::from_secs(30);
 
-/// Maximum retry delay that a refusing node may request.
+/// Upper limit on the retry delay that a peer may request when it refuses admission.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
-/// Backoff before redialing a peer after a link was pruned or refused because one end had too many links. It
-/// applies only in large meshes, which have other candidates.
+/// Backoff before redialing a peer after a link was pruned or refused because one end had too many links. The
+/// backoff applies only in large meshes, where other candidates are available.
 const BACKOFF_AFTER_PRUNE: Duration = Duration::from_secs(60);
 
 /// Backoff before redialing a node that was dropped or has left.
 pub(crate) const BACKOFF_AFTER_DISCONNECT: Duration = Duration::from_secs(10);
 
-/// Backoff after a peer closed a link during the handshake without a reply. The peer may do so on every
-/// attempt.
+/// Backoff before redialing a peer that closed the link during the handshake without replying. Such a peer
+/// may close every further attempt too.
 const BACKOFF_UNANSWERED: Duration = Duration::from_secs(1);
 
 /// Backoff before redialing a suspended member. Only a node without neighbors dials such a member. Other
@@ -37,7 +37,7 @@ const BACKOFF_UNANSWERED: Duration = Duration::from_secs(1);
 const BACKOFF_SUSPENDED: Duration = Duration::from_secs(20);
 
 impl Overlay {
-    /// Records an admitted connection. `dial` is the dial that opened it, if any.
+    /// Records that a connection passed admission. `dial` is `None` unless this node dialed the connection.
     pub(crate) fn note_opened(&mut self, now: Time, opened: &LinkOpened, dial: Option<&Dial>) {
         if dial.is_some_and(|dial| dial.purpose == DialPurpose::Heal) {
             self.reservoir.answered(opened.peer, now);
@@ -203,7 +203,7 @@ impl Overlay {
         }
     }
 
-    /// Returns random referrals for the peer of link `to`.
+    /// Returns the addresses of a few random nodes, to send as referrals on the link `to`.
     pub(crate) fn referrals(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) -> Vec<NodeAddress> {
         if !self.passive.takes_referrals() {
             return Vec::new();

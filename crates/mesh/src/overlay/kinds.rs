@@ -24,8 +24,8 @@ use crate::links::{HEALING_MAX, Link, Links};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Time after joining from which a node dials all of its missing far links itself. Before that, it dials only
-/// half of its far links, and expects other nodes to open the rest.
+/// Time after joining until a node dials all of its missing far links itself. A newer node dials only half of
+/// its far links, and expects peers to open the rest.
 const SETTLED: Duration = Duration::from_secs(60);
 
 /// Maximum number of far links into one /24 (IPv4) or /48 (IPv6) network, so that the hosts of one owner
@@ -39,40 +39,41 @@ const ANCHORS: usize = 2;
 #[derive(Debug)]
 pub(crate) struct Neighborhood {
     pub(super) sampler: Sampler,
-    /// Whether an inbound link has come up since this node joined. If so, this node is dialable, and
-    /// undialable nodes depend on it.
+    /// Whether a peer has dialed this node and become its neighbor since the join. If so, this node is
+    /// dialable, and undialable nodes depend on it for their links.
     pub(super) dialable: bool,
-    /// Time of the next top-up dial. A node makes such dials when it has at least `neighbors_low` links, but
-    /// fewer than its target.
+    /// When to dial the next additional neighbor. Applies while this node has at least `neighbors_low` links,
+    /// but fewer than its target.
     pub(super) top_up: Option<Time>,
-    /// Number of consecutive dials above `neighbors_low` (top-up dials) that added no neighbor.
+    /// Number of consecutive dials that failed to add a neighbor while this node already had at least
+    /// `neighbors_low` links.
     pub(super) failed_top_ups: u32,
-    /// The time since which this node has had fewer links than its low limit.
+    /// When this node's link count fell below `neighbors_low`, or `None` if it has enough links.
     pub(super) below_low: Option<Time>,
-    /// Whether this node tells the peers that it dials that it lacks links. It does so after it has been
-    /// below `neighbors_low` for a while.
+    /// Whether this node has had fewer than `neighbors_low` links for a while. If so, it reports the shortage
+    /// to each peer when dialing.
     pub(super) lacking: bool,
     pub(super) swap: Swap,
     pub(super) swap_interval: Duration,
     pub(super) trials: TokenBucket,
-    /// Backoff between dials that search for other neighbors while one certificate holder has too many of
-    /// this node's links.
+    /// Backoff between dials to nodes with other certificates. This node makes such dials while one
+    /// certificate holder has too many of its links.
     pub(super) beside: SearchBackoff,
-    /// Backoff between dials that search for neighbors that deliver messages, to replace those that withhold
-    /// them.
+    /// Backoff between dials in search of better neighbors. This node makes such dials while too few of its
+    /// neighbors deliver messages.
     pub(super) deliverers: SearchBackoff,
-    /// Preferred dial targets, oldest first. They were recommended by neighbors that deliver messages
-    /// reliably.
+    /// Preferred dial targets, oldest first. Each was recommended by a neighbor with a record of delivering
+    /// messages.
     pub(super) named: VecDeque<NodeAddress>,
     /// Whether this node still has no baseline because all its neighbors are joining too.
     pub(super) awaits_baseline: bool,
-    /// The pending dial for a link that will replace a far link.
+    /// The pending dial for the periodic replacement of a far link.
     pub(super) rotation: Option<DialId>,
     /// When a neighbor was last evicted to admit an isolated node.
     pub(super) evicted: Option<Time>,
-    /// Per-peer rate limits on inbound links that claim to heal a partition.
+    /// Per-peer rate limits on inbound partition-healing links.
     pub(super) healers: Healers,
-    /// The link that this node will prune once the peer confirms that it does not need the link.
+    /// The link selected for pruning. This node closes it once the peer confirms that it can spare the link.
     pub(super) pruning: Option<LinkId>,
 }
 
@@ -110,7 +111,7 @@ impl Overlay {
         }
     }
 
-    /// Returns the neighbor limit plus the extra links that are healing a partition. Implements
+    /// Returns the neighbor limit plus the number of healing links, which may exceed that limit. Implements
     /// `Node::neighbors_at_most`.
     pub(crate) fn neighbors_at_most(&self, cx: &Context, links: &Links, membership: &Membership) -> usize {
         let healing = links.flooding().filter(|link| link.heals_until.is_some());
@@ -171,8 +172,8 @@ impl Overlay {
 
     /// Returns whether a link may be replaced by one with a lower RTT. Near links are always replaceable.
     ///
-    /// An inbound far link is replaceable only if this node has more far links than its neighbor target.
-    /// Dropping such a link is costly, because the peer then dials a replacement. If the threshold were a
+    /// An inbound far link is replaceable only if this node has more far links than its neighbor target. The
+    /// threshold is high because the peer must dial a replacement for the dropped link. With a threshold a
     /// quarter lower, one node in three would reach it by chance.
     pub(super) fn is_replaceable(&self, env: &Env<'_>, link: &Link) -> bool {
         match link.kind {
@@ -266,9 +267,10 @@ impl Overlay {
         Some(CandidateKey::Node(chosen.node()))
     }
 
-    /// Returns whether any of `addresses` is in a subnet to which this node already has `FAR_PER_PREFIX`
-    /// outbound far links, counting pending dials. All addresses are checked, because a peer could evade the
-    /// limit by listing a decoy address first.
+    /// Returns whether dialing a node at `addresses` would exceed the limit of `FAR_PER_PREFIX` outbound far
+    /// links per subnet. Pending dials count as links.
+    ///
+    /// All addresses are checked, because a peer could evade the limit by listing a decoy address first.
     fn exceeds_prefix_limit(&self, env: &Env<'_>, addresses: &[SocketAddr]) -> bool {
         let networks = addresses.iter().filter_map(|address| prefix(address.ip()));
         networks.into_iter().any(|network| self.far_links_into(env, network) >= FAR_PER_PREFIX)
@@ -286,7 +288,8 @@ impl Overlay {
         own.count() + coming.count()
     }
 
-    /// Returns a neighbor's addresses: the one that this node dialed, followed by those that it advertises.
+    /// Returns a neighbor's addresses: first the dialed address if this node opened the link, then those in
+    /// the neighbor's member record.
     pub(super) fn address_of(&self, membership: &Membership, link: &Link) -> Option<NodeAddress> {
         let said =
             membership.members().get(link.peer).map(|member| member.record.facts().addresses.as_slice());
@@ -316,7 +319,8 @@ impl Overlay {
         }
     }
 
-    /// Handles a member's new record. Its backoff is reset, since a dial may now succeed.
+    /// Adds a member as a candidate after its record changed. Earlier dial failures no longer exclude the
+    /// member, because a dial may now succeed.
     pub(crate) fn add_member_candidate(&mut self, env: &mut Env<'_>, now: Time, address: &NodeAddress) {
         if address.node() == env.cx.me.node || env.policy.avoids(address.node()) {
             return;

@@ -1,10 +1,11 @@
 //! Liveness checks, which detect a member that failed together with all its neighbors.
 //!
-//! No surviving node sees a link fail in that case. So each node periodically checks one random member that
-//! it has no link to. If the member is known to be dialable, the node dials it. If that dial fails, the node
-//! suspects the member and floods a probe, which the member's neighbors can answer. For an undialable member,
-//! the node floods a probe without dialing. The whole mesh floods about one such probe per minute, whatever
-//! its size.
+//! No surviving node sees a link fail in that case. So each node periodically checks one random member among
+//! its non-neighbors.
+//!
+//! If the member is known to be dialable, the node dials it. If the dial fails, the node suspects the member
+//! and floods a probe, which the member's neighbors can answer. For an undialable member, the node floods a
+//! probe without dialing. The whole mesh floods about one such probe per minute, whatever its size.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -92,7 +93,8 @@ impl Overlay {
         env.cx.timers.set_by(Timer::Liveness, at);
     }
 
-    /// Returns the interval between liveness probes, and the speed-up factor applied to it.
+    /// Returns the interval between liveness checks, and the factor by which a recent mass failure has
+    /// shortened it.
     fn liveness_interval(&self, env: &Env<'_>, now: Time) -> (Duration, u32) {
         // All members probe the same sample, so scale the interval to probe each member as often as in a
         // small mesh.
@@ -102,9 +104,10 @@ impl Overlay {
         (env.cx.config.audit_interval * u32::try_from(crowd).unwrap_or(1) / speedup, speedup)
     }
 
-    /// Returns whether a quarter of the members recently failed and have not returned. Failure reports are
-    /// unsigned and may be false. The affected members refute false reports, after which this returns `false`
-    /// again.
+    /// Returns whether a quarter of the members recently failed and have not returned.
+    ///
+    /// Failure reports are unsigned and may be false. Once the affected members have refuted false reports,
+    /// the result is `false` again.
     fn had_mass_failure(&self, membership: &Membership, now: Time) -> bool {
         let failed =
             || membership.members().iter().filter(|member| member.status == MemberStatus::Failed).count();
@@ -114,8 +117,8 @@ impl Overlay {
         }
     }
 
-    /// Returns whether to keep `peer` as a neighbor after it answered a liveness dial. This node does so if
-    /// it has fewer than `neighbors_low` links.
+    /// Returns whether to keep `peer` as a neighbor after it answered a liveness check. The link is kept if
+    /// this node has fewer than `neighbors_low` links.
     pub(crate) fn lacks(&self, env: &Env<'_>, peer: NodeId) -> bool {
         let linked = env.links.iter().filter(|link| link.counts()).count();
         let open = self.passive.takes_referrals() && !env.links.reaches(peer);

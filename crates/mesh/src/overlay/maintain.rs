@@ -18,9 +18,10 @@ use crate::time::Time;
 /// Initial interval between resolver queries, which doubles after each query.
 const RESOLVE_FIRST: Duration = Duration::from_secs(1);
 
-/// Interval between the first two resolver queries, if the first reply may be incomplete. On a LAN, an mDNS
-/// responder stays silent for a second after each answer (RFC 6762 section 6). An earlier second query would
-/// therefore find nothing new.
+/// Interval between the first two resolver queries, if the first reply may be incomplete.
+///
+/// On a LAN, an mDNS responder stays silent for a second after each answer (RFC 6762 section 6). A query
+/// within that second would find nothing new.
 const RESOLVE_AGAIN: Duration = Duration::from_secs(1);
 
 /// Maximum interval between resolver queries while the node has no neighbor (docs/protocol.md section 3).
@@ -35,25 +36,25 @@ const MAINTAIN_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum interval between maintenance runs while the node has enough links.
 const SATISFIED_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Interval between top-up dials. A node makes these when it has at least `neighbors_low` links but fewer
-/// than its target. The delay leaves the free slots to joining nodes (a guess, tuned by simulation).
+/// Interval between dials while a node has exactly `neighbors_low` links and wants more. The node dials
+/// slowly to leave free slots for joining nodes (a guess, tuned by simulation).
 const TOP_UP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Interval between dials towards the neighbor target (top-up dials) while the node has more than
-/// `neighbors_low` links.
+/// Interval between dials while a node has more than `neighbors_low` links, but fewer than its target.
 const TOP_UP_INTERVAL_ABOVE_LOW: Duration = Duration::from_secs(60);
 
-/// Maximum number of times that failed dials double the interval between dials above `neighbors_low`. The
-/// backoff keeps a node that has enough links from constantly dialing peers that have no free slot.
+/// Maximum number of times that the dial interval doubles after failed dials, once a node has at least
+/// `neighbors_low` links. Without this backoff, the node would keep dialing peers with no free slot.
 const TOP_UP_DOUBLINGS: u32 = 3;
 
-/// Time that a node must spend below `neighbors_low` before it tells the peers that it dials that it lacks
-/// links. Those peers then accept it even above their `neighbors_high`. A joining node usually finds enough
-/// peers sooner.
+/// Time that a node must have fewer than `neighbors_low` links before it reports a shortage when dialing.
+///
+/// A peer accepts a node with a shortage even above the peer's `neighbors_high`. A joining node usually finds
+/// enough neighbors before this time is up.
 const LACKING: Duration = Duration::from_secs(5);
 
-/// Time after joining from which the `isolated_retries` statistic counts the dials of a node that has no
-/// neighbor.
+/// Time after joining until the `isolated_retries` statistic starts counting. The statistic counts dials made
+/// while the node has no neighbor.
 const ALONE_FOR_LONG: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent dials.
@@ -126,8 +127,8 @@ impl Overlay {
         env.cx.config.neighbors_low.min(env.membership.members().alive()).max(1)
     }
 
-    /// Counts the neighbors, excluding those that connected to heal a partition. Any peer can claim that
-    /// purpose, so such neighbors are not trusted.
+    /// Counts the neighbors, excluding those that dialed this node to heal a partition. Any peer can claim to
+    /// be healing a partition, so such neighbors are not trusted.
     fn own_neighbors(&self, links: &Links) -> usize {
         links.flooding().filter(|link| !link.opened_to_heal).count()
     }
@@ -202,8 +203,10 @@ impl Overlay {
         env.cx.timers.set(Timer::Maintain, next);
     }
 
-    /// Returns whether to start another dial now. Below `neighbors_low`, dials are immediate. From there up
-    /// to the target they are spaced out, since inbound links may fill the slots.
+    /// Returns whether to start another dial now.
+    ///
+    /// With fewer than `neighbors_low` links, this node dials immediately. Between that limit and the target,
+    /// it dials at intervals, because inbound links may fill the free slots.
     fn wants_to_dial(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         // Links opened to heal a partition do not count towards the target.
         let own = |link: &&Link| !link.opened_to_heal;
@@ -249,8 +252,9 @@ impl Overlay {
         }
     }
 
-    /// Returns the interval between dials for a node that has `have` links, at least `neighbors_low`. The
-    /// interval is longer above that limit, and grows with failed dials.
+    /// Returns the interval between dials when this node has `have` links, where `have` is at least
+    /// `neighbors_low`. The interval is longer if `have` exceeds `neighbors_low`, and grows with each failed
+    /// dial.
     fn top_up_interval(&self, cx: &Context, have: usize) -> Duration {
         let pause = if have > cx.config.neighbors_low { TOP_UP_INTERVAL_ABOVE_LOW } else { TOP_UP_INTERVAL };
         pause * 2u32.pow(self.neighborhood.failed_top_ups.min(TOP_UP_DOUBLINGS))
@@ -308,12 +312,12 @@ impl Overlay {
     }
 
     /// Returns whether the resolvers' results may still be incomplete. If so, this node must query again
-    /// before it assumes that it is alone.
+    /// before concluding that the mesh has no other member.
     const fn has_partial_answer(&self) -> bool {
         self.resolves_in_parts && self.answers < 2
     }
 
-    /// Schedules a maintenance run after the current input.
+    /// Schedules neighbor maintenance to run as soon as the current input has been handled.
     pub(crate) fn maintain_soon(&mut self, cx: &mut Context, now: Time) {
         cx.timers.set_by(Timer::Maintain, now);
     }
@@ -329,7 +333,8 @@ impl Overlay {
         self.resolve_soon(cx, now);
     }
 
-    /// Clears the backoff of every candidate that has answered a dial before.
+    /// Clears the backoff of every candidate whose last dial did not fail, and schedules neighbor
+    /// maintenance.
     pub(crate) fn redial_reachable(&mut self, cx: &mut Context, now: Time) {
         self.passive.retry_reachable(now);
         self.maintain_soon(cx, now);

@@ -55,7 +55,7 @@ pub(crate) struct Overlay {
     /// Whether a query to the resolvers is outstanding.
     resolving: bool,
     resolve_backoff: Duration,
-    /// Whether the resolvers' first reply may omit nodes that the second one lists.
+    /// Whether the resolvers' first reply may be incomplete. If so, this node needs a second query.
     resolves_in_parts: bool,
     /// Number of resolver replies so far.
     answers: u64,
@@ -117,7 +117,7 @@ impl Overlay {
     }
 }
 
-/// An event for `node`, which routes it to other components.
+/// An event of the overlay component. The `node` module routes it to the other components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OverlayEvent {
     /// A neighbor was pruned or replaced, and its link must be closed.

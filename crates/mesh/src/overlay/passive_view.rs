@@ -1,9 +1,9 @@
 //! The passive view: candidates for new links, each with its dial backoff.
 //!
 //! Entries from resolvers are kept however often their dials fail. Entries learned from peers (referrals,
-//! shuffles, member records) form a bounded sample with random replacement. New entries never evict all of
-//! the candidates that this node has been linked to before. The design is HyParView's (section 4.2), extended
-//! with last working addresses, ages and network coordinates.
+//! shuffles, member records) form a bounded sample with random replacement. Some previously linked candidates
+//! are always protected from eviction by new entries. The design is HyParView's (section 4.2), extended with
+//! last working addresses, ages and network coordinates.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,25 +34,30 @@ const BACKOFF_ISOLATED_MAX: Duration = Duration::from_secs(30);
 /// Backoff after a permanent refusal, or after this node dialed itself.
 const BACKOFF_LASTING: Duration = Duration::from_secs(60);
 
-/// Maximum number of consecutive dial failures for a referral. One more removes it.
+/// Number of consecutive failed dials tolerated for a referral. The next failure removes the referral from
+/// the passive view.
 const FAILURES_MAX: u32 = 6;
 
-/// Number of failed dials that removes a referral that has never answered. This low limit applies only if
-/// there are plenty of other candidates. It is low because an unanswered dial costs more than a link.
+/// Number of failed dials after which a referral is removed if it has never answered.
+///
+/// The limit applies only if there are plenty of other candidates. It is low because an unanswered dial costs
+/// more than a link.
 const FAILURES_UNPROVEN_MAX: u32 = 1;
 
-/// Time for which referrals to a node are ignored after failed dials removed it from the passive view. Peers
-/// would otherwise keep adding it back, since they refer undialable nodes as often as dialable ones.
+/// Time for which an unreachable node is kept out of the passive view after its removal. Peers refer
+/// undialable nodes as often as dialable ones, so their referrals would otherwise keep adding the node back.
 const SHUNNED_FOR: Duration = Duration::from_secs(600);
 
 /// Maximum number of unreachable nodes whose referrals this node ignores. At the limit, the entry that
 /// expires first is evicted.
 const SHUNNED_MAX: usize = 128;
 
-/// Time after which this node stops counting on an unanswered dial, and dials another candidate in parallel.
+/// Time after which an unanswered dial is considered unlikely to succeed. This node then dials another
+/// candidate in parallel.
 pub(super) const HEDGE: Duration = Duration::from_secs(2);
 
-/// Maximum time since a candidate was last seen alive for which this node still advertises it to others.
+/// Maximum age of a candidate that this node advertises to peers. The age is the time since the candidate was
+/// last seen alive.
 const ADVERTISED_AGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
@@ -63,8 +68,8 @@ pub(crate) struct PassiveView {
     referrals_max: usize,
     resolved_max: usize,
     shunned: BTreeMap<NodeId, Time>,
-    /// Whether the node has fewer links than `neighbors_low`. It then ignores the backoffs that were started
-    /// because a node had too many links (`spared_until`).
+    /// Whether this node has fewer links than `neighbors_low`. If so, it may redial a peer without waiting
+    /// out the backoff for a pruned or busy link (`spared_until`).
     needy: bool,
     /// Whether referrals are accepted.
     by_referral: bool,
@@ -149,7 +154,8 @@ impl PassiveView {
         self.table.insert(key, entry);
     }
 
-    /// Records a shuffle entry: the node is dialable, has this coordinate, and was seen alive `age` ago.
+    /// Records a peer's report from a shuffle: `node` is dialable, has the given network coordinate, and was
+    /// seen alive `age` ago.
     pub(super) fn vouch(&mut self, node: NodeId, coordinate: Option<Coordinate>, age: Duration, now: Time) {
         if let Some(entry) = self.table.get_mut(&CandidateKey::Node(node)) {
             // A plain referral carries no last-seen time.
@@ -209,9 +215,10 @@ impl PassiveView {
     /// dialed.
     ///
     /// A referral evicts only a referral, and other candidates evict only non-referrals. The victim is chosen
-    /// at random among the entries with the most failed dials. If no entry has failed, entries that have been
-    /// linked before are protected while they fill at most half of the capacity. So a flood of new entries
-    /// cannot evict them all.
+    /// at random among the entries with the most failed dials.
+    ///
+    /// If no entry has failed, previously linked entries are protected as long as they fill at most half of
+    /// the capacity. So a flood of new entries cannot evict them all.
     fn make_room(&mut self, source: Source, rng: &mut Rng) -> bool {
         let max = if source > Source::Referral { self.resolved_max } else { self.referrals_max };
         let of_kind = |entry: &Entry| (entry.source > Source::Referral) == (source > Source::Referral);
@@ -239,7 +246,8 @@ impl PassiveView {
         self.shunned.contains_key(&node)
     }
 
-    /// Stops ignoring referrals to a node, because it has rejoined or changed its addresses.
+    /// Accepts referrals to a previously unreachable node again. Called when the node has rejoined or changed
+    /// its addresses.
     pub(super) fn forgive(&mut self, node: NodeId) {
         self.shunned.remove(&node);
     }
@@ -312,7 +320,7 @@ impl PassiveView {
             && self.table.get(&CandidateKey::Node(node)).is_none_or(|entry| entry.is_ready(now, self.needy))
     }
 
-    /// Returns whether a node is known to be dialable, and no dial to it has failed since.
+    /// Returns whether a node is known to be dialable and has no recent failed dial.
     pub(super) fn answers(&self, node: NodeId) -> bool {
         let answers = |entry: &Entry| (entry.worked || entry.vouched) && entry.failures == 0;
         self.table.get(&CandidateKey::Node(node)).is_some_and(answers)
@@ -380,14 +388,15 @@ impl PassiveView {
         self.table.values().filter(|entry| entry.dialing.is_some()).count()
     }
 
-    /// Counts the pending dials that are still likely to succeed, which are those younger than `HEDGE`.
+    /// Counts the pending dials that are still likely to succeed, meaning that they started less than `HEDGE`
+    /// ago.
     pub(super) fn promising(&self, now: Time) -> usize {
         let young = |entry: &&Entry| entry.dialing.is_some_and(|(_, since)| now.since(since) < HEDGE);
         self.table.values().filter(young).count()
     }
 
-    /// Returns when the next pending dial will have been unanswered for `HEDGE`. Another candidate may be
-    /// dialed then.
+    /// Returns the next time at which a pending dial becomes older than `HEDGE`. This node may then dial
+    /// another candidate in parallel.
     pub(super) fn next_hedge(&self, now: Time) -> Option<Time> {
         let dialing = self.table.values().filter_map(|entry| entry.dialing);
         dialing.map(|(_, since)| since + HEDGE).filter(|at| *at > now).min()
@@ -407,8 +416,8 @@ impl PassiveView {
         }
     }
 
-    /// Records which node answered at `address`, for a candidate that was known only by that address. The
-    /// address is then not dialed while that node is linked.
+    /// Records that `peer` answered at `address`, if a candidate was known only by that address. The address
+    /// is then not dialed while `peer` is linked.
     pub(super) fn found_at(&mut self, address: SocketAddr, peer: NodeId) {
         if let Some(entry) = self.table.get_mut(&CandidateKey::Place(address)) {
             entry.found.get_or_insert(peer);
@@ -422,8 +431,9 @@ impl PassiveView {
         }
     }
 
-    /// Records a failed dial and applies backoff. `pause` is only a minimum, so a refusing peer cannot
-    /// shorten the backoff. Returns whether the candidate was removed.
+    /// Records a failed dial and starts a backoff. Returns whether the candidate was removed.
+    ///
+    /// `pause` can only lengthen the backoff, so a refusing peer cannot cause faster retries.
     pub(super) fn failed(
         &mut self,
         key: CandidateKey,
@@ -469,13 +479,15 @@ impl PassiveView {
         self.failed(key, Some(BACKOFF_LASTING), false, now, rng);
     }
 
-    /// Returns the maximum backoff of an isolated node, which grows with the number of candidates.
+    /// Returns the maximum dial backoff while this node has no neighbor. The result grows with the number of
+    /// candidates.
     fn isolated_max(&self) -> Duration {
         let share = u32::try_from(self.table.len()).unwrap_or(u32::MAX) / 2;
         (Duration::from_secs(1) * share).clamp(BACKOFF_ISOLATED_MIN, BACKOFF_ISOLATED_MAX)
     }
 
-    /// Caps every backoff at the maximum for an isolated node, and stops ignoring nodes whose dials failed.
+    /// Shortens each candidate's backoff to at most `isolated_max`, and accepts referrals to previously
+    /// unreachable nodes again.
     pub(super) fn hurry(&mut self, now: Time) {
         self.shunned.clear();
         let max = self.isolated_max();
@@ -484,7 +496,7 @@ impl PassiveView {
         }
     }
 
-    /// Clears the backoff of every candidate that has answered a dial before.
+    /// Clears the backoff of every candidate whose last dial did not fail.
     pub(super) fn retry_reachable(&mut self, now: Time) {
         for entry in self.table.values_mut().filter(|entry| entry.failures == 0) {
             entry.not_before = entry.not_before.min(now);
@@ -498,15 +510,15 @@ impl PassiveView {
         }
     }
 
-    /// Prevents dials to a node before `until`, unless this node has too few links. Used after a link was
-    /// pruned, or after the node refused a link as busy.
+    /// Prevents dials to `node` before `until`, unless this node has too few links. Used after a link to
+    /// `node` was pruned, or was refused for lack of a free slot.
     pub(super) fn spare(&mut self, node: NodeId, until: Time) {
         for entry in self.table.values_mut().filter(|entry| entry.found == Some(node)) {
             entry.spared_until = entry.spared_until.max(until);
         }
     }
 
-    /// Records whether the node is below its low limit.
+    /// Records whether this node has fewer links than `neighbors_low`.
     pub(super) fn set_needy(&mut self, needy: bool) {
         self.needy = needy;
     }

@@ -1,8 +1,9 @@
 //! Pruning: which neighbor to drop when there are too many.
 //!
-//! Above the limit, one is dropped at once. Between the target and the limit, one is dropped periodically,
-//! and only if it confirms that it can spare the link. Neighbors that deliver messages first are kept. In an
-//! idle mesh, the near link with the highest RTT is dropped (docs/protocol.md section 3.4).
+//! Above its neighbor limit, a node drops a neighbor at once. Between the target and the limit, it drops one
+//! periodically, but only if the neighbor confirms that it can spare the link. The node keeps the neighbors
+//! from which new messages arrive first. In an idle mesh, it drops the near link with the highest RTT
+//! (docs/protocol.md section 3.4).
 
 use std::time::Duration;
 
@@ -21,39 +22,42 @@ use crate::time::Time;
 /// surplus links.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Replaces `PRUNE_INTERVAL` while the node has more than `neighbors_high` links.
+/// Base interval between attempts to prune a link while the node has more than `neighbors_high` links.
 ///
-/// If a burst of joins pushes a bootstrap node to 32 links, it is back below the limit after about ten
-/// seconds. With `PRUNE_INTERVAL` and steps of at least 1.25 s, that would take half a minute.
+/// If a burst of joins pushes a bootstrap node to 32 links, this interval brings it back below the limit in
+/// about ten seconds. The longer `PRUNE_INTERVAL` would give steps of at least 1.25 s, and take half a
+/// minute.
 const PRUNE_INTERVAL_ABOVE_HIGH: Duration = Duration::from_secs(5);
 
 /// Minimum age at which a link may be pruned while the node has more than `neighbors_high` links. The delay
 /// gives the peer time to report how many links it can spare.
 const LINK_AGE_MIN_ABOVE_HIGH: Duration = Duration::from_secs(3);
 
-/// Minimum interval between asking a peer whether it can spare a link. This node repeats the question only
-/// while it has more than `neighbors_high` links. In a burst of joins, the interval is enough for the peer to
-/// find more links.
+/// Minimum interval between queries whether a peer can spare its link to this node.
+///
+/// This node repeats the query only while it has more than `neighbors_high` links. In a burst of joins, the
+/// interval gives the peer enough time to find more links.
 const BALANCE_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Replaces `BALANCE_QUERY_INTERVAL` for a long-standing neighbor, which is one with a full set of RTT
-/// samples.
+/// Minimum interval between queries whether a long-standing neighbor can spare its link. A neighbor is
+/// long-standing once it has a full set of RTT samples.
 ///
-/// If nearly all nodes are undialable, the dialable ones stay above their limit and no peer can spare a link.
-/// Asking peers frequently whether they can spare one would then be wasteful.
+/// The interval is long because the answer may never change. If nearly all nodes are undialable, the dialable
+/// ones stay above their limit and no peer can spare a link.
 const BALANCE_QUERY_INTERVAL_STEADY: Duration = Duration::from_secs(60);
 
 /// Minimum number of messages received on a link, including duplicates, before its usefulness is rated.
 const COPIES_MIN: u64 = 64;
 
-/// Threshold in thousandths for the share of a link's messages that were not duplicates. Above it, the link
-/// counts as useful. With eight equally good links, each has a share of 125.
+/// Share of non-duplicate messages above which a link counts as useful, in thousandths. For comparison, each
+/// of eight equally good links has a share of 125.
 const USEFUL: u64 = 250;
 
 impl Overlay {
-    /// Returns the link to the least useful neighbor, if there are more than `most` neighbors. Usefulness is
-    /// the share of a link's messages that were not duplicates, and the newest link loses a tie. Outbound far
-    /// links are chosen last.
+    /// Returns the link to the least useful neighbor, if there are more than `most` neighbors.
+    ///
+    /// A link is more useful the fewer of its messages are duplicates. Among equally useful links, the newest
+    /// is chosen. Outbound far links are chosen last.
     pub(crate) fn link_to_shed(&self, env: &Env<'_>, now: Time, most: usize) -> Option<LinkId> {
         if env.links.flooding().count() <= most {
             return None;
@@ -76,8 +80,8 @@ impl Overlay {
         ranked.min().map(|(.., id)| id)
     }
 
-    /// Returns when the next link that is healing a partition loses its protection from pruning. Returns
-    /// `None` unless the node is above its neighbor limit.
+    /// Returns the next time at which a healing link may be pruned. Returns `None` unless this node is above
+    /// its neighbor limit.
     pub(super) fn next_shed(&self, env: &Env<'_>, now: Time) -> Option<Time> {
         if env.links.flooding().count() <= self.neighbors_max_now(env.cx, env.membership) {
             return None;
@@ -114,8 +118,8 @@ impl Overlay {
         self.prune_soon(env, now);
     }
 
-    /// Handles a peer's reply to the question whether it can spare the link `id`. Prunes the link if both
-    /// ends can spare it.
+    /// Handles a peer's report on whether it can spare the link `id`. Prunes the link if both ends can spare
+    /// it.
     pub(crate) fn prune_answered(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         if self.neighborhood.pruning != Some(id) {
             return;
@@ -167,8 +171,8 @@ impl Overlay {
         links.flooding().filter(|link| !link.is_healing(now)).count()
     }
 
-    /// Returns whether this node has more links than `neighbors_high`. If `dialable_high` equals
-    /// `neighbors_high`, having exactly that many links counts too.
+    /// Returns whether this node has more links than `neighbors_high`. Also returns `true` at exactly
+    /// `neighbors_high` links if `dialable_high` allows no more.
     fn is_above_high(&self, env: &Env<'_>, now: Time) -> bool {
         let (have, high) = (self.lasting_links(env.links, now), env.cx.config.neighbors_high);
         have > high || (have == high && env.cx.config.dialable_high == high)
@@ -201,8 +205,8 @@ impl Overlay {
         }
     }
 
-    /// Returns whether to ask the peer again how many links it can spare. This node asks only if it has more
-    /// than `neighbors_high` links and the peer's last report is old.
+    /// Returns whether to ask the peer again for its number of spare links. This node asks only if it has
+    /// more than `neighbors_high` links and the peer's last report is old.
     fn is_balance_stale(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
         let pause =
             if link.round_trips.is_full() { BALANCE_QUERY_INTERVAL_STEADY } else { BALANCE_QUERY_INTERVAL };
@@ -218,8 +222,8 @@ impl Overlay {
     }
 }
 
-/// Returns whether a peer opened the link to heal a partition, and the link is not protected from pruning
-/// now. Any peer can claim that purpose, so these links are pruned first.
+/// Returns whether a link is an inbound healing link whose protection from pruning is not in effect. Such
+/// links are pruned first, because any peer can claim to be healing a partition.
 fn opened_to_heal(now: Time, link: &Link) -> bool {
     link.opened_to_heal && !link.is_healing(now)
 }

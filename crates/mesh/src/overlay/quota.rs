@@ -1,10 +1,12 @@
 //! Limits on inbound links: whether to accept a `Connect`.
 //!
-//! A node accepts nearly every link up to `neighbors_high`. Above that, it accepts only peers that report too
-//! few links, since an undialable peer depends on dialable nodes. A node with no free slot refuses, and sends
-//! referrals. It makes an exception for a peer that has no neighbor, and evicts a neighbor to admit it. Any
-//! peer can claim to have none, so eviction is rate-limited and some neighbors are exempt (docs/protocol.md
-//! sections 3.1 and 3.4).
+//! A node accepts nearly every link up to `neighbors_high`. Above that limit, it accepts only peers that
+//! report a shortage of links, since undialable peers depend on dialable nodes. A node with no free slot
+//! refuses the link and sends referrals.
+//!
+//! The exception is an isolated peer: the node evicts a neighbor to admit it. Any peer can claim to be
+//! isolated, so eviction is rate-limited and some neighbors are exempt (docs/protocol.md sections 3.1 and
+//! 3.4).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,25 +20,26 @@ use crate::input::LinkId;
 use crate::links::{HEALING, HEALING_MAX, Link};
 use crate::time::Time;
 
-/// Number of links above its target up to which a node accepts every trial link. Peers open trial links to
-/// look for a lower RTT. Each accepted trial causes some link to be dropped later.
+/// Number of links that a node may have above its target and still accept every trial link. Peers open trial
+/// links to look for a lower RTT. The number is small because each accepted trial causes some link to be
+/// dropped later.
 const TRIALS_ABOVE_TARGET: usize = 1;
 
 /// Minimum interval between evictions of a neighbor to admit an isolated node (a guess). Within the interval,
 /// this node refuses isolated nodes and refers them to ten other nodes, which may have room.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Time for which a neighbor is protected from eviction if it had no other link when it connected. It should
-/// find other neighbors within this time (a guess).
+/// Time for which a new neighbor is protected from eviction if it was isolated when it connected. The
+/// neighbor should find other links within this time (a guess).
 const URGENT_KEPT: Duration = Duration::from_secs(10);
 
-/// Divisor of the neighbor limit. At most a quarter of the slots may be held by isolated nodes that were
-/// admitted by evicting a neighbor. This caps how many neighbors can be displaced by peers that falsely claim
-/// isolation (a guess).
+/// Limits the neighbor slots that isolated peers can take by eviction. The neighbor limit is divided by this
+/// value, which gives them at most a quarter of the slots (a guess). Peers that falsely claim to be isolated
+/// therefore cannot displace all neighbors.
 const URGENT_SHARE: usize = 4;
 
-/// Number of partition-healing links that one member may open within [`HEALERS_WINDOW`]. It allows for a
-/// flapping network and for links that fail at first (a guess).
+/// Maximum number of healing links that one member may open to this node within [`HEALERS_WINDOW`]. More than
+/// one is allowed because the network may flap, or a first attempt may fail (a guess).
 const HEALER_BURST: usize = 3;
 
 const HEALERS_WINDOW: Duration = Duration::from_secs(600);
@@ -45,7 +48,7 @@ const HEALERS_WINDOW: Duration = Duration::from_secs(600);
 /// `RESERVOIR_MAX`.
 const HEALERS_MAX: usize = 256;
 
-/// Per-member rate limits on links that claim to heal a partition.
+/// Per-member rate limits on inbound partition-healing links.
 #[derive(Debug, Default)]
 pub(crate) struct Healers {
     // Invariant: at most `HEALERS_MAX`.
@@ -53,9 +56,8 @@ pub(crate) struct Healers {
 }
 
 impl Healers {
-    /// Returns whether `node` may open another partition-healing link, and if so takes a token from its
-    /// bucket. If `HEALERS_MAX` members are already tracked, a new one replaces the member that has been idle
-    /// the longest.
+    /// Returns whether the rate limit allows `node` to open another healing link, and if so counts the link.
+    /// If `HEALERS_MAX` members are already tracked, `node` replaces the longest-idle one.
     fn take(&mut self, node: NodeId, now: Time) -> bool {
         if !self.table.contains_key(&node) && self.table.len() >= HEALERS_MAX {
             let quiet = self.table.iter().min_by_key(|(_, bucket)| bucket.full_at());
@@ -116,14 +118,15 @@ impl Overlay {
         room
     }
 
-    /// Returns whether this node reports a lack of neighbors to the peers that it dials.
+    /// Returns whether this node should report a shortage of neighbors when it dials a peer.
     pub(crate) fn is_lacking(&self, env: &Env<'_>, now: Time) -> bool {
         self.neighborhood.lacking || self.lacks_deliverers(env, now)
     }
 
-    /// Decides whether there is a slot for a Connect, given the current `neighbors`. To free a slot, this
-    /// node may evict a neighbor that delivers no messages, or one whose certificate holder has too many
-    /// slots.
+    /// Decides whether there is a slot for an inbound link, given the current `neighbors`.
+    ///
+    /// To free a slot, this node may evict a neighbor. The neighbor must either deliver no messages, or share
+    /// its certificate with too many other neighbors.
     pub(crate) fn room_for(
         &mut self,
         env: &mut Env<'_>,
@@ -189,8 +192,8 @@ impl Overlay {
         Room::Free
     }
 
-    /// Picks a random neighbor to evict in favor of a node that has no neighbor (HyParView section 4.2).
-    /// Outbound far links are exempt. So are neighbors that were recently admitted for the same reason.
+    /// Picks a random neighbor to evict in favor of an isolated peer (HyParView section 4.2). Outbound far
+    /// links are exempt, and so are recently admitted neighbors that were isolated themselves.
     fn make_room(&mut self, env: &mut Env<'_>, now: Time, neighbors: Vec<LinkId>) -> Option<LinkId> {
         if self.neighborhood.evicted.is_some_and(|at| now.since(at) < EVICTION_INTERVAL) {
             return None;
@@ -207,9 +210,10 @@ impl Overlay {
         env.cx.rng.sample(able, 1).first().copied()
     }
 
-    /// Returns whether to accept a Connect that claims to heal a partition, even above the neighbor limit.
-    /// Any peer can make that claim. So such links are rate limited per member, and are pruned first once
-    /// their protection ends.
+    /// Returns whether to accept an inbound healing link, even above the neighbor limit.
+    ///
+    /// Any peer can claim to be healing a partition. Such links are therefore rate limited per member, and
+    /// are pruned first once their initial protection from pruning ends.
     fn admits_healer(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, others: usize) -> bool {
         let max = self.neighbors_max_now(env.cx, env.membership) + HEALING_MAX;
         let Some(link) = env.links.get(id) else { return false };
@@ -233,7 +237,7 @@ impl Overlay {
     }
 }
 
-/// How a link was admitted, with regard to the peer's claim to have no other neighbor.
+/// Whether a neighbor claimed to be isolated when it dialed this node, and how it got its slot.
 #[derive(Default, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Urgency {
     /// The dialing peer had other neighbors, or this node opened the link.

@@ -22,8 +22,10 @@ use crate::output::Output;
 use crate::time::Time;
 
 /// Maximum number of past members that a node remembers. If the mesh splits in half, each node retains about
-/// a hundred members of the other side. The entries take about 10 KB plus the member records, which are
-/// shared with a complete member table.
+/// a hundred members of the other side.
+///
+/// The entries take about 10 KB, not counting the member records. A complete member table shares those
+/// records.
 pub(super) const RESERVOIR_MAX: usize = 256;
 
 /// Maximum number of addresses dialed per member.
@@ -33,7 +35,7 @@ const ADDRESSES_MAX: usize = 4;
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Interval between dials to past members while a partition is suspected. Ten dials take 20 s, and each has
-/// an even chance of reaching the other side.
+/// an even chance of reaching the other side of the partition.
 const PROBE_INTERVAL_PARTITION: Duration = Duration::from_secs(2);
 
 /// Initial backoff after a failed dial to a member, which doubles with each failure.
@@ -42,16 +44,17 @@ const BACKOFF_FIRST: Duration = Duration::from_secs(20);
 /// Maximum backoff after failed dials to a member.
 const BACKOFF_MAX: Duration = Duration::from_secs(3600);
 
-/// Backoff after a failed dial while a partition is suspected. It is short, because the other side may become
-/// reachable at any moment.
+/// Backoff before redialing a past member while a partition is suspected. The backoff is short because the
+/// partition may end at any moment.
 const BACKOFF_PARTITION: Duration = Duration::from_secs(20);
 
-/// Maximum number of consecutive failed dials to a member; one more removes it. With backoff, these dials
-/// span half a day. Failures during a suspected partition do not count.
+/// Number of consecutive failed dials tolerated for a past member. The next failure removes the member from
+/// the reservoir. With backoff, these dials span half a day. Failures during a suspected partition do not
+/// count.
 const FAILURES_MAX: u32 = 18;
 
-/// Time for which a node keeps suspecting a partition, and dials past members more often. Partitions of up to
-/// 10 min must heal quickly, and the remaining time is a margin.
+/// Duration of a suspicion that the mesh is partitioned. During this time, the node dials past members more
+/// often. The value covers partitions of up to 10 min, which must heal quickly, plus a margin.
 const SUSPECTED_FOR: Duration = Duration::from_secs(1800);
 
 /// Period over which broken links are counted to detect a partition.
@@ -60,7 +63,8 @@ const LOSSES_WITHIN: Duration = Duration::from_secs(30);
 /// Period over which member failures are counted to detect a partition.
 const FAILURES_WITHIN: Duration = Duration::from_secs(120);
 
-/// Maximum number of link losses tracked, which covers every link that a node can have.
+/// Maximum number of recent link losses that are tracked. The value is enough for a node to lose all its
+/// links.
 const LOSSES_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -127,7 +131,7 @@ impl Reservoir {
         self.table.insert(key, past);
     }
 
-    /// Removes a member that has itself announced that it is leaving.
+    /// Removes a member from the reservoir after the member itself announced its departure.
     pub(super) fn forget(&mut self, node: NodeId) {
         let key = self.key(node);
         self.table.remove(&key);
@@ -255,8 +259,8 @@ impl Overlay {
         env.cx.timers.set(Timer::Reservoir, now + pause);
     }
 
-    /// Returns whether to dial former members at the fast rate. That is so while a partition is suspected, or
-    /// while the node is isolated and knows former members.
+    /// Returns whether to dial past members more often than usual. This node does so while it suspects a
+    /// partition, or while it is isolated and knows past members.
     pub(super) fn probes_reservoir_fast(&self, links: &Links, now: Time) -> bool {
         let alone = links.flooding().next().is_none() && self.reservoir.len() > 0;
         alone || self.reservoir.suspects_partition(now)
@@ -285,7 +289,8 @@ impl Overlay {
         }
     }
 
-    /// Removes a member from the reservoir. Must not be called for unsigned third-party reports.
+    /// Removes a member from the reservoir. Must not be called merely because another node reports that the
+    /// member left or failed, since such reports are unsigned.
     pub(crate) fn remove_from_reservoir(&mut self, node: NodeId) {
         self.reservoir.forget(node);
     }

@@ -52,7 +52,7 @@ impl Sampler {
         }
     }
 
-    /// Resets the slots that hold a node that has left or does not answer.
+    /// Removes `node` from the sample, because it has left or does not answer.
     pub(super) fn forget(&mut self, node: NodeId) {
         for slot in &mut self.slots {
             if slot.best.as_ref().is_some_and(|(_, kept)| kept.node() == node) {

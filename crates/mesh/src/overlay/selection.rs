@@ -1,10 +1,12 @@
 //! Score-based neighbor selection, a defense against peers that withhold messages.
 //!
-//! Suppose that most members are Sybils that forward nothing and refer only to each other. Uniform sampling
-//! then leaves a node one or two honest neighbors, and the mesh partitions. So after a neighbor has withheld
-//! a message, a node favors the neighbors that do deliver messages for a while. It introduces them to each
-//! other, dials their referrals first, and drops them last. Neighbors that never delivered a message are
-//! dropped first (docs/protocol.md section 3.5).
+//! Suppose that most members are Sybils, which forward nothing and refer only to each other. Uniform sampling
+//! then leaves a node one or two honest neighbors, and the mesh partitions.
+//!
+//! So once a neighbor has withheld a message, a node selects its neighbors by score for a while. It favors
+//! the neighbors that deliver messages: it introduces them to each other, dials their referrals first, and
+//! drops them last. Neighbors that never delivered a message are dropped first (docs/protocol.md section
+//! 3.5).
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -20,15 +22,15 @@ use crate::links::Link;
 use crate::policy::{Policy, SELECTING_FOR};
 use crate::time::Time;
 
-/// Maximum number of recommended nodes that are stored as preferred dial targets. Recommendations come from
-/// neighbors that deliver messages. At the limit, the oldest is evicted.
+/// Maximum number of stored recommendations. A recommendation is a preferred dial target, received from a
+/// neighbor that delivers messages. At the limit, the oldest recommendation is evicted.
 const NAMED_MAX: usize = 16;
 
-/// Time that a new neighbor has to send its first message before it is rated as useless (a guess). To give it
-/// the chance, this node pulls one message from it when they first compare digests.
+/// Time within which a new neighbor must deliver a message, or be rated as useless (a guess). So that every
+/// neighbor gets a chance, this node pulls one message from it during their first digest comparison.
 const TRIAL_PERIOD: Duration = Duration::from_secs(5);
 
-/// Maximum number of concurrent dials to recommended nodes.
+/// Maximum number of concurrent dials to nodes recommended by well-behaved neighbors.
 const DIALS: usize = 2;
 
 /// A neighbor's rating in score-based selection.
@@ -44,8 +46,9 @@ pub(crate) enum Rating {
 
 impl Overlay {
     /// Stores the nodes listed in a neighbor's shuffle as preferred dial targets. Does nothing unless
-    /// score-based selection is on and that neighbor delivers messages. The caller must not pass a shuffle
-    /// that the neighbor only forwarded.
+    /// score-based selection is on and the neighbor delivers messages.
+    ///
+    /// The shuffle must originate from the neighbor itself, and not merely be forwarded by it.
     pub(super) fn learn_recommendations(
         &mut self,
         env: &Env<'_>,
@@ -88,8 +91,8 @@ impl Overlay {
             && self.deliverers(env) < env.cx.config.neighbors_target / 2
     }
 
-    /// Returns whether to dial now in search of a neighbor that delivers messages. Recommended nodes are
-    /// dialed immediately, and others with backoff.
+    /// Returns whether to dial now because too few neighbors deliver messages. Nodes recommended by a
+    /// delivering neighbor are dialed immediately, and other candidates with backoff.
     pub(super) fn wants_deliverer(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         if !self.lacks_deliverers(env, now) {
             self.neighborhood.deliverers = SearchBackoff::default();
@@ -108,8 +111,8 @@ impl Overlay {
         able && self.passive.may_dial(node, now)
     }
 
-    /// Chooses a dial target if too few neighbors deliver messages. Prefers the node that was most recently
-    /// recommended by a neighbor that does deliver.
+    /// Chooses a node to dial if too few neighbors deliver messages. Prefers the latest recommendation from a
+    /// neighbor that does deliver, and otherwise picks a random candidate.
     pub(super) fn choose_deliverer(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         if !self.lacks_deliverers(env, now) {
             return None;
@@ -125,8 +128,10 @@ impl Overlay {
         Some(CandidateKey::Node(chosen.node()))
     }
 
-    /// Chooses a candidate at random, because an attacker can fake a low RTT or send many referrals.
-    /// Candidates from resolvers come first, because a resolver lists each node only once.
+    /// Chooses a random candidate, preferring those from resolvers.
+    ///
+    /// RTTs and referrals are not trusted, because an attacker can fake a low RTT or send many referrals. A
+    /// resolver, in contrast, lists each node only once.
     fn choose_random_candidate(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let linked = env.links.flooding().next().is_some();
         let is_suspended = |node| linked && env.membership.members().is_suspended(node);
@@ -159,16 +164,16 @@ impl Overlay {
         links.filter(useless).min_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Returns a sort key with which callers drop the oldest non-delivering link first. The key is the time
-    /// at which the link came up. It is `None` if the neighbor delivers messages or score-based selection is
-    /// off.
+    /// Returns the time at which a link came up, as a sort key for dropping the oldest unproductive link
+    /// first. Returns `None` if the neighbor delivers messages or score-based selection is off.
     pub(crate) fn turn(&self, env: &Env<'_>, now: Time, link: &Link) -> Option<Time> {
         (env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && !env.policy.delivers(env.links, link.id))
         .then_some(link.since)
     }
 
-    /// Rates a neighbor, to choose which to drop when there are too many.
+    /// Rates a neighbor by whether it delivers messages. When there are too many neighbors, the lowest rated
+    /// is dropped first.
     pub(super) fn rating(&self, env: &Env<'_>, now: Time, link: &Link) -> Rating {
         if !env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
             Rating::Open

@@ -40,7 +40,7 @@ const PASSIVE: usize = 3;
 const TAKEN_BY_RELAYS: usize = 2;
 
 /// Maximum number of shuffles accepted from one link per [`SHUFFLES_WINDOW`]. An honest node sends or
-/// forwards about one every ten seconds on each link, even in a burst of joins.
+/// forwards about one shuffle per link every ten seconds, even in a burst of joins.
 const SHUFFLES_MAX: usize = 16;
 const SHUFFLES_WINDOW: Duration = Duration::from_secs(8);
 impl Overlay {
@@ -81,9 +81,10 @@ impl Overlay {
         }
     }
 
-    /// Picks the neighbors to list in a shuffle. Normally these are neighbors that this node dialed, because
-    /// they are known to be dialable. While this node defends against withheld messages (score-based
-    /// selection), it picks dialable neighbors that deliver messages.
+    /// Picks the neighbors to list in a shuffle.
+    ///
+    /// Normally it picks peers of outbound links, because they are known to be dialable. During score-based
+    /// selection (the defense against withheld messages), it picks dialable neighbors that deliver messages.
     fn neighbors_to_advertise(&mut self, env: &mut Env<'_>, now: Time, except: LinkId) -> Vec<ShuffledNode> {
         let by_score = env.policy.selects_by_score(env.cx, env.links, env.membership, now);
         let says =

@@ -22,12 +22,12 @@ use crate::input::{DialId, LinkId};
 use crate::links::Link;
 use crate::time::Time;
 
-/// Initial interval between attempts to swap a link for a faster one. It applies as long as the attempts
-/// succeed (docs/protocol.md section 3.7).
+/// Initial interval between attempts to swap a link for a faster one. The interval stays at this value as
+/// long as the attempts succeed (docs/protocol.md section 3.7).
 pub(super) const SWAP_INTERVAL_FIRST: Duration = Duration::from_secs(10);
 
-/// Maximum interval between checks for a faster link, while no candidate has a lower predicted RTT. A check
-/// costs only a wakeup.
+/// Maximum interval between checks for a faster link, while no candidate is predicted to be faster than the
+/// current neighbors. Such a check sends nothing, and costs only a timer wakeup.
 const SWAP_INTERVAL_IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum interval between attempts to swap a link for a faster one, while the attempts keep failing.
@@ -130,8 +130,8 @@ impl Overlay {
         cx.timers.set(Timer::Swap, next);
     }
 
-    /// Returns the link with the highest RTT that may be swapped out. It must be replaceable, and its peer
-    /// must be able to spare it.
+    /// Returns the link with the highest RTT among those that may be swapped out. A link qualifies if it is
+    /// replaceable and its peer can spare it.
     fn slowest<'a>(&self, env: &'a Env<'_>, now: Time, except: Option<LinkId>) -> Option<&'a Link> {
         env.links
             .flooding()
@@ -141,7 +141,8 @@ impl Overlay {
             .max_by_key(|link| (link.rtt, link.id))
     }
 
-    /// Continues a link swap or far-link rotation once the link that it dialed is up.
+    /// Handles an outbound link that has come up. If the link was dialed to replace a near or far link,
+    /// continues that replacement.
     pub(super) fn dialed_link_is_up(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, dial: DialId) {
         self.neighborhood.failed_top_ups = 0;
         if self.neighborhood.swap == Swap::Dialing(dial) {
@@ -156,7 +157,8 @@ impl Overlay {
         }
     }
 
-    /// Aborts the swap or rotation whose dial or link has failed.
+    /// Aborts the replacement of a near link (swap) or far link (rotation), if its dial or its new link has
+    /// failed.
     pub(crate) fn abort_swap_or_rotation(
         &mut self,
         cx: &mut Context,
@@ -225,9 +227,10 @@ impl Overlay {
         }
     }
 
-    /// Completes the replacement of a far link once the `new` one is up, by dropping the youngest other
-    /// outbound far link. Keeps that link if too few links would remain or if its peer cannot spare it. The
-    /// oldest far links stay, because the node redials them first after a restart.
+    /// Completes the replacement of a far link after the `new` link has come up.
+    ///
+    /// Drops the youngest other outbound far link whose peer can spare it, unless too few links would remain.
+    /// The oldest far links stay, because the node redials their peers first after a restart.
     fn finish_rotation(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         env.cx.stats.rotations += 1;
         if self.own_far_links(env.links) <= self.own_far_min(env.cx)

@@ -10,7 +10,7 @@ use crate::membership::membership_env;
 use crate::output::Output;
 use crate::time::Time;
 
-/// The dependencies of the component under test.
+/// The other components that `Overlay` borrows in these tests.
 struct Lower {
     cx: Context,
     links: Links,

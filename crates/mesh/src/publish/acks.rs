@@ -18,12 +18,14 @@ use crate::time::Time;
 /// Interval between checks for slow neighbors. The checks run while local messages await acknowledgements.
 const SLOW_CHECK: Duration = Duration::from_secs(1);
 
-/// Maximum number of custody requests accepted from one neighbor per second. It is enough to hand off 32,768
-/// streams.
+/// Maximum number of custody requests accepted from one neighbor per second. The limit lets a neighbor hand
+/// off 32,768 streams.
 const REQUESTS_PER_SECOND: usize = 512;
 
-/// Minimum interval between requests for a neighbor's stream positions. Such probes replace custody requests
-/// for a neighbor without `Features::CUSTODY`. They are rate limited because each reply lists every stream.
+/// Minimum interval between requests for a neighbor's stream positions.
+///
+/// A neighbor without `Features::CUSTODY` gets these requests in place of custody requests. They are rate
+/// limited because each reply lists every stream.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Flow control state and rate limits for one neighbor.
@@ -31,16 +33,18 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Receiver {
     /// Whether the neighbor has stalled, and so no longer applies backpressure to `publish`.
     slow: bool,
-    /// Whether the neighbor keeps up with all origins: it either has their messages, or receives them at
-    /// `min_rate` or faster. Publishers do not wait for a neighbor that falls behind.
+    /// Whether the neighbor keeps up with all publishers: it either has their messages, or receives them at
+    /// `min_rate` or faster. If not, publishers do not wait for the neighbor.
     pub(super) keeps_up: bool,
-    /// When the neighbor last acknowledged something new, or had nothing to acknowledge.
+    /// The last time that the neighbor acknowledged a new message or had none outstanding.
     pub(super) progress: Time,
     pub(super) lag: Lag,
     /// Rate limit for the roll calls (requests for aggregated acknowledgements) that the neighbor sends.
     pub(super) calls: TokenBucket,
-    /// Rate limit for custody requests from the neighbor. If the neighbor lacks `Features::CUSTODY`, it
-    /// limits this node's requests for the neighbor's stream positions instead.
+    /// Rate limit for custody requests from the neighbor.
+    ///
+    /// A neighbor without `Features::CUSTODY` sends no such requests. In that case, the bucket limits how
+    /// often this node asks for the neighbor's stream positions.
     requests: TokenBucket,
 }
 
@@ -67,7 +71,8 @@ impl Receiver {
         self.requests.take(now, REQUESTS_PER_SECOND, Duration::from_secs(1))
     }
 
-    /// Returns whether the rate limit allows a position probe to a neighbor without `Features::CUSTODY`.
+    /// Returns whether the rate limit allows asking this neighbor for its stream positions. Used for
+    /// neighbors without `Features::CUSTODY`.
     pub(super) fn admit_probe(&mut self, now: Time) -> bool {
         self.requests.take(now, 1, PROBE_INTERVAL)
     }
@@ -100,7 +105,7 @@ impl Publisher {
         self.peers.remove(id);
     }
 
-    /// Sends a neighbor acknowledgements for all streams that the neighbor publishes.
+    /// Acknowledges to a neighbor this node's position in each of the neighbor's own streams.
     pub(crate) fn send_acks(&mut self, env: &mut Env<'_>, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
         let positions: Vec<Position> = env
@@ -118,11 +123,11 @@ impl Publisher {
         }
     }
 
-    /// Acknowledges the baseline positions to each neighbor that publishes in many channels.
+    /// Acknowledges this node's baseline positions to each neighbor that publishes in many channels.
     ///
-    /// This node skips the messages before its baseline. Normally, acknowledging a channel's next message
-    /// covers them. A publisher with many channels may never use a channel again, so the skipped messages
-    /// would stay in its publish window.
+    /// This node skips the messages before its baseline, and normally acknowledges them together with the
+    /// channel's next message. But a publisher with many channels may never use a channel again. The skipped
+    /// messages would then stay in its publish window.
     pub(crate) fn ack_baseline(&mut self, env: &mut Env<'_>) {
         for link in env.links.flooding() {
             if link
@@ -151,7 +156,7 @@ impl Publisher {
         env.broadcast.offer(&mut broadcast_env!(env), now, id, ranges);
     }
 
-    /// Returns the local messages that were sent but that no custodian has acknowledged.
+    /// Returns the ranges of this node's messages that are sent but not yet acknowledged by a custodian.
     pub(super) fn uncommitted(&self, cx: &Context) -> impl Iterator<Item = StreamRange> {
         self.publishing.uncommitted().filter_map(|(channel, outgoing)| {
             StreamRange::new(cx.own_stream(channel), outgoing.committed.next(), outgoing.flooded)
@@ -230,7 +235,8 @@ impl Publisher {
         }
     }
 
-    /// Releases from the publish window the messages that every non-slow neighbor has acknowledged.
+    /// Frees space in the publish window. A message leaves the window once it is committed and all neighbors
+    /// have acknowledged it, not counting slow ones.
     pub(crate) fn recompute_confirmed(&mut self, env: &mut Env<'_>) {
         let waited_for = || env.links.flooding().filter(|link| self.peers.of(link).is_waited_for());
         let mut channels = std::mem::take(&mut self.publishing.acknowledged);
@@ -249,7 +255,8 @@ impl Publisher {
         self.notify_if_ready(env);
     }
 
-    /// Marks neighbors without progress as slow, so that they no longer block `publish`.
+    /// Marks neighbors as slow if they have stopped acknowledging messages. Slow neighbors no longer block
+    /// `publish`.
     pub(crate) fn check_slow(&mut self, env: &mut Env<'_>, now: Time) {
         let behind = || self.publishing.busy().filter(|(_, outgoing)| outgoing.unconfirmed_bytes > 0);
         let unconfirmed: Vec<(ChannelName, Sequence)> =
@@ -282,8 +289,8 @@ impl Publisher {
     }
 }
 
-/// Returns how far a neighbor has acknowledged this node's messages in a channel. Returns `None` if the
-/// neighbor runs an old release that may be ignoring the channel because of its stream limit.
+/// Returns the last sequence that a neighbor has acknowledged in one of this node's channels. Returns `None`
+/// if the neighbor may be ignoring the channel, because it runs an old release with a stream limit.
 fn owed_ack(env: &Env<'_>, link: &Link, channel: &ChannelName) -> Option<Sequence> {
     let acked = env.broadcast.acked_by(link.id, channel);
     let refused = acked == Sequence::ZERO

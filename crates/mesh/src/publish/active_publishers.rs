@@ -1,7 +1,7 @@
 //! Counts the active publishers, which share each member's retention.
 //!
-//! A slow member loses nothing while others retain what it lacks. All publishers share one store, so each
-//! may run ahead of the slowest member only by its share of that store.
+//! A slow member loses no messages as long as other members still retain them. All publishers share that
+//! retention, so each may run ahead of the slowest member only by its own share.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
-//! The send budget: how many bytes of own messages are handed to the driver at once.
+//! The send budget: limits how many bytes of this node's messages the core hands to the driver at once.
 //!
-//! Link queue levels are known only after the driver has executed the outputs. Until then the core emits
-//! only what is sure to fit, and the remaining channels wait their turn. So a burst reaches the neighbors at
-//! link speed and needs little repair.
+//! The core learns how full the link queues are only after the driver has executed its outputs. Until then,
+//! the core emits only as much as is sure to fit, and the remaining channels wait in a queue. So a burst
+//! reaches the neighbors at link speed and needs little repair.
 //!
-//! Each data lane has its own budget, so large and background messages never delay small ones. Chunked
-//! messages bypass it: `broadcast::chunked` paces them.
+//! Each data lane has its own budget, so large and background messages never delay small ones. Messages sent
+//! in chunks bypass the budget, because `broadcast::chunked` paces them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,22 +21,24 @@ use crate::context::{Context, Leaving, Timer};
 use crate::links::Link;
 use crate::time::Time;
 
-/// Maximum bytes of local messages in outputs that the driver has not taken yet.
+/// Maximum bytes of this node's messages that may wait in the core's outputs for the driver.
 ///
-/// The driver may still be sending one full budget while the core emits the next. The value is chosen so that
-/// two budgets fit into a 1 MiB link queue that is already half full.
+/// The driver may still be sending one full budget while the core emits the next. Two budgets must therefore
+/// fit into a 1 MiB link queue, even if the queue is already half full.
 const BUDGET_MAX: usize = 3 * BATCH_BYTES_MAX;
 
-/// Maximum time that a burst waits for a neighbor whose queue is more than half full. The burst then
-/// continues, and messages that do not fit are only announced to that neighbor. A guess: a 20 Mbit/s link
-/// drains its queue in this time.
+/// Maximum time that sending pauses for a neighbor whose queue is more than half full.
+///
+/// Sending then resumes. If a message does not fit into the queue, the neighbor gets only an announcement.
+/// The value is a guess: a 20 Mbit/s link drains its queue in this time.
 const HIGH_QUEUE_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// Retry interval for waiting channels, in case the driver does not call `send_waiting` sooner.
+/// Interval at which channels blocked by the send budget are retried, unless the driver calls `send_waiting`
+/// sooner.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Limits the bytes of local messages that are handed to the driver at once, and queues the channels that
-/// must wait.
+/// Limits how many bytes of this node's messages go to the driver at once. Channels that exceed the limit
+/// wait in a queue.
 #[derive(Debug, Default)]
 pub(crate) struct SendBudget {
     interactive: LaneBudget,
@@ -139,8 +141,8 @@ impl Publisher {
         }
     }
 
-    /// Queues a channel and returns `true` if its next batch cannot be sent yet. The batch may have to wait
-    /// for the driver to take outputs, for link queues to drain, or for channels that were queued earlier.
+    /// Queues a channel and returns `true` if its next batch cannot be sent yet. A batch must wait if the
+    /// send budget is used up, a link queue is too full, or other channels are already queued.
     pub(super) fn queue_if_blocked(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let Some(cost) = self.next_cost(channel) else { return false };
         if self.publishing.budget.of(cost.lane).waiting.is_empty() && !self.must_wait(env, now, cost) {
@@ -166,8 +168,8 @@ impl Publisher {
         cx.timers.set_by(Timer::SendQueued, now + RETRY_INTERVAL);
     }
 
-    /// Returns the most send budget that a channel's next batch can consume. Returns `None` if there is no
-    /// next batch or it will be sent in chunks.
+    /// Returns an upper bound on the send budget needed for a channel's next batch. Returns `None` if there
+    /// is no next batch, or if the batch will be sent in chunks.
     pub(super) fn next_cost(&self, channel: &ChannelName) -> Option<Cost> {
         let outgoing = self.publishing.channels.get(channel)?;
         let size = outgoing.next_size().filter(|size| !is_sent_in_chunks(*size))?;

@@ -22,13 +22,12 @@ use crate::config::Config;
 use crate::input::LinkId;
 use crate::publish_error::PublishError;
 
-/// Maximum number of channels that each get their own roll call (request for aggregated acknowledgements).
-/// Above this number, one call covers several channels. The reason is that a neighbor forwards only 1024
-/// calls per second.
+/// Maximum number of channels for which this node makes separate roll calls. With more channels, one roll
+/// call covers several of them, because a neighbor forwards only 1024 roll calls per second.
 pub(super) const SEPARATE_CALLS_MAX: usize = 64;
 
-/// Number of expiry sweeps that a channel may stay idle before its send state is freed. Sweeps are 30 s
-/// apart.
+/// Number of periodic cleanup passes that an idle channel survives before its send state is freed. The passes
+/// are 30 s apart.
 const IDLE_SWEEPS: u8 = 2;
 
 /// All channels this node publishes in.
@@ -45,17 +44,18 @@ pub(crate) struct Publishing {
     uncalled: BTreeSet<ChannelName>,
     // Invariant: the sums of all loads, by priority.
     totals: [(usize, u64); 2],
-    /// Bytes that were still unacknowledged mesh-wide when their channel's send state was freed, indexed by
-    /// priority. They are charged to the next batch of that priority.
+    /// Bytes left over from channels whose send state was freed before all members had acknowledged them.
+    /// Indexed by priority. The next batch of the same priority takes over these bytes for flow control.
     orphaned: [u64; 2],
     /// Number of channels in which this node has published a reliable message in this epoch, including
     /// channels whose send state was freed.
     pub(super) streams: usize,
-    /// Size of `uncalled` after `note_flooded` last merged its channels' byte counts into one channel. The
-    /// next merge happens once the set has grown by `SEPARATE_CALLS_MAX`.
+    /// Number of channels left in `uncalled` after the last merge. In a merge, `note_flooded` moves the byte
+    /// counts of many channels to one, so that a single roll call covers them. The next merge happens once
+    /// `uncalled` has grown by `SEPARATE_CALLS_MAX`.
     unmerged: usize,
-    /// The neighbors that the publish window waited for at its last full update. If this set changes, the
-    /// acknowledged position of every busy channel must be recomputed.
+    /// The neighbors whose acknowledgements the publish window waits for, as of its last update. If this set
+    /// changes, the acknowledged position of every busy channel must be recomputed.
     pub(super) waited_for: Vec<LinkId>,
     /// Channels that received an acknowledgement or a commit since the publish window was last updated.
     pub(super) acknowledged: Vec<ChannelName>,
@@ -66,8 +66,8 @@ pub(crate) struct Publishing {
     pub(super) budget: SendBudget,
 }
 
-/// The sequence numbers and priority that an idle channel keeps after its send state is freed, so that it can
-/// be reopened.
+/// The remaining state of an idle channel after its send state is freed: the sequence numbers and priority
+/// needed to reopen it.
 #[derive(Debug, Default, Clone, Copy)]
 struct Released {
     last: Sequence,
@@ -169,8 +169,8 @@ impl Publishing {
         self.channels.insert(channel.clone(), outgoing);
     }
 
-    /// Frees an idle channel's send state, keeping only its sequence numbers and priority. Returns what the
-    /// channel contributed to the totals.
+    /// Frees an idle channel's send state, keeping only its sequence numbers and priority. Returns the
+    /// channel's former contribution to the running totals.
     fn release(&mut self, channel: &ChannelName) -> Load {
         let Some(outgoing) = self.channels.remove(channel) else { return Load::default() };
         let Outgoing { accepted: last, local, volatile, priority, .. } = outgoing;
@@ -190,12 +190,12 @@ impl Publishing {
         }
     }
 
-    /// Charges a sent batch to the mesh-wide flow control window. Roll calls (aggregated acknowledgements)
-    /// reopen that window.
+    /// Charges a sent batch to the mesh-wide flow control window. The bytes leave the window when a roll call
+    /// confirms their delivery.
     ///
-    /// If many channels have sent bytes that no roll call covers yet, their byte counts are moved to this
-    /// channel. Those bytes were sent earlier along the same route, so a call about this batch covers them
-    /// too. A channel with an open call keeps its count, because a slow consumer may be delaying that call.
+    /// If many channels have bytes awaiting a roll call, their byte counts move to this channel. Those bytes
+    /// were sent earlier along the same route, so a roll call about this batch confirms them too. A channel
+    /// with an open roll call keeps its own count, because a slow consumer may be delaying that call.
     pub(super) fn note_flooded(&mut self, channel: &ChannelName, last: Sequence, bytes: u64) {
         let priority = self.priority(channel);
         let mut adopted = std::mem::take(&mut self.orphaned[priority as usize]);
@@ -218,7 +218,8 @@ impl Publishing {
         });
     }
 
-    /// Resets, for a new epoch, the sequence numbers saved for channels whose send state was freed.
+    /// Starts a new epoch for the channels whose send state was freed, by resetting their saved sequence
+    /// numbers.
     pub(super) fn restart_released(&mut self) {
         self.released.retain(|_, released| {
             *released = Released { priority: released.priority, ..Released::default() };
@@ -232,8 +233,9 @@ impl Publishing {
         self.channels.len() + self.released.len()
     }
 
-    /// Returns the sequence that `of` selects from a channel's send state. If that state was freed, returns
-    /// the channel's last sequence, since all its messages were sent and acknowledged.
+    /// Returns one of a channel's sequence numbers, selected from its send state by the callback `of`. If the
+    /// send state was freed, returns the channel's last sequence number, because all its messages were sent
+    /// and acknowledged.
     pub(super) fn position(
         &self,
         channel: &ChannelName,
@@ -276,7 +278,7 @@ impl Publishing {
         self.totals[0].0 + self.totals[1].0
     }
 
-    /// Returns the sent bytes that are not yet acknowledged by all members, not counting slow members.
+    /// Returns the number of sent bytes that some member has yet to acknowledge. Slow members are ignored.
     pub(super) const fn unreached_bytes(&self) -> u64 {
         self.totals[0].1 + self.totals[1].1
     }

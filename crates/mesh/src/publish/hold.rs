@@ -1,8 +1,8 @@
-//! Signed local batches that are held until the driver releases them.
+//! Holds this node's signed batches until the driver allows them to be sent.
 //!
-//! A driver with an outbox writes a batch to disk before any other member can have it. Later batches are
-//! signed meanwhile, so they share a sync. A held batch keeps its part of the send budget, which bounds the
-//! burst that follows.
+//! A driver with an outbox writes each batch to disk before any other member can receive it. Later batches
+//! are signed meanwhile, so one disk sync can cover several. A held batch still counts against the send
+//! budget, which limits the burst when the batches are released.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use crate::time::Time;
 pub(super) struct Held {
     pub(super) batch: Arc<Batch>,
     pub(super) cost: Option<Cost>,
-    /// Whether the driver has released the batch, so that it waits only for earlier batches of its channel.
+    /// Whether the driver has allowed the batch to be sent. If so, the batch waits only for earlier batches
+    /// of its channel.
     pub(super) is_cleared: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Publishing while all neighboring custodians run release 0.1.0.
 //!
-//! Such a neighbor tracks a fixed number of streams per origin, and silently drops messages of further
-//! streams. Those messages stay uncommitted until another custodian appears. They must not block the channels
-//! that the neighbor does acknowledge.
+//! Such a neighbor tracks a fixed number of streams per origin, and silently drops the messages of further
+//! streams. The dropped messages stay uncommitted until another custodian appears. They must not block
+//! publishing in the other channels.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use crate::links::{Link, Links};
 use crate::publish_error::PublishError;
 
 impl Publisher {
-    /// Refuses a reliable message that no neighbor is likely to commit.
+    /// Rejects a reliable message if the neighbors are likely to ignore its channel. That can happen when all
+    /// neighboring custodians run release 0.1.0, which limits the streams per publisher.
     pub(super) fn check_legacy_limit(
         &self,
         env: &Env<'_>,
@@ -33,8 +34,10 @@ impl Publisher {
         Err(PublishError::TooManyChannels(streams))
     }
 
-    /// Returns the unacknowledged bytes that count against the publish window. If all neighboring custodians
-    /// run release 0.1.0, bytes in the channels that they ignore are exempt, up to the size of one window.
+    /// Returns the number of unacknowledged bytes to count against the publish window.
+    ///
+    /// Custodians of release 0.1.0 ignore channels beyond their stream limit. If all neighboring custodians
+    /// run that release, bytes in ignored channels are exempt, up to the size of one window.
     pub(super) fn window_bytes(&self, env: &Env<'_>) -> usize {
         let (all, window) = (self.publishing.unconfirmed_bytes(), env.cx.config.publish_window_bytes);
         let may_block = all > window / 8 && self.publishing.streams > env.cx.config.legacy_channels();

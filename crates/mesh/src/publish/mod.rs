@@ -1,9 +1,9 @@
-//! This node's own messages, from `publish` until a custodian has them.
+//! Handles this node's own messages, from `publish` until a custodian has them.
 //!
-//! Owns sequence numbers, batching, the publish window, acknowledgements, roll calls and custody. Flow
-//! control is a sliding window over the acknowledgements of neighbors, and a second one over
-//! acknowledgements that are aggregated along the broadcast tree (as in RMTP; Paul et al., 1997). See
-//! docs/protocol.md sections 4.6 and 4.15.
+//! The component owns sequence numbers, batching, the publish window, acknowledgements, roll calls and
+//! custody. Flow control uses two sliding windows. One advances with the acknowledgements of neighbors. The
+//! other advances with the acknowledgements of all members, aggregated along the broadcast tree (as in RMTP;
+//! Paul et al., 1997). See docs/protocol.md sections 4.6 and 4.15.
 //!
 //! # Invariants
 //! - In each channel, `committed <= flooded <= accepted`.
@@ -104,7 +104,7 @@ impl Publisher {
     }
 }
 
-/// Events that `node` routes from this component to others.
+/// An event of the publishing component. The `node` module routes it to the other components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PublishEvent {
     /// No neighbor takes custody of messages, so other members have to be found.

@@ -24,21 +24,22 @@ const BURST: u32 = 4;
 /// Interval between batches after a [`BURST`]. An isolated message is never delayed.
 const PACE: Duration = Duration::from_millis(1);
 
-/// Minimum bytes that a message counts against the window, so that empty messages are bounded too.
+/// Minimum bytes that a message counts against the publish window. The minimum limits the number of empty
+/// messages in flight.
 const MESSAGE_COST_MIN: usize = 64;
 
 /// Minimum bytes that a batch counts against the publish window. A batch of one small message takes about 550
 /// bytes of retention. This minimum ensures that a full window of such batches fits in retention.
 pub(super) const BATCH_COST_MIN: usize = 192;
 
-/// Pending bytes at which a batch is full and is signed without pacing.
+/// Payload bytes at which a batch counts as full. A full batch is signed without a pacing delay.
 const FULL_BATCH_BYTES: usize = BATCH_BYTES_MAX;
 
-/// Maximum distance of a keyed value's timestamp from the current time, in ms, for the value to share a batch
-/// with unkeyed messages.
+/// Maximum difference between a keyed value's timestamp and the current time, in ms, if the value is to be
+/// batched with unkeyed messages. The limit exists because all messages of a batch share one timestamp.
 const STAMP_SHARED_MS: u64 = 1000;
 
-/// A reliable message that is in no batch yet.
+/// A reliable message that has not been added to a batch yet.
 #[derive(Debug)]
 pub(crate) struct Unsent {
     /// The key, or empty for an unkeyed message.
@@ -65,7 +66,7 @@ pub(crate) struct Outgoing {
     /// The last message that a custodian has.
     pub(super) committed: Sequence,
 
-    /// The last message that every non-slow neighbor has acknowledged.
+    /// The last message acknowledged by all neighbors, not counting slow ones.
     confirmed: Sequence,
     // Accepted, not yet in a batch.
     gathering: VecDeque<Unsent>,
@@ -74,8 +75,8 @@ pub(crate) struct Outgoing {
     pending_values: BTreeMap<Bytes, (Sequence, u64)>,
     // The pacer's virtual time: when the next batch would be due without the burst allowance.
     turn: Time,
-    /// The last message that an earlier run published in this channel. This stream's first batch names that
-    /// message as its predecessor.
+    /// The last message published in this channel by an earlier run of the program. The first batch of this
+    /// stream refers to that message, so that subscribers deliver the two runs in order.
     pub(super) follows: Option<Box<Position>>,
     signing: Option<UnsignedBatch>,
     /// The send budget held by the batch that is being signed.
@@ -95,23 +96,23 @@ pub(crate) struct Outgoing {
     /// The sequences of the last hop-limited (`local`) and the last `volatile` message.
     pub(super) local: Sequence,
     pub(super) volatile: Sequence,
-    /// Number of periodic expiry sweeps since the channel was last used.
+    /// Number of periodic cleanup passes since the channel was last used.
     pub(super) idle_sweeps: u8,
 }
 
-/// How far all members have acknowledged a local stream, as byte offsets. Bytes are counted as in the publish
-/// window, where small messages have a minimum cost.
+/// The progress of one of this node's streams through the whole mesh, as byte offsets. Bytes are counted as
+/// in the publish window, where small messages have a minimum cost.
 #[derive(Debug, Default)]
 pub(crate) struct MeshProgress {
-    /// Total bytes sent. When channels share a roll call (aggregated acknowledgement), their bytes move to
-    /// the total of the channel that makes the call.
+    /// Total bytes sent. If one roll call covers several channels, their bytes move to the total of the
+    /// channel named in the call.
     pub(super) flooded: u64,
     /// Byte offset up to which a mesh-wide acknowledgement (roll call) has been requested.
     pub(super) called: u64,
     /// Byte offset that all members have acknowledged, not counting slow members.
     pub(super) reached: u64,
-    /// Bytes that this channel has sent since its last roll call (aggregated acknowledgement). Unlike
-    /// `flooded`, this count is not affected when channels share a call.
+    /// Bytes sent in this channel since its last roll call. Unlike `flooded`, the count never includes bytes
+    /// moved from other channels, and never loses bytes to them.
     pub(super) own_uncalled: u64,
 }
 
@@ -157,8 +158,8 @@ impl Outgoing {
         }
     }
 
-    /// Returns the time until which the next batch should collect more messages before it is signed, or
-    /// `None` if it need not wait.
+    /// Returns the time until which the next batch should collect more messages before being signed. Returns
+    /// `None` if the batch need not wait.
     pub(super) fn gather_until(&self, now: Time) -> Option<Time> {
         if (self.committed == self.flooded && self.held.is_empty()) || self.gathering.is_empty() {
             return None;
@@ -172,7 +173,8 @@ impl Outgoing {
         (!early.is_zero() && self.gathered_bytes < FULL_BATCH_BYTES).then(|| now + early)
     }
 
-    /// Returns the payload size of the next batch's first message, unless a batch is being signed.
+    /// Returns the payload size of the next batch's first message. Returns `None` if no message is waiting or
+    /// a batch is being signed.
     pub(super) fn next_size(&self) -> Option<usize> {
         let first = self.gathering.front().filter(|_| self.signing.is_none());
         first.map(|message| message.payload.len())
@@ -183,7 +185,8 @@ impl Outgoing {
         self.gathered_bytes
     }
 
-    /// Returns the next batch to sign, if none is being signed and something is waiting.
+    /// Builds the next batch to sign. Returns `None` if no message is waiting or another batch is being
+    /// signed.
     pub(super) fn next_batch(&mut self, now: Time, published_ms: u64) -> Option<&UnsignedBatch> {
         if self.signing.is_some() || self.gathering.is_empty() {
             return None;
@@ -236,9 +239,10 @@ impl Outgoing {
         self.unconfirmed.iter().map(|(_, bytes)| *bytes).max().unwrap_or_default()
     }
 
-    /// Restarts the stream for a new epoch, and renumbers its uncommitted messages from 1. `signed` holds the
-    /// batches of those messages. A message that retention has evicted still takes a number, so that
-    /// receivers report a gap.
+    /// Restarts the stream for a new epoch, and renumbers its uncommitted messages from 1.
+    ///
+    /// `signed` holds the retained batches of the uncommitted messages. A message that was evicted from
+    /// retention still gets a sequence number, so that receivers report it as a gap.
     pub(super) fn restart(&mut self, signed: Vec<Arc<Batch>>) {
         let old = std::mem::take(self);
         let mut messages = Vec::new();
@@ -270,7 +274,8 @@ impl Outgoing {
         self.signing.take()
     }
 
-    /// Notes that every neighbor that keeps up has acknowledged up to `through`.
+    /// Removes the messages up to `through` from the publish window, because the neighbors have acknowledged
+    /// them.
     pub(super) fn confirm(&mut self, through: Sequence) {
         self.confirmed = self.confirmed.max(through.min(self.accepted));
         while let Some((last, bytes)) = self.unconfirmed.front() {

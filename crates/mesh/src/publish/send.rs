@@ -380,7 +380,7 @@ impl Publisher {
         self.publishing.all_committed()
     }
 
-    /// Returns whether a message was sent that no custodian has acknowledged.
+    /// Returns whether any sent message still awaits a custodian's acknowledgement.
     pub(crate) fn has_uncommitted_sent(&self) -> bool {
         self.publishing.uncommitted().any(|(_, own)| own.committed < own.flooded)
     }

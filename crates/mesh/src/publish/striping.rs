@@ -1,5 +1,5 @@
 //! Decides when to stripe a channel. A striping publisher sends each batch to one neighbor, which forwards it
-//! to the others. This uses the members' uplinks when the publisher's own is the bottleneck.
+//! to the others. Striping uses the members' uplinks when the publisher's uplink is the bottleneck.
 //!
 //! ```text
 //!             window full, and the rate has stopped growing
@@ -8,13 +8,13 @@
 //!     └◄── no faster, or stalled: exponential backoff until the next ─┘
 //! ```
 //! Data that QUIC has buffered cannot be taken back. The bytes in flight are therefore limited to a window,
-//! sized to a few measurement rounds at the measured rate. The uplink is saturated when the window is full
-//! and the rate stops growing, as in the startup of BBR (Cardwell et al., 2016).
+//! which holds a few measurement rounds of data at the measured rate. The uplink is saturated when the window
+//! is full and the rate stops growing, as in the startup of BBR (Cardwell et al., 2016).
 //!
 //! Without striping, the rate is measured at the fastest custodian, so that one slow member does not trigger
-//! striping. With striping, it is measured at the second fastest neighbor, because a forwarder that withholds
-//! its stripes still receives everything itself. `broadcast::stripes` sends and forwards the stripes
-//! (docs/protocol.md section 4.17).
+//! striping. With striping, the rate is measured at the second fastest neighbor. The fastest may be a
+//! forwarder that withholds its stripes, and so is the only one to receive everything. `broadcast::stripes`
+//! sends and forwards the stripes (docs/protocol.md section 4.17).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,16 +29,16 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Minimum duration of a rate measurement round. The actual duration is two round-trip times longer. A home
-/// uplink sends several batches in this time.
+/// Base duration of one round of measuring the delivery rate. Each round lasts this long plus two round-trip
+/// times. A home uplink sends several batches in this time.
 const ROUND_MIN: Duration = Duration::from_millis(200);
 
-/// Lower bound on a channel's window of bytes in flight. It is far above QUIC's initial congestion window, so
-/// it does not delay slow start.
+/// Minimum size of a channel's limit on bytes in flight. The value is far above QUIC's initial congestion
+/// window, so the limit does not delay slow start.
 const WINDOW_MIN: u64 = 4 * BATCH_BYTES_MAX as u64;
 
-/// Number of measurement rounds over which the striped rate is evaluated. One round is too short, since one
-/// lost packet can stall all stripes for most of it.
+/// Number of measurement rounds that are combined to decide whether striping is faster. One round is too
+/// short, because a single lost packet can stall all stripes for most of a round.
 const EVALUATION_ROUNDS: u32 = 5;
 
 /// Maximum time that a channel stays striped under full load (a guess). Striping then stops, so that the rate
@@ -52,16 +52,18 @@ const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_se
 #[derive(Debug, Default)]
 pub(crate) struct Striping {
     mode: Mode,
-    /// The last message and the bytes of each batch in flight. Bounded by the publish window.
+    /// The batches in flight, each as its last sequence number and its size in bytes. Bounded by the publish
+    /// window.
     in_flight: VecDeque<(Sequence, u64)>,
     in_flight_bytes: u64,
-    /// Number of batches still in flight from before striping was last switched on or off. Rate measurement
-    /// resumes when this reaches zero.
+    /// Number of batches in flight that were sent before striping was last switched on or off. Rate
+    /// measurement resumes once they are all acknowledged.
     draining: usize,
-    /// When delivery last made progress: a batch was acknowledged, or was sent while no other was in flight.
+    /// When a batch was last acknowledged. Also reset when a batch is sent while no other is in flight.
     progress: Time,
     round: Round,
-    /// Bytes delivered per measurement round at the recent rate.
+    /// Estimate of the bytes delivered in one measurement round, based on the recent delivery rate. The limit
+    /// on bytes in flight is derived from this estimate.
     round_bytes: u64,
     /// Number of consecutive striping attempts that failed. `not_before` is the earliest time of the next
     /// attempt.
@@ -72,8 +74,8 @@ pub(crate) struct Striping {
 /// How a channel's batches are sent: directly to each neighbor, or striped. Rates are in bytes per second.
 #[derive(Debug, Clone, Copy)]
 enum Mode {
-    /// The channel is not striped. Holds the rate of the last measurement round, if the in-flight limit was
-    /// reached in that round.
+    /// The channel is not striped. Holds the delivery rate of the last measurement round, or `None` if the
+    /// publisher did not reach its limit on bytes in flight in that round.
     Direct(Option<u64>),
     Striped(Striped),
 }
@@ -83,7 +85,9 @@ struct Striped {
     since: Time,
     direct_rate: u64,
     batches: usize,
-    /// The combined measurement of all rounds since the striped rate was last evaluated.
+    /// The bytes delivered in the current evaluation period, which spans `EVALUATION_ROUNDS` measurement
+    /// rounds. At the end of the period, the delivery rate is compared with `direct_rate`, the rate without
+    /// striping, to decide whether to keep striping.
     period: Round,
 }
 
@@ -91,8 +95,8 @@ struct Striped {
 struct Round {
     since: Time,
     bytes: u64,
-    /// Whether a batch had to wait for the in-flight limit during the round or, while striping, the
-    /// application was blocked on publishing.
+    /// Whether the network limited the send rate during this measurement round. Set if a batch had to wait
+    /// because too many bytes were in flight. While striping, also set if backpressure blocked a publish.
     limited: bool,
 }
 
@@ -125,7 +129,7 @@ impl Striping {
         self.in_flight_bytes >= window && now < self.stalled_at(round)
     }
 
-    /// Records that a batch waits for the in-flight limit, and returns the deadline of that wait.
+    /// Records that a batch must wait because too many bytes are in flight. Returns when the wait times out.
     fn wait(&mut self, round: Duration) -> Time {
         self.round.limited = true;
         self.stalled_at(round)
@@ -139,7 +143,8 @@ impl Striping {
         self.progress + STRIPE_TIMEOUT + round
     }
 
-    /// Records a sent batch. Returns its stripe index if it is striped.
+    /// Records a sent batch. If the channel is striped, returns a running batch number, which the caller uses
+    /// to pick the forwarder.
     fn note_sent(&mut self, now: Time, round: Duration, last: Sequence, bytes: u64) -> Option<usize> {
         self.end_if_stalled(now, round);
         if self.in_flight.is_empty() {
@@ -244,8 +249,8 @@ fn round_time(links: &Links) -> Duration {
 }
 
 impl Publisher {
-    /// If the limit on bytes in flight blocks a channel's next batch, returns the time at which the batch is
-    /// sent anyway.
+    /// Checks whether a channel's next batch must wait because too many bytes are in flight. If so, returns
+    /// when the wait times out.
     pub(super) fn waits_for_window(
         &mut self,
         env: &Env<'_>,
@@ -285,7 +290,8 @@ impl Publisher {
         opens
     }
 
-    /// Notes a batch that is about to be sent, and returns its forwarder if it is striped.
+    /// Records a batch that is about to be sent. If the channel is striped, returns the neighbor that should
+    /// forward the batch to the other members.
     pub(super) fn choose_forwarder(
         &mut self,
         env: &Env<'_>,
@@ -304,8 +310,8 @@ impl Publisher {
         forwarders.get(number.checked_rem(forwarders.len())?).copied()
     }
 
-    /// Returns the neighbors that can forward stripes. The result is empty if there are fewer than two, if
-    /// any member is not a neighbor, or if this node is leaving.
+    /// Returns the neighbors that can forward striped batches. The result is empty if striping is impossible:
+    /// fewer than two neighbors qualify, some member is not a neighbor, or this node is leaving.
     fn forwarders(&self, env: &Env<'_>) -> Vec<LinkId> {
         let is_able = |link: &&Link| {
             link.features.contains(Features::STRIPES)

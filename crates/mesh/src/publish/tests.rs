@@ -9,7 +9,7 @@ use super::*;
 use crate::output::{Event, Output};
 use crate::time::Time;
 
-/// The dependencies of the component under test.
+/// The other components that `Publisher` borrows in these tests.
 struct Lower {
     cx: Context,
     links: Links,

@@ -23,8 +23,8 @@ pub enum Priority {
     /// Sent without yielding to other channels. The default.
     #[default]
     Normal,
-    /// Sent with the capacity that other channels leave, for traffic such as logs and backups. It can starve
-    /// while other channels saturate the links.
+    /// Sent only with the capacity left over by other channels. Suits traffic such as logs and backups. A
+    /// background channel can starve while other channels saturate the links.
     Background,
 }
 
@@ -121,8 +121,8 @@ impl Publisher {
         fits && in_share && !self.queues_are_high(env, priority, size)
     }
 
-    /// Returns whether a neighbor's send queue is above its high watermark on the lane that this message
-    /// would use. Slow neighbors are ignored. Publishing then blocks, so that the queue does not overflow.
+    /// Returns whether a publish must block to keep a neighbor's send queue from overflowing. That is the
+    /// case if the queue for the message's lane is above its high watermark. Slow neighbors are ignored.
     fn queues_are_high(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
         let takes_bulk = size > INTERACTIVE_BODY_MAX || priority == Priority::Background;
         let is_high = |link: &Link| {

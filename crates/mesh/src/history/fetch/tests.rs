@@ -26,7 +26,7 @@ fn started(wanted: Wanted) -> Fetch {
     fetch
 }
 
-/// Makes a neighbor list the first message of an epoch.
+/// Simulates a neighbor that lists the first message of a stream with the given epoch.
 fn offer(fetch: &mut Fetch, link: u64, epoch: u64) -> Key {
     let (key, first) = ((NodeId::from_bytes([1; 32]), Epoch::new(epoch).unwrap()), Sequence::ZERO.next());
     let range = StreamRange::new(fetch.stream(key), first, first).unwrap();

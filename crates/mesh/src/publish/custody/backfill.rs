@@ -1,5 +1,5 @@
-//! Backfill: fetches messages that this node skipped earlier from a leaving custodian, to take custody of
-//! them.
+//! Backfill: fetches old messages from a leaving custodian, so that this node can take custody of them. It
+//! covers the messages that this node skipped earlier, such as those from before its join.
 //!
 //! Like history, the messages go straight into retention. They are neither delivered nor forwarded, and do
 //! not delay the stream's live messages.
@@ -28,14 +28,15 @@ struct Backfill {
     link: LinkId,
     first: Sequence,
     last: Sequence,
-    /// End of the contiguous retained range that starts at `first`.
+    /// The last sequence number up to which this node retains every message from `first` on.
     through: Sequence,
-    /// First sequence of the latest pull.
+    /// The first sequence number requested in the latest pull.
     pulled_from: Sequence,
     retry_at: Time,
 }
 
-/// The backfills in progress, by stream. There is at most one for each stream that this node tracks.
+/// The backfills in progress, by stream. A backfill fetches skipped messages from a leaving custodian. Each
+/// tracked stream has at most one.
 #[derive(Debug, Default)]
 pub(crate) struct Backfills(BTreeMap<StreamId, Backfill>);
 
@@ -66,8 +67,8 @@ impl Backfills {
         StreamRange::new(range.stream().clone(), pulled_from, last)
     }
 
-    /// Records that the neighbor deferred the rest of a pull. Returns whether the pull made progress and
-    /// should continue.
+    /// Records that the neighbor deferred the remainder `rest` of a pull. Returns `true` if the pull made
+    /// progress, in which case the caller should request `rest` again.
     pub(super) fn continues(&mut self, link: LinkId, rest: &StreamRange) -> bool {
         let fill = self.0.get_mut(rest.stream());
         let Some(fill) = fill
@@ -79,7 +80,7 @@ impl Backfills {
         true
     }
 
-    /// Returns whether some of these messages were pulled from this neighbor.
+    /// Returns whether a backfill is waiting for any of the given messages from the neighbor on `link`.
     pub(crate) fn awaits(
         &self,
         link: LinkId,

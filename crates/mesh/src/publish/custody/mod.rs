@@ -1,8 +1,8 @@
 //! Custody: which members are responsible for a message once its publisher is gone.
 //!
-//! A message is committed when a *custodian* other than its publisher has it. A custodian that leaves first
-//! finds another one for the messages it took, or reports that it could not. Transient nodes forward messages
-//! like any other, but their acknowledgements only open the publish window.
+//! A message is committed when a *custodian* other than its publisher has it. Before a custodian leaves, it
+//! hands its messages off to another custodian, or reports that the handoff failed. Transient nodes forward
+//! messages too, but their acknowledgements only free space in the publish window.
 //!
 //! ```text
 //!  publisher ◄── Ack ─────────────────────────────────────── custodian    (the usual case)
@@ -10,8 +10,8 @@
 //!                      ◄─ CustodyReply ─────           ◄──
 //! ```
 //!
-//! Replies are never cached, since the custodian behind one may be the next to leave. The idea is the custody
-//! transfer of delay-tolerant networks; docs/protocol.md section 4.15 has the rules.
+//! Replies are never cached, because the custodian that replied may be the next to leave. The idea is the
+//! custody transfer of delay-tolerant networks; docs/protocol.md section 4.15 has the rules.
 
 pub(super) mod backfill;
 pub(super) mod role;
@@ -57,8 +57,8 @@ impl Custody {
         }
     }
 
-    /// Records that another custodian has a stream up to a position. Returns whether that ends local custody
-    /// of the stream.
+    /// Records that another custodian has a stream up to `position`. If that covers all of the stream's
+    /// messages in this node's custody, ends the custody and returns `true`.
     fn release(&mut self, position: &Position) -> bool {
         let covered = self.held.get(&position.stream).is_some_and(|held| *held <= position.contiguous);
         covered && self.held.remove(&position.stream).is_some()

@@ -7,11 +7,14 @@ use peerchannel_wire::ChannelName;
 
 use crate::time::Time;
 
-/// Idle time after which a node with `Role::Auto` becomes a custodian.
+/// Idle time after which a node with `Role::Auto` becomes a custodian. A node is idle while it has a neighbor
+/// and no uncommitted messages.
 ///
 /// A one-shot publisher is assumed never to be idle for this long (a guess): it publishes soon after its
-/// first link is up, and leaves soon after its last commit. The value is half of the default `leave_timeout`,
-/// so an idle node becomes a custodian in time to commit a leaving publisher's messages.
+/// first link is up, and leaves soon after its last commit.
+///
+/// The value is half of the default `leave_timeout`. An idle node therefore becomes a custodian in time to
+/// commit a leaving publisher's messages.
 const IDLE: Duration = Duration::from_millis(500);
 
 /// Uptime after which a node with `Role::Auto` becomes a custodian even if it was never idle. The value is
@@ -22,12 +25,13 @@ const ESTABLISHED: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Role {
-    /// The node is long-lived. Its acknowledgement commits a message, which it hands off when it leaves.
+    /// The node is long-lived. Its acknowledgement commits a message. Before leaving, the node hands such
+    /// messages off to another custodian.
     Custodian,
     /// The node is short-lived. It forwards messages, but its acknowledgement commits nothing.
     Transient,
-    /// Starts as transient, in case the node is a one-shot publisher. Becomes a custodian after one minute,
-    /// or after 500 ms with a neighbor and no uncommitted messages.
+    /// The node starts as transient, in case it is a one-shot publisher. It becomes a custodian after one
+    /// minute, or as soon as it has had a neighbor and no uncommitted messages for 500 ms.
     Auto,
 }
 
@@ -66,7 +70,7 @@ impl RoleState {
         self.custodian || self.channels.contains(channel)
     }
 
-    /// Re-evaluates the role. Returns the future time at which the node will become a custodian, if any.
+    /// Re-evaluates whether this node is a custodian. If it is not one yet but will become one, returns when.
     pub(super) fn update(&mut self, now: Time, started: Time, linked: bool, committed: bool) -> Option<Time> {
         self.idle_since = self.idle_since.or(linked.then_some(now)).filter(|_| committed);
         let established = started + ESTABLISHED;

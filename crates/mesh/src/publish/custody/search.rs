@@ -10,20 +10,23 @@ use crate::context::TokenBucket;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Minimum interval between attempts to find a custodian. A custody request can arrive about this much
-/// earlier than the messages that it asks about.
+/// Minimum interval between attempts to find a custodian. An attempt can fail because the custody request
+/// overtakes the messages themselves, by about this much time.
 const RETRY_MIN: Duration = Duration::from_millis(25);
 
-/// Maximum retry interval. It equals the maximum interval between the resolver queries of an isolated node.
+/// Maximum interval between attempts to find a custodian. An isolated node queries its resolvers at the same
+/// maximum interval.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Minimum interval between attempts to discover other members. It matches the rate limit of mDNS answers.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum number of stored reply routes. An evicted request is retried by its sender (a guess).
+/// Maximum number of custody requests whose sender is remembered for routing replies (a guess). If an entry
+/// is evicted, the sender repeats its request.
 const ROUTES_MAX: usize = 1024;
 
-/// Maximum number of replies per request. Each custodian may hold a different part of the ranges (a guess).
+/// Maximum number of replies routed back for one custody request (a guess). A request can get several
+/// replies, because each custodian may have only some of the messages.
 const REPLIES_MAX: u8 = 16;
 
 /// Maximum number of streams per page, a group of custody requests that are sent together. A page takes at
@@ -33,8 +36,9 @@ const PAGE_STREAMS: usize = 512;
 /// Minimum interval between two groups (pages) of custody requests.
 const PAGE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Maximum number of custody requests that this node sends per [`REQUESTS_WINDOW`], and also the burst size.
-/// That is 400 per second on average. It stays below a neighbor's limit of 512 per burst and per second.
+/// Maximum number of custody requests that this node sends in a burst, and per [`REQUESTS_WINDOW`]. The
+/// average rate is 400 per second. Both figures stay below a neighbor's limit of 512 per burst and per
+/// second.
 const REQUESTS_MAX: usize = 480;
 
 /// The period over which [`REQUESTS_MAX`] applies.
@@ -47,14 +51,14 @@ pub(super) struct Retry {
     since: Time,
     due: Time,
     discovered: Time,
-    /// Ranges that the current attempt has yet to request. There is at most one for each local channel and
-    /// each stream that this node tracks.
+    /// The message ranges still to be sent in custody requests during the current attempt. There is at most
+    /// one range per local channel or tracked stream.
     unasked: VecDeque<StreamRange>,
     /// When the next group (page) of custody requests may be sent. After the last page of an attempt, this
     /// holds the deadline for the replies instead.
     page_due: Time,
-    /// Time allowed for replies after the last group (page) of requests. Zero if the attempt fits in one
-    /// page.
+    /// Time to wait for replies after an attempt's last custody request. Zero if all requests of the attempt
+    /// are sent at once.
     reply_time: Duration,
     /// How long the search had been running when the current attempt began.
     elapsed: Duration,
@@ -89,8 +93,8 @@ impl Retry {
         self.due = now + (self.elapsed / 4).max(rtt * 2).clamp(RETRY_MIN, RETRY_MAX);
     }
 
-    /// Returns the next group of ranges to request. The result is empty if the group is not due or is rate
-    /// limited.
+    /// Returns the message ranges for the next group of custody requests. The result is empty if the group is
+    /// not due yet or would exceed the rate limit.
     pub(super) fn next_page(&mut self, now: Time) -> Vec<StreamRange> {
         if now < self.page_due || self.unasked.is_empty() {
             return Vec::new();
@@ -125,7 +129,7 @@ impl Retry {
         due
     }
 
-    /// Brings the next attempt forward, such as after the neighbors changed.
+    /// Schedules the next attempt to find a custodian sooner, for example because the neighbors changed.
     pub(super) fn retry_soon(&mut self, now: Time) {
         self.due = self.due.min(now + RETRY_MIN);
     }

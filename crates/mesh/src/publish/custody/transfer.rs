@@ -100,8 +100,8 @@ impl Publisher {
         }
     }
 
-    /// Builds an acknowledgement to send to a publisher. If the publisher will treat it as a commit, this
-    /// node also takes custody of the messages.
+    /// Builds an acknowledgement to send to a publisher. If the acknowledgement commits the messages, this
+    /// node also takes custody of them.
     pub(in crate::publish) fn acknowledge(
         &mut self,
         env: &Env<'_>,
@@ -115,7 +115,7 @@ impl Publisher {
         ControlFrame::Ack(positions)
     }
 
-    /// Returns the retained messages for which this leaving node has not found another custodian yet.
+    /// Returns the retained messages that this leaving node must still hand off to another custodian.
     pub(crate) fn pending_handoff(&self, cx: &Context, store: &Store) -> impl Iterator<Item = StreamRange> {
         let held = self.custody.held.iter().take_while(|_| cx.leaving != Leaving::No);
         held.filter_map(|(stream, last)| {
@@ -155,7 +155,8 @@ impl Publisher {
     /// Sends a custody request to all neighbors but `except`.
     ///
     /// A neighbor without `Features::CUSTODY` is asked for its stream positions instead, and the next attempt
-    /// uses its reply. Returns the requested positions that such neighbors are already known to have reached.
+    /// uses its reply. If such a neighbor is already known to have a requested range, the end of that range
+    /// is included in the result.
     fn ask_neighbors(
         &mut self,
         env: &mut Env<'_>,
@@ -182,8 +183,8 @@ impl Publisher {
         placed
     }
 
-    /// Returns whether a neighbor without `Features::CUSTODY` is known to have all messages in `range`,
-    /// judging by its acknowledgements, announcements and digests.
+    /// Returns whether a neighbor without `Features::CUSTODY` is known to have all messages in `range`. The
+    /// evidence comes from the neighbor's acknowledgements, announcements and digests.
     fn legacy_neighbor_has(&self, env: &Env<'_>, now: Time, link: &Link, range: &StreamRange) -> bool {
         if env.cx.is_own(range.stream()) {
             return env.broadcast.acked_by(link.id, &range.stream().channel) >= range.last();
@@ -238,7 +239,7 @@ impl Publisher {
         }
     }
 
-    /// Returns the last sequence up to which this node has received a range contiguously.
+    /// Returns the last sequence number up to which this node has received `range` without a hole.
     fn received(&self, env: &Env<'_>, range: &StreamRange) -> Sequence {
         let (position, whole_after) = env.broadcast.streams().position_and_gap(env.cx, range.stream());
         // Skipped messages count only if they were backfilled into retention.
@@ -250,8 +251,8 @@ impl Publisher {
         range.last().min(if fetched >= whole_after { position } else { fetched })
     }
 
-    /// Pulls a range from a leaving neighbor, including messages that predate this node's join. Returns the
-    /// last sequence already received contiguously.
+    /// Pulls a range from a leaving neighbor, including messages from before this node's join. Returns the
+    /// last sequence number up to which this node already has the range without a hole.
     fn take_over(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, range: &StreamRange) -> Sequence {
         let (stream, received) = (range.stream(), self.received(env, range));
         if received == range.last()
@@ -328,8 +329,8 @@ impl Publisher {
         &self.custody.backfills
     }
 
-    /// Reports the messages that no custodian took from this leaving node. The outcome is decided when the
-    /// node disconnects, even if its links take longer to close.
+    /// Emits events for the messages that this leaving node could not hand off to a custodian. The handoff
+    /// counts as failed as soon as the node disconnects, even if its links take longer to close.
     pub(crate) fn report_failed_handoff(&mut self, env: &mut Env<'_>) {
         let events: Vec<Event> = self
             .publishing

@@ -11,10 +11,10 @@ use peerchannel_wire::{Sequence, StreamId, StreamRange};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum number of open roll calls. The same limit applies to the record of ended calls.
+/// Maximum number of open roll calls, and of remembered ended ones.
 ///
-/// When too many calls are open, this node picks the neighbor that sent the most, and answers that neighbor's
-/// oldest call with a partial result.
+/// When too many calls are open, this node finds the neighbor with the most open calls. It then ends that
+/// neighbor's oldest call with a partial result.
 pub(in crate::publish) const CALLS_MAX: usize = 1024;
 
 /// A downstream neighbor that a roll call was sent to.
@@ -23,18 +23,19 @@ pub(crate) struct Downstream {
     pub(in crate::publish) link: LinkId,
     /// The neighbor's own position, once it has reported one.
     position: Option<Sequence>,
-    /// Number of members in the neighbor's subtree that have the messages, as the neighbor reported it. The
-    /// count includes the neighbor.
+    /// Number of members in the neighbor's subtree that have the messages, according to the neighbor. The
+    /// count includes the neighbor itself.
     members: u32,
     /// Whether the neighbor has sent its final receipt or its link was lost.
     complete: bool,
-    /// Start time and start position of the current rate measurement.
+    /// The start of the current measurement of the neighbor's receive rate. `from` is the neighbor's stream
+    /// position at the start.
     since: Time,
     from: Option<Sequence>,
     /// When this node first learned that the neighbor had reached position `from`.
     heard: Time,
-    /// The position that the neighbor must reach to count as caught up: this node's own position at the start
-    /// of the measurement.
+    /// The stream position at which the neighbor counts as caught up. It is this node's own position at the
+    /// start of the rate measurement.
     goal: Sequence,
 }
 
@@ -43,7 +44,8 @@ pub(crate) struct Downstream {
 pub(crate) enum Pace {
     /// The neighbor has caught up, or the measurement period is not over.
     Fine,
-    /// The neighbor did not catch up within the period. Holds its positions at the start and the end.
+    /// The neighbor did not catch up within the measurement period. Holds the neighbor's stream positions at
+    /// the start and end of the period.
     Behind(Sequence, Sequence),
 }
 
@@ -57,8 +59,8 @@ impl Downstream {
         self.position.unwrap_or_default()
     }
 
-    /// Checks whether the neighbor has caught up within `span` of the start of the measurement. If it has,
-    /// starts a new measurement with this node's position `here` as the goal.
+    /// Checks whether the neighbor has caught up within the time `span`. If so, starts a new measurement,
+    /// whose goal is this node's current stream position `here`.
     pub(super) fn pace(&mut self, now: Time, span: Duration, here: Sequence) -> Pace {
         if self.complete || self.position.unwrap_or_default() >= self.goal {
             self.restart(now, here);
@@ -68,8 +70,9 @@ impl Downstream {
         Pace::Fine
     }
 
-    /// Returns the neighbor's first and latest reported positions in the current measurement. Returns `None`
-    /// if the neighbor has caught up, or its first report is more recent than `span`.
+    /// Returns the neighbor's first and latest reported stream positions in the current rate measurement.
+    /// Returns `None` if the neighbor has caught up, or if less than `span` has passed since its first
+    /// report.
     pub(super) fn progress_over(&self, now: Time, span: Duration) -> Option<(Sequence, Sequence)> {
         let measured = !self.complete && self.position() < self.goal && now.since(self.heard) >= span;
         self.from.filter(|_| measured).map(|from| (from, self.position()))
@@ -88,7 +91,7 @@ impl Downstream {
     }
 }
 
-/// A roll call that this node has not yet sent a final answer to.
+/// An open roll call: this node has not sent its final answer yet.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(in crate::publish) nonce: u64,
@@ -101,10 +104,10 @@ pub(crate) struct Call {
     pub(in crate::publish) count: bool,
     pub(in crate::publish) since: Time,
     pub(super) asked: Vec<Downstream>,
-    /// For a roll call that this node started, the byte offset in the stream up to which the call requests
-    /// acknowledgement.
+    /// The stream's byte offset that counts as acknowledged once the call completes. Used only if this node
+    /// started the call.
     pub(in crate::publish) bytes: u64,
-    /// Total bytes that had ever been added to retention when the call began.
+    /// The running total of bytes added to retention, as of the start of the call.
     pub(super) kept: u64,
     /// The position and member count last reported upstream.
     pub(super) reported: (Sequence, u32),
@@ -134,8 +137,10 @@ struct Ended {
     had: Sequence,
 }
 
-/// A summary of the older roll calls about one stream. Holds this node's highest position at the start of any
-/// of those calls, and the neighbors that the calls were sent to.
+/// A summary of the older roll calls about one stream.
+///
+/// `had` is this node's highest stream position at the start of any of the calls. `asked` holds the neighbors
+/// to which this node sent the calls.
 #[derive(Debug, Default)]
 pub(crate) struct EarlierCalls {
     pub(super) had: Sequence,
@@ -192,8 +197,8 @@ impl AckAggregation {
         Some(call)
     }
 
-    /// Summarizes, per stream, the roll calls that began at least `age` ago. Only calls that are still open
-    /// contribute to a summary's set of queried neighbors.
+    /// Summarizes, per stream, the roll calls that began at least `age` ago. A summary lists the queried
+    /// neighbors of open calls only, not of ended ones.
     pub(super) fn before(&self, now: Time, age: Duration) -> BTreeMap<StreamId, EarlierCalls> {
         let old = |since: Time| now.since(since) >= age;
         let mut before: BTreeMap<StreamId, EarlierCalls> = BTreeMap::new();
@@ -241,8 +246,8 @@ impl AckAggregation {
         Some((since, last))
     }
 
-    /// Applies a neighbor's position to all open calls about a stream, since the neighbor reports it once per
-    /// stream and not per call.
+    /// Updates a neighbor's position in all open roll calls about a stream. The neighbor reports its position
+    /// once per stream, not once per call.
     fn note_position(&mut self, from: LinkId, stream: &StreamId, position: Sequence, now: Time) {
         for call in self.open.iter_mut().filter(|call| call.messages.stream() == stream) {
             for asked in call.asked.iter_mut().filter(|asked| asked.link == from) {
@@ -251,8 +256,8 @@ impl AckAggregation {
         }
     }
 
-    /// Stops waiting for receipts on a lost link. Returns the calls that arrived on it, which no longer need
-    /// an answer.
+    /// Stops waiting for receipts on a lost link. Returns the nonces of the roll calls received on that link,
+    /// which no longer need an answer.
     pub(super) fn lose(&mut self, link: LinkId) -> Vec<u64> {
         for asked in self.open.iter_mut().flat_map(|call| &mut call.asked) {
             // Keep the link's count: those members do not answer through any other node.

@@ -24,8 +24,8 @@ use crate::publish::outgoing::window_cost;
 use crate::publish::{Env, Publisher};
 use crate::time::Time;
 
-/// Interval between checks of the neighbors that have not answered a roll call. A check pings each such
-/// neighbor that has sent nothing for this long.
+/// Interval between checks for neighbors with an unanswered roll call. Such a neighbor is pinged if it has
+/// sent nothing for this long.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Minimum interval between pings on a link.
@@ -34,7 +34,8 @@ const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum ping timeout (a guess). The timeout is four round-trip times if that is longer.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// Retention capacity divided by this value is reserved for messages that were accepted but not yet sent.
+/// Determines the share of retention reserved for accepted but unsent messages. The reserve is the retention
+/// capacity divided by this value.
 const RESERVE_DIVISOR: u64 = 32;
 
 /// Minimum bytes of retention reserved for unsent messages. This covers one batch being signed and one being
@@ -56,8 +57,8 @@ impl Lag {
         self.silent || !self.excused.is_empty()
     }
 
-    /// Returns how many bytes of retained messages the neighbor may be missing. `kept` is the total number of
-    /// bytes added to retention up to the moment of interest.
+    /// Returns how many bytes were added to retention since the neighbor's oldest unanswered roll call. The
+    /// neighbor may be missing all of them. `kept` is the running total of retained bytes to measure up to.
     fn bytes_at(&self, kept: u64) -> u64 {
         self.excused.front().map_or(0, |(_, oldest)| kept.saturating_sub(*oldest))
     }
@@ -74,7 +75,8 @@ impl Lag {
 }
 
 impl Publisher {
-    /// Pings idle neighbors with an unanswered roll call, and stops waiting for those that do not reply.
+    /// Pings each silent neighbor that has an unanswered roll call. If the ping times out, marks the neighbor
+    /// as lagging, so that roll calls can end without it.
     pub(crate) fn check_lag(&mut self, env: &mut Env<'_>, now: Time) {
         let owes = |link: &Link| {
             self.roll_calls.iter().any(|call| !call.count && call.pending_links().any(|id| id == link.id))
@@ -112,9 +114,10 @@ impl Publisher {
         }
     }
 
-    /// Returns whether a roll call may end without a lagging neighbor's answer. Ending the call lets the
-    /// publisher send more. That is allowed only if the messages that the neighbor misses will still be in
-    /// retention afterwards.
+    /// Returns whether a roll call may end without a lagging neighbor's answer.
+    ///
+    /// Ending the call lets the publisher send more, which can evict older messages from retention. So the
+    /// call may end only if the neighbor's missing messages will still be retained afterwards.
     pub(super) fn may_excuse(&self, env: &Env<'_>, id: LinkId, call: &Call) -> bool {
         let lag = &self.peers.by_id(id).lag;
         if call.count || !lag.is_lagging() || lag.excused.len() >= CALLS_MAX {

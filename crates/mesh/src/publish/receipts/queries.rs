@@ -1,7 +1,7 @@
-//! The two uses that a publisher makes of roll calls (requests for aggregated acknowledgements).
+//! How a publisher uses roll calls: for flow control and for delivery queries.
 //!
-//! Flow control paces the publisher to the members that keep up. Delivery queries count the members that have
-//! a message (docs/protocol.md section 4.6).
+//! Flow control limits the publisher to the speed of the members, not counting slow ones. A delivery query
+//! counts the members that have a message (docs/protocol.md section 4.6).
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::publish::outgoing::Outgoing;
 use crate::publish::{Env, Publisher};
 use crate::time::Time;
 
-/// Number of roll calls per publish window, so that the window reopens incrementally.
+/// Number of roll calls made while one publish window's worth of bytes is sent. With several calls, the
+/// window reopens in small steps.
 const CALLS_PER_WINDOW: usize = 16;
 
 /// Minimum bytes published between roll calls: each call costs every member about 90 bytes.
@@ -33,17 +34,20 @@ const CALLS_AT_ONCE: usize = 16;
 /// Initial delay before a query is retried because some members lacked the message. Doubles with each retry.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 
-/// Maximum delay before a delivery query is retried. A query is also retried if its roll call has not
-/// finished within this time, because the call may be waiting for a departed member.
+/// Maximum delay before a delivery query is retried.
+///
+/// The value is also the timeout for a query's roll call, which may be stuck waiting for a departed member.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Maximum roll calls per second, indexed by `Purpose`: for delivery queries, and for reopening a full
-/// window. The limits apply only when this node publishes in many channels. Their sum stays below the 1024
-/// calls per second that a neighbor forwards.
+/// Maximum roll calls per second, indexed by `Purpose`. The first limit is for delivery queries, and the
+/// second for reopening a full flow control window.
+///
+/// The limits apply only when this node publishes in many channels. Their sum stays below the 1024 calls per
+/// second that a neighbor forwards.
 const CALLS_PER_SECOND: [usize; 2] = [384, 128];
 
-/// Threshold of pending delivery queries for rate limiting their scans (a guess). With more queries, scanning
-/// all of them on every event costs too much.
+/// Number of pending delivery queries above which they are checked only periodically (a guess). With more
+/// queries, checking all of them on every event costs too much.
 const MANY_QUERIES: usize = 64;
 
 /// Minimum interval between scans of the pending delivery queries. Applies only when there are many channels
@@ -66,12 +70,13 @@ struct DeliveryQuery {
     of: Option<usize>,
     /// Highest number of other members seen during the query.
     most: usize,
-    /// The largest count of members with the message that a single roll call has returned.
+    /// The highest number of members that had the message, according to any one roll call.
     have: usize,
-    /// The largest count of members with the message since the size of the mesh last changed.
+    /// The highest number of members that had the message, counting only roll calls since the mesh size last
+    /// changed.
     confirmed: usize,
-    /// The number of other members at the last check. `churned` records whether it has changed during the
-    /// query.
+    /// The number of other members when the query was last checked. `churned` records whether that number has
+    /// changed during the query.
     members: Option<usize>,
     churned: bool,
     /// Nonce of the query's latest roll call.
@@ -110,8 +115,8 @@ pub(crate) struct DeliveryQueries {
 }
 
 impl DeliveryQueries {
-    /// Renumbers pending queries for a new epoch, in which uncommitted messages restart at 1. Queries about
-    /// committed messages end with their current count.
+    /// Updates the sequence numbers of pending delivery queries for a new epoch, in which uncommitted
+    /// messages are renumbered from 1. A query about a committed message ends with its current count.
     pub(in crate::publish) fn renumber(
         &mut self,
         now: Time,
@@ -300,8 +305,8 @@ impl Publisher {
         self.call_if_blocked(env, now);
     }
 
-    /// Starts roll calls immediately if flow control blocks the application. Only channels that have sent all
-    /// their accepted messages get a call.
+    /// Starts roll calls immediately if flow control is blocking the application's publishes. Skips channels
+    /// that still have unsent messages.
     pub(in crate::publish) fn call_if_blocked(&mut self, env: &mut Env<'_>, now: Time) {
         if !self.publishing.rejected.any() {
             return;
@@ -343,13 +348,13 @@ impl Publisher {
     }
 
     /// Returns the mesh-wide flow control window: the maximum bytes that this node may send ahead of the
-    /// slowest member that it waits for.
+    /// slowest member. Members marked as slow are ignored.
     ///
     /// The window is twice the publish window for neighbors, because mesh-wide acknowledgements take longer.
     ///
-    /// It is capped so that the bytes in flight fit in retention. The active publishers share three quarters
-    /// of retention equally. Each uses only half of its share, because publishers that started earlier had
-    /// larger shares. The window always fits two messages of the maximum size.
+    /// The window is capped so that the bytes in flight fit in retention. The active publishers share three
+    /// quarters of retention equally. Each uses only half of its share, because publishers that started
+    /// earlier had larger shares. The window always fits two messages of the maximum size.
     pub(in crate::publish) fn mesh_window(&self, cx: &Context) -> u64 {
         self.mesh_window_for(cx, self.publishing.active_publishers.count())
     }
@@ -378,8 +383,8 @@ impl Publisher {
         self.begin_call(env, now, None, call, bytes);
     }
 
-    /// Applies the result of a roll call that this node started to the flow control window and the delivery
-    /// queries.
+    /// Handles the end of one of this node's own roll calls. Advances the flow control window and updates the
+    /// delivery queries.
     pub(super) fn on_local_call_ended(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
         let channel = &call.messages.stream().channel;
         // The byte count restarts if the channel was released meanwhile.
@@ -397,8 +402,8 @@ impl Publisher {
         self.notify_if_ready(env);
     }
 
-    /// Returns the number of members known to have the messages of a roll call that this node started.
-    /// Neighbors that run earlier releases get no roll calls, so they are counted by their acknowledgements.
+    /// Returns the number of members known to have the messages of one of this node's own roll calls.
+    /// Neighbors on earlier releases get no roll calls, so their acknowledgements are counted instead.
     fn members_with(&self, env: &Env<'_>, call: &Call) -> usize {
         let channel = &call.messages.stream().channel;
         let older = |link: &&Link| !link.features.contains(Features::RECEIPTS);

@@ -1,9 +1,11 @@
 //! Roll calls: a publisher learns the progress of all members from aggregated acknowledgements.
 //!
-//! A call follows the route of the messages. Each node answers the first neighbor that asked, for itself and
-//! its subtree, and sends the others an empty answer. So no member is counted twice, in any topology. A
-//! member that is too slow is excluded by its upstream neighbor, which can best measure it (docs/protocol.md
-//! section 4.6).
+//! A call follows the same route as the messages. A node may receive the call from several neighbors. It
+//! answers the first one for itself and its subtree, and sends the others an empty answer. So no member is
+//! counted twice, in any topology.
+//!
+//! If a member is too slow, its upstream neighbor stops waiting for it. That neighbor is best placed to
+//! measure the member's rate (docs/protocol.md section 4.6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,17 +24,17 @@ use crate::time::Time;
 /// Interval between progress reports and rate checks while a call is open.
 const TICK: Duration = Duration::from_millis(250);
 
-/// How long a roll call for a delivery query waits for neighbors that are marked as slow. They may have
-/// caught up since they were marked.
+/// Time for which a delivery query's roll call also waits for neighbors marked as slow. Such neighbors may
+/// have caught up in the meantime.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Time in which a lagging neighbor must show progress after it switches to this node as its upstream (a
-/// guess).
+/// Time within which a lagging neighbor must show progress after it makes this node its upstream (a guess).
 ///
-/// Probation applies if the neighbor lacks messages that this node had
-/// [`slow_after`](crate::Config::slow_after) ago, and this node's roll calls did not include the neighbor
-/// then. The neighbor is marked as slow unless it receives at a quarter of `min_rate` or faster. Without
-/// probation, it could stall the publisher for a full `slow_after` at every new upstream.
+/// A neighbor is on probation if two conditions hold. It lacks messages that this node already had
+/// [`slow_after`](crate::Config::slow_after) ago, and this node did not send it roll calls at that time. The
+/// neighbor is then marked as slow unless it receives at a quarter of `min_rate` or faster.
+///
+/// Without probation, the neighbor could stall the publisher for a full `slow_after` at every new upstream.
 const PROBATION: Duration = Duration::from_secs(2);
 
 /// Maximum lifetime of a roll call. It must cover a slow transfer: 8 MiB at 64 KiB/s take 128 s.
@@ -118,8 +120,8 @@ impl Publisher {
 
     /// Returns this node's position in a roll call's stream.
     ///
-    /// If this node has asked the upstream neighbor not to push the stream, the call's messages count as
-    /// received. The upstream neighbor then checks that it has the messages itself.
+    /// If this node has opted out of the stream at its upstream neighbor, the call's messages count as
+    /// received. The upstream neighbor then counts this node only once the neighbor itself has the messages.
     fn effective_position(
         &self,
         env: &Env<'_>,
@@ -147,7 +149,8 @@ impl Publisher {
 
     // ---- answering ---------------------------------------------------------
 
-    /// Ends the roll calls about a stream that are complete now that the stream has advanced.
+    /// Handles an advance of this node's position in a stream, by ending any roll calls about the stream that
+    /// are now complete.
     pub(crate) fn answer_calls(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         if self.roll_calls.is_empty() {
             return;
@@ -191,8 +194,8 @@ impl Publisher {
         }
     }
 
-    /// Ends a roll call once this node and its downstream members have the call's last message. Members that
-    /// do not keep up are ignored.
+    /// Ends a roll call if this node and all members downstream of it have the call's last message. Slow
+    /// members are ignored.
     fn end_if_done(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
         let Some(call) = self.roll_calls.get(nonce) else { return };
         let patient = call.count && now.since(call.since) < GRACE;
@@ -221,8 +224,8 @@ impl Publisher {
         }
     }
 
-    /// Returns this node's position and the number of members in its subtree that have the messages. The
-    /// count includes this node unless it is the publisher.
+    /// Returns this node's answer to a roll call: its stream position, and how many members in its subtree
+    /// have the messages. The count includes this node unless it is the publisher.
     fn count(&self, env: &Env<'_>, call: &Call) -> (Sequence, u32) {
         let (stream, last) = (call.messages.stream(), call.messages.last());
         let (position, whole_after) =
@@ -249,8 +252,8 @@ impl Publisher {
         }
     }
 
-    /// Marks neighbors as slow, so that publishers stop waiting for them. A neighbor is slow if it still
-    /// lacks messages that this node had 10 s ago, and has been receiving at less than `min_rate` since then.
+    /// Marks neighbors as slow, so that publishers stop waiting for them. A neighbor is slow if it is 10 s
+    /// behind this node, and has received less than `min_rate` during that time.
     fn detect_slow_neighbors(&mut self, env: &mut Env<'_>, now: Time) {
         let mut calls = std::mem::take(&mut self.roll_calls);
         let within = |span: Duration| env.cx.config.min_rate as u128 * span.as_millis() / 1000;
@@ -322,8 +325,8 @@ impl Publisher {
         bytes * all >= least * found.min(all)
     }
 
-    /// Sends partial receipts upstream for calls that have progressed. The position is reported once per
-    /// stream.
+    /// Sends a partial receipt upstream for each roll call that has progressed. If several calls concern the
+    /// same stream, a new position alone triggers only one receipt.
     fn report_progress(&mut self, env: &mut Env<'_>) {
         let mut calls = std::mem::take(&mut self.roll_calls);
         let mut said: BTreeSet<(LinkId, StreamId)> = BTreeSet::new();
@@ -349,9 +352,8 @@ impl Publisher {
     }
 }
 
-/// Returns whether a neighbor of release 0.1.0 may be ignoring a roll call's stream. That is possible if the
-/// origin has more streams than that release follows, and the neighbor has acknowledged nothing of this
-/// stream.
+/// Returns whether a neighbor of release 0.1.0 may be ignoring a roll call's stream. This is assumed if the
+/// publisher exceeds that release's stream limit, and the neighbor has acknowledged nothing in the stream.
 fn may_never_answer(env: &Env<'_>, id: LinkId, call: &Call) -> bool {
     let stream = call.messages.stream();
     env.links.get(id).is_some_and(|link| {
