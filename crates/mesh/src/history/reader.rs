@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_read_is_rejected() {
+    fn reader_rejects_a_message_that_was_already_read() {
         let mut reader = reader(&[(1, 7)]);
         let mut read = |n, through| {
             let (origin, epoch) = key(n);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_evicted_from_full_cursor_count_as_read() {
+    fn streams_evicted_from_a_full_cursor_are_still_treated_as_read() {
         let mut reader = reader(&[]);
         let max = CURSOR_STREAMS_MAX as u64;
         for n in 0..max + 10 {

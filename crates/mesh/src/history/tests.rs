@@ -33,7 +33,7 @@ fn lower() -> Lower {
 }
 
 #[test]
-fn request_waits_for_the_baseline_and_then_asks_each_neighbor() {
+fn history_request_is_sent_to_neighbors_only_after_the_baseline_is_known() {
     let mut lower = lower();
     let links = [1, 2].map(|n| lower.links.add_neighbor(&mut lower.cx, n));
     let (mut histories, env) = (Histories::default(), &mut history_env!(lower));

@@ -365,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefix_exists_only_for_public_addresses() {
+    fn only_public_addresses_have_a_subnet_prefix() {
         let check = |text: &str, public: bool| {
             assert_eq!(prefix(text.parse().unwrap()).is_some(), public, "{text}");
         };

@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_member_is_redialed_with_backoff_unless_it_left() {
+    fn unreachable_member_is_redialed_with_backoff_unless_it_has_left() {
         let mut rng = Rng::fork([0; 32], 0);
         let mut reservoir = Reservoir::new(&mut rng);
         reservoir.remember(&record(1), Time::ZERO);
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_during_a_partition_remove_no_member() {
+    fn failed_dials_during_a_partition_do_not_remove_a_member_from_the_reservoir() {
         let mut rng = Rng::fork([0; 32], 0);
         let mut reservoir = Reservoir::new(&mut rng);
         reservoir.remember(&record(1), Time::ZERO);
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn only_correlated_losses_suggest_a_partition() {
+    fn partition_is_suspected_only_if_many_links_or_members_are_lost_together() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         let mut reservoir = Reservoir::new(&mut Rng::fork([0; 32], 0));
         assert!(!reservoir.lost_link(at(100), 7));

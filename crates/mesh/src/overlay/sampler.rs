@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn removed_node_frees_its_slots() {
+    fn sampler_reuses_the_slots_of_a_removed_node() {
         let mut sampler = sampler(3);
         (0..10).for_each(|n| sampler.feed(&address(n)));
         let gone = sampler.sample().next().unwrap().node();
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn sampled_node_gets_its_addresses_updated() {
+    fn sampler_updates_the_addresses_of_a_node_in_its_sample() {
         let mut sampler = sampler(4);
         sampler.feed(&address(5));
         let moved = NodeAddress::new(address(5).node(), [([127, 0, 0, 1], 999).into()]).unwrap();

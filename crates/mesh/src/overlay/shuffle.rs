@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shuffle_rate_limit_refills_after_a_burst() {
+    fn rate_limiter_allows_shuffles_again_some_time_after_a_burst() {
         let mut now = Time::ZERO;
         let mut credit = crate::context::TokenBucket::default();
         let taken = (0..100).filter(|_| credit.take(now, SHUFFLES_MAX, SHUFFLES_WINDOW)).count();

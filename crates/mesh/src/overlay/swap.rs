@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trial_link_rate_limit_refills_slowly_after_a_burst() {
+    fn rate_limiter_allows_only_occasional_trial_links_after_a_burst() {
         use crate::context::TokenBucket;
 
         let mut trials = TokenBucket::default();
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn swap_needs_a_gain_of_20_percent_and_1_ms() {
+    fn link_is_replaced_only_if_the_rtt_improves_by_20_percent_and_1_ms() {
         let check = |new: u64, old: u64, expected: bool| {
             assert_eq!(
                 gains(Duration::from_micros(new), Duration::from_micros(old)),

@@ -38,7 +38,7 @@ fn knowing(members: u8) -> (Overlay, Lower) {
 }
 
 #[test]
-fn node_short_of_neighbors_keeps_the_link_from_a_liveness_check() {
+fn node_with_too_few_neighbors_keeps_the_link_opened_for_a_liveness_check() {
     let (mut overlay, mut lower) = knowing(1);
     let env = &mut overlay_env!(lower);
     overlay.probe_liveness(env, Time::ZERO);
@@ -59,7 +59,7 @@ fn liveness_dial_does_not_count_as_a_far_link() {
 }
 
 #[test]
-fn link_being_pruned_does_not_trigger_another_prune() {
+fn pruning_the_only_surplus_link_does_not_schedule_more_pruning() {
     let (mut overlay, mut lower) = knowing(20);
     for n in 0..=lower.cx.config.neighbors_target {
         lower.links.add_neighbor(&mut lower.cx, 1 + u8::try_from(n).unwrap());

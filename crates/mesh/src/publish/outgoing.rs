@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_coalesce_while_a_batch_is_signed() {
+    fn messages_published_while_a_batch_is_being_signed_share_the_next_batch() {
         let mut outgoing = Outgoing::default();
         outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"1")));
         assert!(outgoing.next_batch(Time::ZERO, 0).is_some());
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn keyed_batch_has_lower_message_limit() {
+    fn batch_with_keyed_values_holds_fewer_messages() {
         let mut outgoing = Outgoing::default();
         for n in 0..60 {
             outgoing.accept(Unsent::new(if n < 30 { Bytes::new() } else { "key".into() }, "x".into()));
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn restart_renumbers_all_uncommitted_messages() {
+    fn restarting_a_stream_renumbers_all_uncommitted_messages() {
         let mut outgoing = Outgoing::default();
         let mut signed = Vec::new();
         for payload in ["committed", "evicted", "signed", "signing"] {
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn value_stamped_far_from_the_clock_gets_its_own_batch() {
+    fn value_whose_timestamp_is_far_from_the_current_time_gets_its_own_batch() {
         let mut outgoing = Outgoing::default();
         for stamp_ms in [None, Some(4999), Some(4999), None, Some(7), None, Some(9000)] {
             outgoing.accept(Unsent { stamp_ms, ..Unsent::new(Bytes::new(), "x".into()) });

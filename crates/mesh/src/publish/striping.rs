@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn striping_window_never_limits_a_fast_path() {
+    fn limit_on_bytes_in_flight_does_not_slow_down_a_fast_network_path() {
         let mut path = Path::default();
         assert!(path.saturate(5, 50_000_000, 1) < f64::EPSILON);
         assert_eq!(path.queue.len(), 159, "the publish window is the only limit");
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn full_window_reopens_after_a_timeout_without_acknowledgements() {
+    fn blocked_publisher_resumes_after_a_timeout_if_no_acknowledgement_arrives() {
         let mut path = Path::default();
         (0..6).for_each(|_| path.send());
         assert!(path.striping.is_window_full(Time::ZERO, ROUND));

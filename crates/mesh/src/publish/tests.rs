@@ -36,7 +36,7 @@ fn lower() -> Lower {
 }
 
 #[test]
-fn acknowledgement_commits_no_more_than_was_sent() {
+fn acknowledgement_cannot_commit_messages_that_were_not_sent() {
     let mut lower = lower();
     let link = lower.links.add_neighbor(&mut lower.cx, 1);
     Arc::make_mut(&mut lower.cx.config).origin_auth = false;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn values_listed_by_a_neighbor_are_capped() {
+fn fetch_limits_how_many_keyed_values_a_neighbor_can_add() {
     let key = |n| (NodeId::from_bytes([n; 32]), Epoch::new(1).unwrap());
     let channel = ChannelName::new("c").unwrap();
     let mut fetch = Fetch::new(channel, Wanted::Latest, (key(0), Sequence::ZERO), true, 1 << 20);
@@ -35,7 +35,7 @@ fn offer(fetch: &mut Fetch, link: u64, epoch: u64) -> Key {
 }
 
 #[test]
-fn value_offered_only_by_disconnected_neighbors_becomes_one_gap() {
+fn value_is_reported_as_one_gap_if_all_neighbors_offering_it_disconnect() {
     let mut fetch = started(Wanted::Latest);
     for link in 0..1000 {
         offer(&mut fetch, link, 1);
@@ -46,7 +46,7 @@ fn value_offered_only_by_disconnected_neighbors_becomes_one_gap() {
 }
 
 #[test]
-fn epochs_of_one_publisher_are_ordered_regardless_of_its_clock() {
+fn history_is_ordered_by_epoch_even_if_the_publisher_clock_went_back() {
     let cases = [(Wanted::Latest, &[2][..]), (Wanted::Last(1), &[2]), (Wanted::Since(0), &[1, 2])];
     for (wanted, expected) in cases {
         let mut fetch = started(wanted);

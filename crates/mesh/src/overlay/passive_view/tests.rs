@@ -31,7 +31,7 @@ fn new_address_resets_the_backoff_after_a_failed_dial() {
 }
 
 #[test]
-fn referral_only_appends_to_resolver_addresses() {
+fn referral_adds_addresses_but_does_not_replace_those_from_a_resolver() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     let (a, b, c) = (([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 2).into(), ([127, 0, 0, 1], 3).into());
@@ -47,7 +47,7 @@ fn referral_only_appends_to_resolver_addresses() {
 }
 
 #[test]
-fn address_limit_retains_the_last_good_address() {
+fn last_working_address_is_kept_when_the_address_list_is_truncated() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     let many = |from: u16| (from..from + 1000).map(|port| ([127, 0, 0, 1], port).into());
@@ -87,7 +87,7 @@ fn view_stays_bounded_even_if_every_entry_is_protected_from_eviction() {
 }
 
 #[test]
-fn failures_remove_referrals_but_not_resolver_entries() {
+fn failed_dials_remove_a_referral_but_not_a_candidate_from_a_resolver() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     candidates.add(candidate(1), Source::Referral, Time::ZERO, &mut rng);
@@ -103,7 +103,7 @@ fn failures_remove_referrals_but_not_resolver_entries() {
 }
 
 #[test]
-fn failed_referral_is_ignored_for_a_while_if_the_view_is_full() {
+fn full_view_ignores_referrals_to_an_unreachable_node_for_a_while() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     for n in 1..=8 {
@@ -141,7 +141,7 @@ fn full_view_evicts_the_entry_with_most_failures() {
 }
 
 #[test]
-fn referral_flood_does_not_evict_candidates_that_worked() {
+fn flood_of_referrals_does_not_evict_previously_linked_candidates() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(16, 16);
     for n in 1..=16 {
@@ -158,7 +158,7 @@ fn referral_flood_does_not_evict_candidates_that_worked() {
 }
 
 #[test]
-fn anchor_and_last_good_address_are_dialed_first() {
+fn anchor_is_dialed_first_and_at_its_last_working_address() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(16, 16);
     for n in 1..=8 {
@@ -173,7 +173,7 @@ fn anchor_and_last_good_address_are_dialed_first() {
 }
 
 #[test]
-fn nearest_prefers_measured_rtt_over_coordinate() {
+fn measured_rtt_overrides_the_predicted_rtt_when_choosing_the_nearest_candidate() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(16, 16);
     let at = |x| Coordinate::new(x, 0, 100, 10);
@@ -195,7 +195,7 @@ fn nearest_prefers_measured_rtt_over_coordinate() {
 }
 
 #[test]
-fn unanswered_dial_is_hedged_after_a_delay() {
+fn unanswered_dial_is_no_longer_expected_to_succeed_after_a_delay() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     candidates.add(candidate(1), Source::Referral, Time::ZERO, &mut rng);
@@ -239,7 +239,7 @@ fn new_candidates_do_not_starve_older_ones() {
 }
 
 #[test]
-fn flapping_candidate_does_not_starve_others() {
+fn candidate_whose_link_keeps_dropping_does_not_starve_other_candidates() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     candidates.add(candidate(1), Source::Resolver, Time::ZERO, &mut rng);

@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reply_routes_cap_the_number_of_requests_and_replies() {
+    fn reply_routing_table_has_a_limit_on_requests_and_on_replies_per_request() {
         let mut routes = ReplyRoutes::default();
         assert!((0..=ROUTES_MAX as u64).all(|nonce| routes.insert(nonce, Requester::Local)));
         assert!(!routes.insert(1, Requester::Neighbor(LinkId(1))));
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_comes_before_leave_timeout_even_with_many_streams() {
+    fn custodian_search_is_retried_before_the_leave_timeout_even_with_many_streams() {
         let stream = crate::context::Context::for_tests().own_stream(&ChannelName::new("c").unwrap());
         let range = StreamRange::new(stream, Sequence::ZERO.next(), Sequence::ZERO.next()).unwrap();
         let (mut now, mut retry, mut limit) = (Time::ZERO, Retry::new(Time::ZERO), TokenBucket::default());

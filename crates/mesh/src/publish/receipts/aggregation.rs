@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn full_call_table_evicts_from_the_neighbor_with_most_calls() {
+    fn oldest_roll_call_of_the_busiest_neighbor_is_evicted_when_the_table_is_full() {
         let mut calls = AckAggregation::default();
         calls.begin(call(0, 1, &[]));
         for nonce in 1..CALLS_MAX as u64 {
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_measured_from_first_receipt() {
+    fn progress_of_a_neighbor_is_measured_from_its_earliest_position_report() {
         let span = Duration::from_secs(2);
         let mut asked = Downstream::new(LinkId(1), at(0), seq(10));
         assert_eq!(asked.progress_over(at(5), span), None, "it has not said where it is");
