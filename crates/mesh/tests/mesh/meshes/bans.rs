@@ -24,7 +24,7 @@ fn ban(world: &mut World, by: usize, target: usize, lasts: Duration) {
 }
 
 #[test]
-fn ban_closes_links_but_keeps_membership() {
+fn banned_member_loses_its_link_but_remains_a_member() {
     let mut world = five();
     ban(&mut world, 0, 4, 10 * MINUTE);
     world.run_for(SECOND);
@@ -70,7 +70,7 @@ fn messages_of_banned_member_are_forwarded_not_delivered() {
 }
 
 #[test]
-fn link_returns_after_ban_expiry_or_unban() {
+fn nodes_reconnect_after_a_ban_expires_or_is_lifted() {
     let mut world = five();
     ban(&mut world, 0, 4, MINUTE);
     ban(&mut world, 0, 3, 60 * MINUTE);

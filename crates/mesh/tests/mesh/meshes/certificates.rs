@@ -48,7 +48,7 @@ fn publish_right_after_join_reaches_all_members() {
 }
 
 #[test]
-fn expelled_member_loses_links_and_delivery() {
+fn expelled_member_is_disconnected_and_can_neither_send_nor_receive() {
     let mut world = certified(5);
     revoke(&mut world, 4, &[0, 1, 2, 3]);
     world.run_for(SECOND);
@@ -134,7 +134,7 @@ fn neighbor_without_verified_record_is_dropped() {
 }
 
 #[test]
-fn restart_with_revoked_certificate_is_ignored() {
+fn node_ignores_messages_of_a_member_that_restarts_with_a_revoked_certificate() {
     let mut world = certified(4);
     world.kill(3, SECOND);
     world.run_for(60 * SECOND);

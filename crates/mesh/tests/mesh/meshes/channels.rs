@@ -134,7 +134,7 @@ fn limited(channels: usize, streams: usize) -> Config {
 }
 
 #[test]
-fn evicted_idle_channel_continues_its_sequence() {
+fn publisher_continues_the_sequence_numbers_of_a_channel_evicted_for_inactivity() {
     let mut world = settled(World::full(3, &limited(4, 200)));
     world.with(0, |node, _| node.set_priority(&numbered(0), Priority::Background));
     publish(&mut world, 0, 0..100, 8);
@@ -263,7 +263,7 @@ fn origin_may_use_half_of_streams_max_by_default() {
 }
 
 #[test]
-fn publish_ready_fires_when_a_channel_is_free() {
+fn publisher_at_its_channel_limit_emits_publish_ready_after_a_peer_joins() {
     let mut world = settled(World::full(1, &limited(4, 16)));
     publish(&mut world, 0, 0..4, 8);
     assert_eq!(try_publish(&mut world, 0, 4, 8), Err(PublishError::TooManyChannels(4)));

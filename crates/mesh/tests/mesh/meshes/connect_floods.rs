@@ -202,7 +202,7 @@ fn inbound_far_links_leave_outbound_slots_free() {
 }
 
 #[test]
-fn full_node_still_dials_missing_far_links() {
+fn node_at_its_neighbor_limit_still_dials_to_replace_lost_far_links() {
     let mut world = settled(20, &Config::peer_channel());
     break_outbound_far(&mut world);
     let max = world.node(0).neighbors_max_now();

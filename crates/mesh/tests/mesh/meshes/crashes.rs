@@ -40,7 +40,7 @@ fn crash_is_reported_promptly_despite_staggered_timeouts() {
 
 /// A neighbor sends a probe about one suspect with the nonce of a pending probe about another.
 #[test]
-fn reused_probe_nonce_does_not_suppress_answer() {
+fn probe_is_answered_even_if_a_probe_about_another_suspect_has_the_same_nonce() {
     let mut world = World::line(5, false);
     world.run_for(20 * SECOND);
     let (from, onward) = (world.link(2, 1), world.link(2, 3));
@@ -97,7 +97,7 @@ fn repeatedly_suspected_member_proves_itself_alive() {
 /// The member's process is paused just when it is asked to refute a failure report. The pause is slightly
 /// shorter than the link timeout.
 #[test]
-fn short_pause_while_suspected_is_not_a_failure() {
+fn suspected_member_that_pauses_briefly_is_not_reported_as_failed() {
     for count in [8, 20] {
         let mut world = grown(count, &Config::default());
         let other = (1..count).find(|other| world.linked(0, *other)).unwrap();
@@ -155,7 +155,7 @@ fn member_with_one_remaining_link_does_not_fail() {
 }
 
 #[test]
-fn crash_with_all_neighbors_is_still_detected() {
+fn crash_of_a_member_is_detected_even_if_all_its_neighbors_crash_too() {
     let mut config = Config::default();
     (config.neighbors_low, config.neighbors_target, config.neighbors_high) = (2, 3, 3);
     config.full_mesh_members_max = 1;
@@ -174,7 +174,7 @@ fn crash_with_all_neighbors_is_still_detected() {
 }
 
 #[test]
-fn liveness_audit_does_not_fail_undialable_members() {
+fn liveness_audit_does_not_report_undialable_members_as_failed() {
     let mut config = Config::default();
     config.audit_interval = 10 * SECOND;
     let mut world = World::new(40, &config);

@@ -58,7 +58,7 @@ fn commit_propagates_through_non_custodians() {
 }
 
 #[test]
-fn idle_or_long_running_node_becomes_custodian() {
+fn node_becomes_a_custodian_if_it_publishes_nothing_or_has_run_for_a_minute() {
     for (publishers, within) in [(1, SECOND), (2, 61 * SECOND)] {
         let mut world = World::full(2, &Config::default());
         set_role(&mut world, 0..2, Role::Auto);
@@ -68,7 +68,7 @@ fn idle_or_long_running_node_becomes_custodian() {
 }
 
 #[test]
-fn leaving_custodian_hands_off_to_later_joiner() {
+fn custodian_that_leaves_hands_its_messages_to_a_member_that_joined_later() {
     for pause in [SECOND, 300 * SECOND] {
         let mut world = World::full(3, &Config::default());
         world.run_for(3 * SECOND);

@@ -65,7 +65,7 @@ fn conflicts(world: &World, index: usize) -> bool {
 }
 
 #[test]
-fn restored_node_raises_epoch_and_keeps_messages() {
+fn node_restored_from_a_backup_raises_its_epoch_and_loses_no_messages() {
     for (how, end) in [("left", leave as fn(&mut World, usize)), ("crashed", crash)] {
         for pause in [Duration::ZERO, 30 * SECOND, RECORDS_EXPIRE, STREAMS_EXPIRE, 90_000 * SECOND] {
             for restored in [50, 100] {
@@ -159,7 +159,7 @@ fn restored_legacy_node_can_publish_after_streams_expire() {
 }
 
 #[test]
-fn clones_report_the_conflict_and_the_survivor_recovers() {
+fn two_nodes_with_one_identity_report_a_conflict_and_the_survivor_recovers() {
     for end in [leave, crash] {
         for (cloned, apart) in [50, 100, 150].into_iter().flat_map(|epoch| [(epoch, false), (epoch, true)]) {
             let case = format!("epoch {cloned}, no common neighbor: {apart}");

@@ -56,7 +56,7 @@ fn delivery_resumes_after_long_partition() {
 }
 
 #[test]
-fn partly_filtered_batch_does_not_loop() {
+fn partly_filtered_batch_is_not_forwarded_in_a_loop() {
     // 0 - 1 - {2, 3, 4}, which are fully connected. The filter of node 1 blocks one message of a batch.
     let mut world = World::new(5, &Config::default());
     for other in 2..5 {
@@ -94,7 +94,7 @@ fn partly_filtered_batch_does_not_loop() {
 }
 
 #[test]
-fn disconnect_reason_survives_early_link_close() {
+fn node_reports_the_disconnect_reason_even_if_the_peer_closes_the_link_at_once() {
     let mut world = full(2);
     let link = world.link_to(1, 0).unwrap();
     world.blackhole(0, 1);
@@ -121,7 +121,7 @@ fn simultaneous_disconnects_emit_one_offline_event() {
 }
 
 #[test]
-fn crossing_disconnects_emit_one_neighbor_down() {
+fn node_emits_neighbor_down_once_if_both_ends_disconnect_at_the_same_time() {
     let mut world = full(2);
     let link = world.link_to(1, 0).unwrap();
     world.blackhole(0, 1);
@@ -180,7 +180,7 @@ fn replacing_a_draining_link_emits_no_events() {
 }
 
 #[test]
-fn disconnect_of_old_epoch_keeps_rejoined_member() {
+fn member_that_leaves_and_rejoins_at_once_is_not_reported_as_down() {
     let mut world = full(2);
     let old = world.link_to(1, 0).unwrap();
     world.blackhole(0, 1);
@@ -206,7 +206,7 @@ fn stalled_neighbor_blocks_publishing_only_briefly() {
 }
 
 #[test]
-fn idle_time_does_not_shorten_ack_timeout() {
+fn publisher_that_was_idle_still_waits_the_full_timeout_for_an_ack() {
     let mut world = full(3);
     world.publish(0, "first");
     world.run_for(3600 * SECOND);

@@ -76,7 +76,7 @@ fn accused(world: &World) -> bool {
 }
 
 #[test]
-fn tampered_message_is_dropped_with_its_forwarder() {
+fn node_rejects_a_tampered_message_and_blames_its_forwarder() {
     let check = |what: &str, change: &dyn Fn(&mut MessageFields), with_signature: bool| {
         let mut world = mesh();
         let (signed, mut shown) = (MessageFields::genuine(), MessageFields::genuine());
@@ -144,7 +144,7 @@ fn forgery_does_not_suppress_the_genuine_copy() {
 }
 
 #[test]
-fn replay_is_delivered_once_without_violation() {
+fn replayed_message_is_delivered_once_and_its_forwarder_is_not_penalized() {
     let mut world = mesh();
     for _ in 0..20 {
         forward(&mut world, &MessageFields::genuine(), &MessageFields::genuine(), true);
@@ -157,7 +157,7 @@ fn replay_is_delivered_once_without_violation() {
 
 /// A member can choose any sequence numbers for its own messages.
 #[test]
-fn jump_to_max_sequence_blocks_no_other_stream() {
+fn publisher_that_jumps_to_the_maximum_sequence_number_blocks_no_other_stream() {
     assert!(Sequence::new(1 << 63).is_none(), "not even a number");
     let mut world = mesh();
     let own = StreamId { origin: node_id(FORWARDER), ..MessageFields::genuine().stream };

@@ -86,7 +86,7 @@ fn fake_member(number: u32) -> Member {
 }
 
 #[test]
-fn member_sync_ends_between_tables_of_different_size() {
+fn neighbors_finish_comparing_member_tables_even_if_their_size_limits_differ() {
     let (big, mut small) = (Config::default(), Config::default());
     small.members_max = 128;
     let mut world = World::new(2, &big);

@@ -217,7 +217,7 @@ fn two_node_mesh_heals_after_long_partition() {
 /// Any member can report that another member has left. If the sides of a partition believed such reports,
 /// they would never reconnect.
 #[test]
-fn false_leave_reports_do_not_prevent_healing() {
+fn partition_heals_despite_false_reports_that_members_have_left() {
     let mut world = grown(40, &Config::default());
     for member in &mut world.members {
         member.bootstrap = vec![];

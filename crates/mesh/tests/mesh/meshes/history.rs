@@ -213,7 +213,7 @@ fn cursor_before_crash(world: &mut World) -> Cursor {
 }
 
 #[test]
-fn evicted_messages_are_a_gap_even_if_the_cursor_lacks_their_stream() {
+fn evicted_messages_are_reported_as_a_gap_even_if_the_cursor_lacks_their_stream() {
     for (member_for, leaves) in [(0, true), (300, true), (300, false), (0, false)] {
         let mut world = world(2, &small_retention());
         world.run_for(member_for * SECOND);
@@ -237,7 +237,7 @@ fn evicted_messages_are_a_gap_even_if_the_cursor_lacks_their_stream() {
 
 /// A cursor with too many streams omits the oldest.
 #[test]
-fn old_messages_count_as_read_if_the_cursor_dropped_their_stream() {
+fn history_skips_messages_older_than_the_cursor_even_if_it_omits_their_stream() {
     let mut world = world(2, &Config::default());
     world.publish(0, "old");
     world.run_for(300 * SECOND);
@@ -253,7 +253,7 @@ fn old_messages_count_as_read_if_the_cursor_dropped_their_stream() {
 
 /// The per-message overhead counts against the history limit, not only the payload.
 #[test]
-fn small_messages_above_history_limit_are_a_gap() {
+fn history_reports_a_gap_if_many_small_messages_together_exceed_its_byte_limit() {
     let mut world = world(2, &Config::default());
     let cursor = cursor_before_crash(&mut world);
     for _ in 0..20 {
@@ -271,7 +271,7 @@ fn small_messages_above_history_limit_are_a_gap() {
 }
 
 #[test]
-fn latest_values_above_history_limit_are_a_gap() {
+fn history_reports_a_gap_if_the_latest_values_together_exceed_its_byte_limit() {
     let mut world = world(2, &Config::default());
     for key in 0..100 {
         world.with(0, |node, now| {
@@ -289,7 +289,7 @@ fn latest_values_above_history_limit_are_a_gap() {
 }
 
 #[test]
-fn evicted_messages_after_cursor_are_a_gap() {
+fn subscriber_that_resumes_from_a_cursor_gets_a_gap_for_evicted_messages() {
     let mut world = world(2, &small_retention());
     world.publish(0, "first");
     world.start(2);
@@ -337,7 +337,7 @@ fn filtered_messages_are_not_served_as_history() {
 }
 
 #[test]
-fn history_fails_over_from_legacy_or_lost_neighbor() {
+fn node_fetches_history_from_another_neighbor_if_one_is_legacy_or_crashes() {
     for old in [0, 1, 2] {
         let mut world = world(3, &Config::default());
         world.features = match old {
@@ -405,7 +405,7 @@ fn late_joiner_gets_latest_value_of_each_key() {
 }
 
 #[test]
-fn latest_values_pass_along_a_chain_of_joiners() {
+fn each_joiner_gets_the_latest_values_from_the_member_that_joined_before_it() {
     let mut world = world(1, &Config::default());
     world.with(0, |node, now| {
         for key in 0..500 {

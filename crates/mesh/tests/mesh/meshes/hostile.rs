@@ -449,7 +449,7 @@ fn random_frames_do_not_disturb_honest_neighbors() {
 
 /// A neighbor announces messages that were never published, and then reports them as gone.
 #[test]
-fn falsely_reported_eviction_suppresses_no_later_message() {
+fn messages_are_delivered_even_if_a_neighbor_falsely_reported_them_as_evicted() {
     let mut world = World::full(4, &Config::default());
     world.run_for(10 * SECOND);
     world.publish(1, "before");

@@ -40,7 +40,7 @@ fn exceeding_stream_limit_is_reported_on_that_channel() {
 }
 
 #[test]
-fn unanswered_history_differs_from_empty_history() {
+fn empty_history_is_reported_as_incomplete_only_if_a_neighbor_did_not_answer() {
     for history in [History::Last(5), History::Since(100 * SECOND), History::Latest] {
         for silent in 0..=2 {
             let mut world = mesh(3, &Config::default());
@@ -77,7 +77,7 @@ fn loss_is_reported_if_the_only_source_of_messages_crashes() {
 }
 
 #[test]
-fn long_absence_is_reported_only_if_messages_expired() {
+fn resumed_node_reports_a_long_absence_only_if_messages_that_it_missed_have_expired() {
     for during in [false, true] {
         let mut world = mesh(3, &Config::default());
         world.publish(2, "before");
@@ -128,7 +128,7 @@ fn eviction_of_latest_values_is_reported_as_incomplete_history() {
 }
 
 #[test]
-fn fully_evicted_stream_after_cursor_is_a_gap() {
+fn history_from_a_cursor_reports_a_gap_if_a_whole_stream_was_evicted() {
     let mut world = mesh(2, &small_retention());
     world.publish(1, "evicted");
     for _ in 0..50 {

@@ -127,7 +127,7 @@ fn random_subscription_changes_cause_no_gaps() {
 
 /// A joining node may know only members that opted out of the channel.
 #[test]
-fn history_is_complete_through_unsubscribed_neighbor() {
+fn node_that_joins_through_an_unsubscribed_member_gets_the_complete_history() {
     let mut world = mesh(40, |_| Features::SUPPORTED);
     let set = |world: &mut World, value: &'static str| {
         let keyed = |node: &mut Node, now| {

@@ -106,7 +106,7 @@ fn large_message_completes_after_forwarder_crash() {
 }
 
 #[test]
-fn large_message_completes_after_origin_crash() {
+fn large_message_reaches_all_members_if_its_origin_crashes_after_one_has_it() {
     let mut world = World::full(6, &config(4 * MIB));
     world.run_for(Duration::from_secs(5));
     let message = body(4 * MIB, 1);
@@ -124,7 +124,7 @@ fn large_message_completes_after_origin_crash() {
 }
 
 #[test]
-fn incomplete_large_message_is_an_exact_gap() {
+fn large_message_that_no_member_fully_received_is_reported_as_a_gap() {
     let mut config = config(4 * MIB);
     config.repair_limit = Duration::from_secs(10);
     let mut world = World::full(4, &config);
@@ -181,7 +181,7 @@ fn legacy_neighbor_gets_unchunked_message_or_gap() {
 }
 
 #[test]
-fn message_above_receiver_limit_is_a_gap() {
+fn receiver_reports_a_gap_for_a_message_above_its_size_limit() {
     let mut world = World::new(3, &config(4 * MIB));
     world.members[2].config = config(MIB);
     world.members[2].config.hold_back_bytes = 2 * MIB;

@@ -57,7 +57,7 @@ fn closing_duplicate_link_emits_no_neighbor_events() {
 }
 
 #[test]
-fn parallel_dials_leave_one_link_despite_stalls() {
+fn nodes_that_dial_in_parallel_stay_neighbors_even_if_one_connection_stalls() {
     for dials in [[2, 0], [0, 2], [3, 0], [2, 1], [1, 2], [2, 2]] {
         for stalled in 0..dials.iter().sum() {
             for (after, stall) in (0..8).flat_map(|step| [(step * DELAY, 30), (step * DELAY, 300)]) {
@@ -81,7 +81,7 @@ fn parallel_dials_leave_one_link_despite_stalls() {
 }
 
 #[test]
-fn unanswered_link_delays_next_link_only_until_timeout() {
+fn stalled_handshake_blocks_a_second_link_to_the_peer_only_until_it_times_out() {
     let config = Config::default();
     let mut world = World::new(2, &config);
     world.slow.insert(0, 3600 * SECOND);
@@ -123,7 +123,7 @@ fn half_open_link_is_replaced_before_peer_timeout() {
 }
 
 #[test]
-fn delayed_duplicate_does_not_replace_live_link() {
+fn duplicate_link_that_connects_late_does_not_replace_the_working_link() {
     // Vary which node dials the slow link.
     for first in [0, 1] {
         let mut world = World::new(2, &Config::default());
@@ -166,7 +166,7 @@ fn nine_nodes_become_a_complete_graph_from_one_address() {
 }
 
 #[test]
-fn forty_nodes_stay_between_the_limits_and_know_all_members() {
+fn forty_nodes_all_learn_of_each_other_within_their_neighbor_limits() {
     let config = Config::default();
     let mut world = World::new(40, &config);
     for index in 0..40 {
@@ -259,7 +259,7 @@ fn suspend_during_handshake_is_not_a_violation() {
 }
 
 #[test]
-fn crash_is_reported_as_failed_by_all() {
+fn all_members_report_a_crashed_member_as_failed() {
     let mut world = World::full(5, &Config::default());
     world.run_until(5 * SECOND, "complete", full_mesh);
     world.kill(2, 9 * SECOND);

@@ -12,7 +12,7 @@ use crate::world::{World, node_id};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn name_and_metadata_reach_all_in_few_frames() {
+fn changes_of_name_and_metadata_reach_all_members_in_few_frames() {
     let mut world = grown(30, &Config::default());
     let known = |world: &World| {
         world.members[9].events.iter().filter(|e| matches!(e, Event::MemberChanged { .. })).count()

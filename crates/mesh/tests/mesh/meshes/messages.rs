@@ -224,7 +224,7 @@ fn digest_triggers_repair_of_lost_last_messages() {
 }
 
 #[test]
-fn full_queue_switches_to_pull_without_loss() {
+fn neighbor_pulls_the_messages_that_were_not_pushed_while_its_queue_was_full() {
     let mut world = World::line(3, false);
     world.run_until(10 * SECOND, "a line", |w| w.linked(0, 1) && w.linked(1, 2));
     world.run_for(2 * SECOND);
@@ -243,7 +243,7 @@ fn full_queue_switches_to_pull_without_loss() {
 }
 
 #[test]
-fn evicted_messages_are_an_exact_gap() {
+fn lagging_member_reports_a_gap_for_exactly_the_evicted_messages() {
     let mut config = Config::default();
     (config.neighbors_low, config.neighbors_target, config.neighbors_high) = (1, 2, 2);
     config.full_mesh_members_max = 1;
@@ -292,7 +292,7 @@ fn evicted_messages_are_an_exact_gap() {
 }
 
 #[test]
-fn filtered_messages_are_gaps_for_downstream_members() {
+fn downstream_member_reports_gaps_for_messages_that_a_forwarder_filtered_out() {
     let mut world = World::line(3, false);
     world.run_until(10 * SECOND, "a line", |w| w.linked(0, 1) && w.linked(1, 2));
     world.run_for(2 * SECOND);
@@ -317,7 +317,7 @@ fn filtered_messages_are_gaps_for_downstream_members() {
 }
 
 #[test]
-fn forged_batch_disconnects_its_sender() {
+fn node_disconnects_a_neighbor_that_sends_a_forged_batch() {
     let mut world = pair();
     world.run_for(SECOND);
     world.forge();
@@ -371,7 +371,7 @@ fn leave_waits_for_message_being_signed() {
 }
 
 #[test]
-fn volatile_values_of_a_key_only_move_forward() {
+fn volatile_values_of_a_key_are_delivered_in_the_order_of_publication() {
     let mut world = pair();
     world.with(0, |node, now| {
         for n in 0..3 {
@@ -492,7 +492,7 @@ fn restart_causes_no_duplicates_or_reordering() {
 }
 
 #[test]
-fn leave_commits_pending_messages_first() {
+fn node_sends_its_pending_messages_before_it_leaves() {
     let mut world = pair();
     world.run_for(SECOND);
     for text in numbers(0..100) {
@@ -507,7 +507,7 @@ fn leave_commits_pending_messages_first() {
 }
 
 #[test]
-fn leave_waits_for_neighbor_or_reports_uncommitted() {
+fn leaving_node_reports_its_messages_as_uncommitted_only_if_it_finds_no_neighbor() {
     let mut world = World::full(2, &Config::default());
     world.publish(0, "x");
     world.with(0, |node, now| node.leave(now));
@@ -527,7 +527,7 @@ fn leave_waits_for_neighbor_or_reports_uncommitted() {
 }
 
 #[test]
-fn idle_pair_sends_few_frames() {
+fn two_nodes_exchange_few_frames_while_neither_publishes() {
     let mut world = pair();
     world.publish(0, "x");
     world.run_for(120 * SECOND);

@@ -65,7 +65,7 @@ fn near_ms(world: &World) -> f64 {
 }
 
 #[test]
-fn swaps_shorten_near_links_and_keep_far_links() {
+fn nodes_replace_near_links_with_faster_ones_but_retain_far_links() {
     let config = Config::default();
     let mut world = two_sites(40, &config);
     world.run_for(20 * SECOND);
@@ -120,7 +120,7 @@ fn shuffles_end_after_a_few_hops() {
 }
 
 #[test]
-fn legacy_links_carry_no_neighborhood_frames() {
+fn legacy_peers_are_sent_no_shuffles_coordinates_or_link_balances() {
     let config = Config::default();
     let mut world = World::new(30, &config);
     // `World` encodes any frame, so the core itself must not send unsupported ones.
@@ -140,7 +140,7 @@ fn legacy_links_carry_no_neighborhood_frames() {
 }
 
 #[test]
-fn small_mesh_never_swaps_shuffles_or_rotates() {
+fn nodes_in_a_small_mesh_neither_replace_links_nor_send_shuffles() {
     let mut world = World::full(9, &Config::default());
     world.run_for(1500 * SECOND);
     for index in 0..9 {

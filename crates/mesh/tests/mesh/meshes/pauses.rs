@@ -10,7 +10,7 @@ use crate::grown::{complete, failures, grown, statuses};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn stopped_node_rejoins_within_five_seconds() {
+fn node_that_was_paused_for_a_minute_rejoins_within_five_seconds() {
     let mut world = grown(30, &Config::default());
     world.stop(4);
     world.run_for(8 * SECOND);
@@ -26,7 +26,7 @@ fn stopped_node_rejoins_within_five_seconds() {
 /// Probing these links would be costly: a hundred nodes that wake together would flood probes for eight
 /// hundred neighbors, twice.
 #[test]
-fn links_lost_during_sleep_are_not_probed() {
+fn node_does_not_probe_the_neighbors_that_it_lost_while_asleep() {
     let mut world = grown(30, &Config::default());
     let gone = (0..30).find(|other| *other != 4 && world.linked(4, *other)).unwrap();
     world.stop(4);
@@ -59,7 +59,7 @@ fn crash_of_last_neighbor_is_detected_after_sleep() {
 }
 
 #[test]
-fn unreported_pause_causes_no_false_failures() {
+fn no_member_is_reported_as_failed_after_a_short_process_pause() {
     let mut world = grown(30, &Config::default());
     for node in 0..30 {
         world.stop(node);
@@ -73,7 +73,7 @@ fn unreported_pause_causes_no_false_failures() {
 }
 
 #[test]
-fn dead_links_close_after_sleep_with_frozen_clock() {
+fn node_closes_dead_links_on_waking_even_if_its_clock_stopped_during_sleep() {
     let mut world = grown(20, &Config::default());
     let linked: Vec<usize> = (0..20).filter(|other| world.linked(3, *other)).collect();
     for other in linked.iter().skip(2) {

@@ -253,7 +253,7 @@ fn count_results(world: &World) -> BTreeMap<u64, (usize, usize)> {
 }
 
 #[test]
-fn member_count_reports_when_all_have_message() {
+fn publisher_learns_promptly_that_all_members_have_received_its_message() {
     for (count, older) in [(2, false), (6, false), (40, false), (6, true)] {
         let mut world = World::new(0, &Config::default());
         world.features = if older {
@@ -279,7 +279,7 @@ fn member_count_reports_when_all_have_message() {
 
 /// While links break and members join and pause, a count may be too low but never too high.
 #[test]
-fn member_count_never_exceeds_actual_receivers() {
+fn publisher_never_counts_more_receivers_than_actually_have_the_message() {
     let mut world = World::new(0, &Config::default());
     for index in 0..30 {
         world.add(&Config::default(), if index == 0 { vec![] } else { vec![0, index / 2, index - 1] });

@@ -16,7 +16,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const PROMPT: Duration = Duration::from_millis(400);
 
 #[test]
-fn table_is_requested_on_an_inbound_link() {
+fn joiner_requests_the_member_table_even_over_an_inbound_link() {
     let mut world = after_short_joins(1);
     let joiner = add(&mut world, vec![]);
     dial(&mut world, 0, joiner);
@@ -24,7 +24,7 @@ fn table_is_requested_on_an_inbound_link() {
 }
 
 #[test]
-fn table_is_requested_again_when_a_duplicate_link_closes() {
+fn joiner_requests_the_member_table_again_when_a_duplicate_link_closes() {
     for (visitors, offset) in (1..=4).flat_map(|visitors| (0..8).map(move |offset| (visitors, offset))) {
         let mut world = after_short_joins(visitors);
         let joiner = add(&mut world, vec![0, 0]);
@@ -71,7 +71,7 @@ fn members_known_waits_for_an_established_neighbor() {
 }
 
 #[test]
-fn members_known_waits_for_pending_dials() {
+fn joiner_does_not_emit_members_known_while_its_dials_are_pending() {
     for count in 2..=5 {
         let mut world = grown(10, &Config::default());
         // The joiners form a chain before any of them is linked to the mesh. The first is closest to it.

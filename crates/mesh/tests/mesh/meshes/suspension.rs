@@ -54,7 +54,7 @@ fn resume_delivers_messages_of_departed_members() {
 }
 
 #[test]
-fn leave_while_suspended_is_reported_as_left() {
+fn member_that_leaves_while_suspended_is_reported_as_having_left() {
     let mut world = grown(5, &Config::default());
     world.with(2, peerchannel_mesh::Node::suspend);
     world.run_for(60 * SECOND);
@@ -67,7 +67,7 @@ fn leave_while_suspended_is_reported_as_left() {
 }
 
 #[test]
-fn leave_while_suspended_waits_only_for_a_link() {
+fn suspended_node_leaves_without_waiting_for_the_leave_timeout() {
     let mut config = Config::default();
     config.leave_timeout = 20 * SECOND;
     let mut world = grown(5, &config);
@@ -99,7 +99,7 @@ fn leave_right_after_suspend_completes_promptly() {
 }
 
 #[test]
-fn suspend_right_after_resume_reaches_all_members() {
+fn all_members_learn_that_a_node_suspended_again_right_after_resuming() {
     for (rest, back) in [(90, 5), (90, 10), (90, 20), (200, 0), (200, 20), (200, 60), (3000, 10)] {
         for count in [2, 5] {
             let mut world = grown(count, &Config::default());
@@ -122,7 +122,7 @@ fn suspend_right_after_resume_reaches_all_members() {
 }
 
 #[test]
-fn suspended_node_is_idle_and_direct_sends_fail() {
+fn suspended_node_neither_dials_nor_exchanges_direct_messages() {
     let mut world = grown(12, &Config::default());
     let before = world.actions(5);
     world.with(5, peerchannel_mesh::Node::suspend);

@@ -72,7 +72,7 @@ fn node_learns_of_a_gap_from_a_member_that_joined_later() {
 }
 
 #[test]
-fn message_age_includes_time_with_frozen_clock() {
+fn message_age_includes_the_time_during_which_the_local_clock_was_stopped() {
     let mut world = late_link(2, 1);
     world.add(&Config::default(), Vec::new());
     world.start(2);

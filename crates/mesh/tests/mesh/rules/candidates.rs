@@ -36,7 +36,7 @@ fn shuffles(stage: &Stage) -> Vec<(Time, u16, Shuffle)> {
 
 /// Section 3.8, rule 2: the documented delay for each outcome of a dial.
 #[test]
-fn each_dial_failure_has_its_own_backoff() {
+fn dial_backoff_depends_on_the_kind_of_failure() {
     let refused = |reason, retry_after| DialResponse::Fail(DialFailure::Refused { reason, retry_after });
     let ask = |secs| Some(Duration::from_secs(secs));
     // The dialed node's response, and the minimum and maximum backoff in ms.
@@ -89,7 +89,7 @@ fn dial_backoff_doubles_up_to_a_minute() {
 
 /// Section 3.8, rule 4.
 #[test]
-fn shuffle_lists_self_two_neighbors_and_three_candidates() {
+fn shuffle_contains_its_sender_two_neighbors_and_three_candidates() {
     let mut stage = linked(&no_audits(), 2, |_| ());
     // Four dialed neighbors, six candidates from a shuffle, and six members not known to be dialable.
     stage.answers.extend((20..24).map(|n| (n, DialResponse::Welcome)));
@@ -301,7 +301,7 @@ fn node_below_low_limit_queries_resolvers_within_a_minute() {
 /// Section 3.9: the dial backoff per candidate starts at 0.5 s. Its maximum is 5 s with up to ten candidates,
 /// and 30 s with sixty or more. Neighbors saved from the last run (*anchors*) are dialed first.
 #[test]
-fn offline_dial_backoff_scales_with_candidate_count() {
+fn offline_node_backs_off_longer_between_dials_if_it_has_more_candidates() {
     for (candidates, most) in [(1, 5), (10, 5), (20, 10), (60, 30), (100, 30)] {
         let mut stage = Stage::new(&no_audits());
         stage.resolve(20..20 + candidates);
@@ -318,7 +318,7 @@ fn offline_dial_backoff_scales_with_candidate_count() {
 
 /// Section 3.8: if a remote peer could refer a loopback address, it could make a node dial its own machine.
 #[test]
-fn loopback_referral_is_dialed_only_from_loopback() {
+fn node_dials_a_loopback_referral_only_if_it_or_the_referrer_is_on_loopback() {
     let dialed = |own: [u8; 4], neighbor: [u8; 4]| {
         let mut stage = Stage::with(&no_audits(), 1, |me| me.addresses = vec![(own, 999).into()]);
         stage.at.insert(1, (neighbor, 999).into());

@@ -35,7 +35,7 @@ fn results(stage: &Stage) -> Vec<Result<(), DirectError>> {
 }
 
 #[test]
-fn duplicate_link_closes_after_its_pending_acks() {
+fn duplicate_link_is_closed_only_after_its_direct_messages_are_acknowledged() {
     let (mut stage, loser, nonce) = with_message_in_flight();
     stage.peer_connects(1, |_| ());
     assert_ne!(stage.link(1), loser);
@@ -79,7 +79,7 @@ fn message_on_broken_link_is_not_resent() {
 }
 
 #[test]
-fn message_after_own_disconnect_is_ignored() {
+fn node_ignores_a_direct_message_on_a_link_that_it_has_disconnected() {
     let (mut stage, loser, nonce) = with_message_in_flight();
     stage.peer_connects(1, |_| ());
     stage.control(loser, ControlFrame::DirectAck { nonce });
@@ -97,7 +97,7 @@ fn message_is_not_resent_after_error_disconnect() {
 }
 
 #[test]
-fn full_control_queue_disconnects_without_waiting_for_direct_acks() {
+fn link_with_a_full_control_queue_is_closed_without_waiting_for_direct_message_acks() {
     let (mut stage, loser, _) = with_message_in_flight();
     stage.peer_connects(1, |_| ());
     stage.input(Input::QueueFull { link: loser, lane: Lane::Control });

@@ -16,7 +16,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Section 3.10: if another node vouches for a suspect, the node probes again after 12 s and after 5 min.
 /// After three such answers, the node asks the suspect itself to refute the suspicion.
 #[test]
-fn suspect_is_reprobed_twice_then_must_answer_itself() {
+fn suspect_must_prove_itself_alive_after_others_vouch_for_it_three_times() {
     let mut stage = linked(&no_audits(), 8, |_| ());
     stage.run_for(MINUTE);
     let lost = stage.now;
@@ -86,7 +86,7 @@ fn probe_timeout_scales_with_slowest_link_rtt() {
 
 /// Section 3.10: a node without neighbors sends no probe and waits 3 s.
 #[test]
-fn offline_node_reports_failure_after_three_seconds() {
+fn node_reports_its_only_neighbor_as_failed_three_seconds_after_losing_the_link() {
     let mut stage = Stage::new(&no_audits());
     stage.connect_near([1]);
     stage.run_for(MINUTE);
@@ -115,7 +115,7 @@ fn auditing(config: &Config, change: impl FnOnce(&mut Stage)) -> Stage {
 /// Section 3.10: every 5 min, jittered, the node audits (checks the liveness of) a random member to which it
 /// has no link.
 #[test]
-fn audit_dials_random_member_and_closes_the_link() {
+fn node_audits_a_random_member_by_dialing_it_and_then_closing_the_link() {
     let mut stage = auditing(&Config::default(), |_| ());
     let (before, neighbors) = (stage.now, stage.neighbors());
     let audits = stage.node.stats().audits;

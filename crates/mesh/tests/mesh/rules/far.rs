@@ -127,7 +127,7 @@ fn far_networks(seed: u8, address: impl Fn(u16) -> [u8; 4]) -> Stage {
 
 /// Section 3.5, rule 5.
 #[test]
-fn far_links_prefer_at_most_two_per_subnet() {
+fn node_dials_at_most_two_far_links_per_subnet_if_it_has_a_choice() {
     for seed in 0..20 {
         // Half of the candidates share one subnet.
         let crowd = |n: u16| n < 30;
@@ -182,7 +182,7 @@ fn before_rotation(seed: u8, near: u16, change: impl FnOnce(&mut Stage)) -> Stag
 
 /// Section 3.5, rule 6.
 #[test]
-fn rotation_replaces_youngest_spare_far_link() {
+fn node_periodically_replaces_the_newest_far_link_that_the_peer_can_spare() {
     // The number of inbound near links, and the far peers that have a spare link.
     let cases: [(u16, &[u16]); 5] = [(7, &[20, 21]), (7, &[20]), (7, &[21]), (7, &[]), (12, &[20, 21])];
     for (seed, (near, spares)) in (1..).zip(cases) {
@@ -279,7 +279,7 @@ fn faster_trial_link_replaces_the_slowest_link_that_can_be_spared() {
 
 /// Section 3.7, rules 1 and 5: cases in which the node does not dial a nearer candidate as a trial link.
 #[test]
-fn trial_needs_a_faster_candidate_and_a_replaceable_link() {
+fn node_dials_a_trial_link_only_if_a_much_faster_candidate_can_replace_a_link() {
     let check = |what: &str, links: u16, change: &dyn Fn(&mut Stage), ms: i32| {
         let mut stage = trial(links, change);
         advertise(&mut stage, 50, ms);
@@ -316,7 +316,7 @@ fn trial_link_is_dropped_if_measured_too_slow() {
 
 /// Section 3.7, rule 4.
 #[test]
-fn refused_trial_links_back_off_up_to_ten_minutes() {
+fn node_backs_off_for_up_to_ten_minutes_when_its_trial_links_are_refused() {
     let mut stage = trial(6, |stage| {
         stage.answers.extend((50..60).map(|n| (n, DialResponse::Refuse(RefuseReason::NodeBusy))));
     });

@@ -181,7 +181,7 @@ fn lying_neighbor_cannot_alter_or_stall_history() {
 /// The subscription's next cursor will be newer than these messages, so no neighbor would offer them again.
 /// The node must therefore report them as a gap now.
 #[test]
-fn history_that_a_neighbor_offers_but_never_sends_is_a_gap() {
+fn history_that_a_neighbor_offers_but_never_sends_is_reported_as_a_gap() {
     let mut stage = stage();
     let cursor = Cursor { channel: channel(), since_ms: 0, positions: [].into() };
     let nonce = stage.node.history(stage.now, &channel(), History::From(cursor), 8 << 20);
@@ -259,7 +259,7 @@ fn lists(stage: &mut Stage, neighbor: u16, nonce: u64, ranges: Vec<StreamRange>)
 }
 
 #[test]
-fn requests_by_cursor_or_for_latest_values_accept_a_late_offer() {
+fn node_accepts_a_late_offer_of_latest_values_or_of_history_after_a_cursor() {
     for wanted in [from_the_start(), History::Latest] {
         let mut stage = stage();
         let nonce = begin(&mut stage, wanted.clone());
@@ -285,7 +285,7 @@ fn unanswered_history_request_goes_to_new_neighbor() {
 }
 
 #[test]
-fn unanswered_history_does_not_advance_cursor_time() {
+fn cursor_time_does_not_advance_if_no_neighbor_answers_the_history_request() {
     let mut stage = stage();
     begin(&mut stage, from_the_start());
     stage.run_for(31 * SECOND);
@@ -293,7 +293,7 @@ fn unanswered_history_does_not_advance_cursor_time() {
 }
 
 #[test]
-fn history_after_cursor_waits_if_its_only_source_is_busy() {
+fn node_keeps_waiting_for_history_after_a_cursor_if_the_only_source_is_busy() {
     let mut stage = Stage::without_audits(Config::default());
     stage.connect_near([1]);
     stage.run_for(10 * SECOND);
@@ -311,7 +311,7 @@ fn history_after_cursor_waits_if_its_only_source_is_busy() {
 }
 
 #[test]
-fn offered_value_is_a_gap_unless_its_source_retracts_it() {
+fn offered_value_that_never_arrives_is_reported_as_a_gap_unless_its_source_retracts_it() {
     for (refuses, gaps) in [(1, 1), (2, 0)] {
         let mut stage = stage();
         let nonce = begin(&mut stage, History::Latest);
@@ -359,7 +359,7 @@ fn old_message_pushed_during_a_history_request_is_added_to_the_history() {
 }
 
 #[test]
-fn concurrent_histories_send_one_request_each() {
+fn node_sends_a_neighbor_one_request_for_each_concurrent_history_query() {
     let mut stage = stage();
     (0..100).for_each(|_| _ = begin(&mut stage, History::Latest));
     assert_eq!(stage.sent(1, |frame| matches!(frame, ControlFrame::HistoryAsk(_))).len(), 100);

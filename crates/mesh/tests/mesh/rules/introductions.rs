@@ -63,7 +63,7 @@ fn answered(stage: &mut Stage) -> Vec<(u16, Vec<SocketAddr>)> {
 }
 
 #[test]
-fn introduce_is_forwarded_with_observed_address() {
+fn introduction_is_forwarded_with_the_observed_address_of_the_caller() {
     let mut stage = stage();
     let seen = stage.address(1);
     send_introduce(&mut stage, 1, introduce(7, id(100), 1, 1));
@@ -78,7 +78,7 @@ fn introduce_is_forwarded_with_observed_address() {
 }
 
 #[test]
-fn introduce_is_forwarded_to_seven_neighbors() {
+fn introduction_is_forwarded_to_only_seven_neighbors() {
     let mut stage = Stage::without_audits(Config::default());
     stage.connect_near(1..=12);
     stage.run_for(10 * SECOND);
@@ -115,7 +115,7 @@ fn neighbor_of_target_replies_with_current_address() {
 }
 
 #[test]
-fn replies_are_routed_back_with_per_neighbor_limit() {
+fn node_routes_at_most_two_introduction_replies_per_neighbor_back_to_the_caller() {
     let mut stage = stage();
     send_introduce(&mut stage, 1, introduce(7, id(100), 1, 1));
     stage.log.clear();

@@ -98,7 +98,7 @@ fn chunks_are_pulled_once_and_forwarded_on_arrival() {
 }
 
 #[test]
-fn missing_chunks_are_pulled_elsewhere_after_link_loss() {
+fn node_pulls_missing_chunks_from_other_neighbors_after_losing_the_sender() {
     let mut stage = stage(3, &Config::default());
     let large = batch(1, 10, 9);
     data(&mut stage, 1, manifest(&large, Supply::Follows));
@@ -114,7 +114,7 @@ fn missing_chunks_are_pulled_elsewhere_after_link_loss() {
 }
 
 #[test]
-fn chunk_contradicting_own_manifest_is_a_violation() {
+fn neighbor_is_dropped_if_its_chunk_contradicts_the_manifest_that_it_sent() {
     let mut stage = stage(3, &Config::default());
     let (large, other) = (batch(1, 4, 9), batch(1, 4, 8));
     data(&mut stage, 1, manifest(&large, Supply::Follows));
@@ -127,7 +127,7 @@ fn chunk_contradicting_own_manifest_is_a_violation() {
 }
 
 #[test]
-fn large_frame_on_legacy_link_is_a_violation() {
+fn legacy_neighbor_is_dropped_if_it_sends_a_manifest_or_a_chunk() {
     let frames = [manifest(&batch(1, 4, 9), Supply::Asked), chunk(1, 0, 9)];
     for frame in frames {
         let mut stage = Stage::new(&Config::default());
@@ -158,7 +158,7 @@ fn reassembly_is_bounded_and_evicts_stalled_messages() {
 }
 
 #[test]
-fn at_most_three_neighbors_are_served_concurrently() {
+fn node_serves_chunks_to_at_most_three_neighbors_at_a_time() {
     let mut stage = stage(6, &Config::default());
     let large = batch(1, 20, 9);
     data(&mut stage, 1, manifest(&large, Supply::Follows));

@@ -81,7 +81,7 @@ fn record_with_wrong_id_or_epoch_is_a_violation() {
 /// Section 3.2: while the node tests whether an old link is alive, the same peer opens two more. The node
 /// keeps the first of these and refuses the second.
 #[test]
-fn third_inbound_link_is_refused_during_liveness_test() {
+fn node_refuses_a_third_link_from_a_peer_while_it_checks_whether_the_oldest_is_alive() {
     let mut stage = Stage::new(&Config::default());
     stage.mute.insert(1);
     let old = stage.peer_connects(1, |_| ());

@@ -70,7 +70,7 @@ fn baseline_for_a_legacy_peer_starts_with_256_streams_per_origin() {
 }
 
 #[test]
-fn backfill_pulls_and_answers_respect_backpressure() {
+fn node_defers_history_pulls_and_answers_until_the_control_queue_drains() {
     let mut stage = following(&[(3, 64)]);
     let (link, lane) = (stage.link(1), Lane::Control);
     stage.input(Input::QueueHigh { link, lane });
@@ -89,7 +89,7 @@ fn backfill_pulls_and_answers_respect_backpressure() {
 }
 
 #[test]
-fn refused_pull_triggers_digest_for_that_stream() {
+fn node_asks_another_neighbor_for_its_stream_position_after_a_pull_is_refused() {
     let mut stage = following(&[(3, 4000)]);
     stage.connect_near([2]);
     let missing = message(stream(3, 7), 2);

@@ -243,7 +243,7 @@ fn link_is_pruned_only_if_the_peer_can_spare_it() {
 
 /// Rule 8 (c): just before pruning a link, the node pings the peer to ask how many links it can spare.
 #[test]
-fn prune_asks_peer_again_whether_it_can_spare_the_link() {
+fn node_asks_the_peer_again_whether_it_can_spare_a_link_before_pruning_it() {
     let mut stage = linked_as(10, |mut stage| {
         stage.balance.extend((1..=10).map(|n| (n, PLENTY)));
         stage
@@ -283,7 +283,7 @@ fn pruned_of_two(slow: u16, prepare: impl Fn(&mut Stage)) -> Vec<u16> {
 /// Rule 9: a link is useful if it is often the first to deliver a message. The node prunes the other links
 /// first, starting with the slowest.
 #[test]
-fn slower_link_is_pruned_unless_it_is_useful() {
+fn slower_link_is_pruned_unless_it_often_delivers_messages_before_other_links() {
     assert_eq!(pruned_of_two(2, |_| ()), [2]);
     assert_eq!(pruned_of_two(3, |_| ()), [3]);
     // First copies and duplicates from the slow peer. A link is useful if more than a quarter of at least 64
@@ -368,7 +368,7 @@ fn node_above_its_limit_drops_the_least_useful_near_link_first() {
 /// Rules 8 and 9: the node accepts inbound links that heal a partition even above its limit. After their
 /// grace period it drops them before all other links, newest first, however useful they are.
 #[test]
-fn healing_links_are_dropped_first_after_grace_period() {
+fn node_drops_healing_links_before_other_links_once_their_grace_period_ends() {
     let mut config = Config::default();
     (config.dialable_high, config.origin_auth) = (12, false);
     let mut stage = Stage::without_audits(config);

@@ -90,7 +90,7 @@ fn online_node_redials_only_members_in_its_sample() {
 
 /// Section 3.11: a partition is suspected when a quarter of the links or of the members are lost.
 #[test]
-fn suspected_partition_queries_resolvers_immediately() {
+fn node_queries_resolvers_immediately_when_it_suspects_a_partition() {
     type Loss = fn(&mut Stage);
     let cases: [(&str, Loss, Loss); 2] = [
         ("links", |stage| stage.lose_link(7), |stage| stage.lose_link(8)),
@@ -113,7 +113,7 @@ fn suspected_partition_queries_resolvers_immediately() {
 
 /// Section 3.11: more links for partition healing would displace neighbors.
 #[test]
-fn healing_dials_stop_at_four_links_above_the_limit() {
+fn node_stops_dialing_healing_links_when_it_is_four_links_above_its_limit() {
     for (above, dials) in [(3, true), (4, false)] {
         let mut stage = full();
         stage.dialable_peers.extend(20..30);
@@ -134,7 +134,7 @@ fn healing_dials_stop_at_four_links_above_the_limit() {
 /// Section 3.11: the node ignores the `healing` flag of a member that it lists as alive, because no partition
 /// can have separated the two.
 #[test]
-fn healing_link_from_live_member_is_refused_when_full() {
+fn node_at_its_neighbor_limit_refuses_a_healing_link_from_a_member_listed_as_alive() {
     let mut stage = full();
     stage.report(1, [102], MemberStatus::Failed);
     for (n, taken) in [(101, false), (102, true), (50, true)] {

@@ -52,7 +52,7 @@ fn probe_result_goes_to_every_sender_of_the_probe() {
 
 /// Section 3.10.
 #[test]
-fn new_link_to_suspect_answers_outstanding_probe() {
+fn node_answers_a_pending_probe_once_it_has_a_link_to_the_suspect() {
     let mut stage = unvouched(3);
     forward_probe(&mut stage, 2, 50);
     stage.run_for(SECOND);
@@ -122,7 +122,7 @@ fn probe_is_repeated_if_its_timer_fires_late() {
 
 /// Section 3.10: covers both a pause that the node detects from a late timer and one that the driver reports.
 #[test]
-fn long_pause_defers_probes_by_two_seconds() {
+fn node_defers_its_probes_by_two_seconds_after_a_long_process_pause() {
     /// A test case: its label, a function that pauses the node, and the seconds for which probes are then
     /// suppressed.
     type Case = (&'static str, fn(&mut Stage), u32);
@@ -144,7 +144,7 @@ fn long_pause_defers_probes_by_two_seconds() {
 
 /// Section 3.10, waking up.
 #[test]
-fn wake_or_network_change_queries_resolvers_immediately() {
+fn node_queries_resolvers_immediately_after_waking_or_a_network_change() {
     for input in [Input::Resumed { paused: 6 * SECOND }, Input::NetworkChanged] {
         let mut stage = linked(&no_audits(), 8, |_| ());
         stage.run_for(30 * MINUTE);
@@ -174,7 +174,7 @@ fn probe_count(stage: &Stage) -> usize {
 
 /// Section 3.10, audit: a refusal proves that the member is alive.
 #[test]
-fn liveness_check_sends_a_probe_only_if_the_dial_misses_the_member() {
+fn auditing_node_sends_a_probe_only_if_its_dial_does_not_reach_the_member() {
     let refused = DialFailure::Refused { reason: AdmissionRefusal::Busy, retry_after: None };
     let cases = [
         (DialFailure::Unreachable(String::new()), 1),

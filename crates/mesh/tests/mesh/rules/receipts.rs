@@ -121,7 +121,7 @@ fn duplicate_roll_call_gets_an_empty_receipt() {
 }
 
 #[test]
-fn early_roll_call_waits_for_its_messages() {
+fn node_answers_a_roll_call_only_once_the_messages_in_question_arrive() {
     let mut stage = stage(1);
     call(&mut stage, 1, 7, 1, 2);
     stage.run_for(SECOND);
@@ -136,7 +136,7 @@ fn early_roll_call_waits_for_its_messages() {
 /// A neighbor that opted out of the channel is counted as having the message as soon as this node has it.
 /// This node retains the stream on that neighbor's behalf.
 #[test]
-fn unsubscribed_neighbor_counts_once_this_node_has_message() {
+fn node_counts_an_unsubscribed_neighbor_as_a_receiver_once_it_has_the_message_itself() {
     let mut stage = stage(2);
     let link = stage.link(2);
     stage.control(link, ControlFrame::Unwanted(vec![stream()]));
@@ -182,7 +182,7 @@ fn roll_calls_stop_waiting_for_a_lagging_neighbor_until_it_catches_up() {
 }
 
 #[test]
-fn partial_count_is_kept_after_link_loss() {
+fn roll_call_total_includes_the_partial_count_from_a_neighbor_whose_link_was_lost() {
     let mut stage = stage(3);
     push(&mut stage, 1, 1);
     stage.log.clear();

@@ -47,7 +47,7 @@ fn gaps_for_evicted_stream(members_max: usize, origin: u16, epoch: u64) -> usize
 
 /// Messages before the baseline are history, never a gap.
 #[test]
-fn evicted_stream_is_a_gap_unless_it_predates_join() {
+fn evicted_stream_is_reported_as_a_gap_unless_it_predates_the_join() {
     let sample = 16;
     assert_eq!(gaps_for_evicted_stream(sample, 50, 1), 0, "nobody who is known, joined before this node");
     assert_eq!(gaps_for_evicted_stream(sample, 50, 2), 1, "joined later");
@@ -109,7 +109,7 @@ fn joiner_does_not_pull_messages_until_it_knows_their_age() {
 
 /// The first neighbor may have missed the publisher's last messages, and so not know their ages.
 #[test]
-fn later_timeline_extends_history_of_ended_stream() {
+fn joiner_skips_more_old_messages_if_a_second_neighbor_sends_a_longer_timeline() {
     for digest_comes_first in [false, true] {
         let mut stage = newcomer(&Config::default());
         let DataFrame::Flood(Flood { stream, .. }) = stage.flood(9, 1) else { unreachable!() };
@@ -138,7 +138,7 @@ fn later_timeline_extends_history_of_ended_stream() {
 }
 
 #[test]
-fn missing_timeline_is_retried_then_stream_is_pulled() {
+fn joiner_pulls_a_stream_after_its_repeated_timeline_requests_go_unanswered() {
     for repair_limit in [2 * SECOND, 30 * SECOND] {
         let mut config = Config::default();
         (config.members_max, config.repair_limit) = (16, repair_limit);
@@ -291,7 +291,7 @@ fn node_reports_no_message_ages_for_a_stream_of_unknown_age() {
 
 /// A node could otherwise store signed messages of an old epoch, and replay them to every joiner as new.
 #[test]
-fn old_epoch_messages_from_before_join_are_history() {
+fn joiner_does_not_deliver_messages_of_an_old_epoch_that_predate_its_join() {
     let joined_ms = 10_000_000;
     let delivered = |epoch: u64, published_ms: u64| {
         let mut config = Config::default();
@@ -356,7 +356,7 @@ fn dropped_for_withholding(crowd: u16, speaks: bool) -> Option<Time> {
 
 /// Every neighbor has message 2 and none has message 1, so none is at fault.
 #[test]
-fn message_missing_everywhere_drops_no_neighbor() {
+fn no_neighbor_is_dropped_for_lacking_a_message_that_all_neighbors_lack() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
@@ -516,7 +516,7 @@ fn pull_fails_over_if_source_sends_only_duplicates() {
 
 /// A neighbor's advertised position is an unverified claim, so the node discards it when the link ends.
 #[test]
-fn false_position_is_discarded_with_its_link() {
+fn node_discards_a_falsely_advertised_position_when_the_link_to_its_sender_is_lost() {
     let mut stage = child_node();
     push(&mut stage, 1, 1024);
     announce(&mut stage, 3, 2, 1 << 40);

@@ -142,7 +142,7 @@ fn congested_forwarder_announces_every_stripe() {
 }
 
 #[test]
-fn last_striped_batches_are_pulled_if_lost_even_if_publisher_is_parent() {
+fn node_pulls_lost_final_stripes_even_if_the_publisher_is_its_parent() {
     let mut stage = member();
     // A repair makes its source the parent.
     stage.control(stage.link(PUBLISHER), ControlFrame::Announce(vec![range(2, 2)]));
@@ -169,7 +169,7 @@ fn node_does_not_pull_batches_still_in_flight_when_striping_starts() {
 }
 
 #[test]
-fn mismatched_stripe_notice_forwards_nothing() {
+fn node_does_not_forward_a_batch_that_does_not_match_its_stripe_notice() {
     let mut stage = member();
     arrives(&mut stage, PUBLISHER, 2);
     stage.control(
@@ -258,7 +258,7 @@ fn publisher_stops_striping_if_only_one_forwarder_acknowledges() {
 }
 
 #[test]
-fn leaving_publisher_sends_the_rest_unstriped() {
+fn publisher_that_is_leaving_sends_its_remaining_batches_without_striping() {
     let (mut stage, _) = striping();
     let striped = stage.node.stats().batches_striped;
     stage.node.leave_within(stage.now, 10 * SECOND);

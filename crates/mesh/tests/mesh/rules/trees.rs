@@ -84,7 +84,7 @@ fn pushed(stage: &mut Stage) -> Vec<u16> {
 }
 
 #[test]
-fn first_sender_of_a_probe_becomes_parent() {
+fn neighbor_whose_copy_of_a_tree_probe_arrives_earliest_becomes_the_parent() {
     let mut stage = stage(4);
     send_probe(&mut stage, 2, probe(1, 5000, 7));
     let passed = sent(&mut stage, |frame| match frame {
@@ -125,7 +125,7 @@ fn tree_messages_go_only_to_grafted_neighbors() {
 /// faster. The node must not resend messages that the old parent delivered, because that would bias the
 /// comparison.
 #[test]
-fn busy_tree_keeps_old_parent_until_next_message() {
+fn node_that_changes_parent_on_a_busy_tree_keeps_the_old_one_until_the_next_message() {
     for (messages, left, sent_after) in [(63, vec![1], vec![3]), (64, vec![], vec![])] {
         let mut stage = stage(4);
         send_probe(&mut stage, 1, probe(1, 5000, 7));
@@ -171,7 +171,7 @@ fn shared_tree_forwards_in_both_directions() {
 }
 
 #[test]
-fn duplicate_message_removes_its_link_from_the_tree() {
+fn node_removes_a_link_from_the_tree_if_it_delivers_a_duplicate_message() {
     let mut stage = stage(4);
     send_probe(&mut stage, 1, probe(1, 5000, 7));
     push(&mut stage, 1, 1, Route::OwnTree);
@@ -298,7 +298,7 @@ fn origin_uses_shared_tree_with_nearest_root() {
 }
 
 #[test]
-fn busy_tree_is_reprobed_sooner() {
+fn origin_probes_its_tree_more_often_if_it_publishes_at_a_higher_rate() {
     let mut rounds = [5, 10].map(|per_second| {
         let mut stage = stage(6);
         let mut rounds = 0;
@@ -390,7 +390,7 @@ fn message_on_unknown_tree_floods_all_links() {
 /// A neighbor may ask to become a child (a *graft*) before the tree is established. The node must then still
 /// send messages to its other neighbors too.
 #[test]
-fn early_graft_does_not_exclude_other_neighbors() {
+fn origin_sends_to_all_neighbors_even_if_one_grafts_before_the_tree_is_built() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
@@ -508,7 +508,7 @@ fn new_child_is_sent_recent_messages_if_they_are_small() {
 /// In a fully connected mesh, every member forwards messages to a new neighbor. The neighbor needs only one
 /// copy, so it can opt out.
 #[test]
-fn new_neighbor_gets_pushes_until_it_opts_out_or_times_out() {
+fn node_pushes_messages_to_a_new_neighbor_until_it_opts_out_or_a_timeout_expires() {
     let mut stage = stage(4);
     let from_neighbor = |stage: &mut Stage, sequence| {
         let link = stage.link(1);
@@ -563,7 +563,7 @@ fn tree_frames_are_not_sent_on_legacy_links() {
 
 /// Section 4.12: a neighbor's `Unwanted` frame suppresses only unkeyed messages on the origin's own tree.
 #[test]
-fn opt_out_does_not_suppress_shared_tree_or_keyed_messages() {
+fn neighbor_that_opted_out_still_gets_keyed_messages_and_those_on_a_shared_tree() {
     let mut stage = stage(2);
     send_probe(&mut stage, 1, probe(1, 5000, 7));
     let link = stage.link(2);

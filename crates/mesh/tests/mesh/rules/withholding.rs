@@ -72,7 +72,7 @@ fn after_pull(is_answered: bool) -> Stage {
 }
 
 #[test]
-fn withholding_enables_eager_push_of_small_messages() {
+fn node_pushes_small_messages_eagerly_after_a_neighbor_withholds_one() {
     let mut usual = after_pull(true);
     push(&mut usual, 2, 4, 10);
     assert_eq!(pushed(&mut usual), [], "nobody takes the messages of this tree from here");
@@ -120,7 +120,7 @@ fn fabricated_announcement_does_not_enable_eager_push() {
 }
 
 #[test]
-fn unproven_neighbor_is_tested_with_a_pull_after_withholding() {
+fn node_that_saw_withholding_sends_a_test_pull_to_a_neighbor_that_has_delivered_nothing() {
     let asked = |stage: &Stage| stage.sent(4, |frame| matches!(frame, ControlFrame::Pull(_))).len();
     let mut usual = after_pull(true);
     announce(&mut usual, 4, 3);
@@ -154,7 +154,7 @@ fn neighbor_that_ignores_test_pulls_is_dropped() {
 /// Section 4.5: if only one neighbor delivers messages, it may be the only honest one, so the node tests the
 /// others with pulls.
 #[test]
-fn node_with_few_delivering_neighbors_tests_the_others() {
+fn node_sends_test_pulls_to_other_neighbors_if_only_a_few_have_delivered_messages() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
