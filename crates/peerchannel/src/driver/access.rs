@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn overlap_can_be_shortened_but_not_extended() {
+    async fn overlap_of_old_and_new_passwords_can_be_shortened_but_not_extended() {
         let mut change = PasswordChange::Idle;
         assert!(!change.shorten_overlap(OVERLAP));
         change.start_overlap(Duration::MAX);

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_changed_nonempty_anchors_are_written() {
+    fn anchor_list_is_saved_only_if_it_has_changed_and_is_not_empty() {
         let at = |port| vec![Candidate { node: None, addresses: vec![([192, 0, 2, 1], port).into()] }];
         let mut anchors = Anchors::new(at(1));
         assert_eq!(anchors.update(at(1)), None);

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn panic_is_counted_and_filter_stays_in_use() {
+    fn panicking_filter_stays_in_use_and_its_panic_is_counted() {
         let mut panics = FilterPanics::default();
         let judge = |view: &FilterView<'_>| {
             assert_ne!(&view.payload[..], b"bad", "the filter's own bug");

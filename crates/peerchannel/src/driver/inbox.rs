@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_and_arrivals_alternate() {
+    fn inbox_alternates_between_commands_and_network_events() {
         check(0, 0, "");
         check(2, 2, "acac");
         check(4, 1, "acccc");
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn last_handle_drop_is_reported_once_after_queued_commands() {
+    async fn inbox_drains_its_commands_before_reporting_that_all_handles_were_dropped() {
         let (mut inbox, commands, _arrivals) = Inbox::new();
         commands.try_send(Command::Refresh).unwrap();
         drop(commands);

@@ -107,7 +107,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(5);
 
     #[tokio::test(start_paused = true)]
-    async fn dropped_handles_stop_driver_unless_leaving() {
+    async fn dropping_all_handles_stops_the_driver_unless_a_leave_is_in_progress() {
         let mut shutdown = Shutdown::new(TIMEOUT, true);
         assert!(!shutdown.is_complete(false, false));
         assert!(shutdown.is_complete(true, true) && !shutdown.is_graceful());
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stalled_leave_uses_the_timeout_of_the_first_call() {
+    async fn calling_leave_again_does_not_shorten_the_shutdown_deadline() {
         let (mut shutdown, start) = (Shutdown::new(TIMEOUT, true), Instant::now());
         assert_eq!(shutdown.due(), None);
         assert!(shutdown.start(Some(2 * TIMEOUT)));

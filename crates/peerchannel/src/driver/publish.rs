@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cancelled_publishes_are_purged_at_limit() {
+    fn cancelled_publishes_do_not_accumulate_in_the_queue_of_blocked_publishes() {
         let mut waiting = Blocked::default();
         let request = || {
             let (reply, answer) = oneshot::channel();

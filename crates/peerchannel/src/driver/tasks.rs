@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn panicked_task_yields_failure_result() {
+    async fn a_task_that_panics_is_reported_as_a_failed_operation() {
         assert!(matches!(result_of_panic(Purpose::Resolve).await, Done::Resolved(found) if found.is_empty()));
         assert!(matches!(result_of_panic(Purpose::Read(LinkId(3))).await, Done::ReadFailed(LinkId(3))));
         let peer = NodeId::from_bytes([1; 32]);

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn reported_targets_are_bounded() {
+    fn filter_remembers_a_bounded_number_of_unreachable_targets() {
         let mut filter = UnreachableFilter::default();
         for port in 0..2 * REPORTED_MAX {
             assert!(filter.should_report(&silent(u16::try_from(port).unwrap(), "no answer")));

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn permits_are_bounded_by_count_bytes_and_member() {
+    fn permits_are_limited_per_member_and_by_total_count_and_size() {
         let check = |from: fn(usize) -> u8, bytes, expected| {
             let permits = Arc::default();
             assert_eq!(fill(&permits, from, bytes).len(), expected);

@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::cast_possible_truncation)] // A small number.
-    fn full_file_drops_its_oldest_lines() {
+    fn oldest_lines_are_dropped_when_the_anchor_file_is_full() {
         let folder = tempfile::tempdir().unwrap();
         let file = IdentityFile::open(folder.path().join("key")).unwrap();
         let most = vec!["[2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff]:65535"; NODE_ADDRESSES_MAX];

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn new_address_is_reported_after_the_burst() {
+    async fn new_address_is_reported_after_a_burst_of_network_events_ends() {
         let machine = Machine::new(&["192.0.2.7"]);
         tokio::task::yield_now().await;
         assert_eq!(machine.has(&[], 100).await, 0);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn change_is_reported_if_source_fails_mid_burst() {
+    async fn pending_address_change_is_reported_when_the_event_source_fails() {
         let machine = Machine::new(&["192.0.2.7"]);
         tokio::task::yield_now().await;
         assert_eq!(machine.has(&["192.0.2.8"], 100).await, 0);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unreadable_addresses_are_not_a_change() {
+    async fn failure_to_read_the_addresses_is_not_reported_as_a_network_change() {
         let machine = Machine::new(&["192.0.2.7"]);
         tokio::task::yield_now().await;
         *machine.addresses.lock().unwrap() = None;

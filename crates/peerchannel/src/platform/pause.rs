@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn late_wake_or_wall_clock_jump_is_a_pause() {
+    async fn late_timer_or_forward_clock_jump_is_reported_as_a_process_pause() {
         let s = Duration::from_secs;
         check(s(0), s(0), None);
         let (below, above) = (Duration::from_millis(1500), Duration::from_millis(2100));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn backward_wall_clock_step_is_not_a_pause() {
+    fn setting_the_wall_clock_back_is_not_reported_as_a_process_pause() {
         let mut watch = PauseWatch::new(WallClock::default());
         watch.wall += Duration::from_secs(3600);
         assert_eq!(watch.wake(Instant::now()), None);

@@ -162,7 +162,7 @@ async fn damaged_crl_does_not_disable_other_crls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn foreign_certificate_is_refused_on_both_sides() {
+async fn both_peers_report_the_refusal_of_a_certificate_from_another_ca() {
     let (authority, other) = (Authority::new("plant authority"), Authority::new("foreign authority"));
     let ann = authority.member("ann", 1).await.unwrap();
     let mut at_ann = ann.events();
@@ -240,7 +240,7 @@ async fn member_with_expired_certificate_is_expelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn password_plus_certificate_mesh_requires_both() {
+async fn mesh_with_password_and_certificates_refuses_a_node_with_only_a_certificate() {
     let authority = Authority::new("plant authority");
     let both = |name, number| authority.member(name, number).password(PASSWORD);
     let ann = both("ann", 1).await.unwrap();
@@ -256,7 +256,7 @@ async fn password_plus_certificate_mesh_requires_both() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn declined_peer_is_neither_linked_nor_delivered() {
+async fn node_accepts_no_link_or_message_from_a_peer_that_it_declined() {
     let authority = Authority::new("plant authority");
     let bob = authority.member("bob", 2).await.unwrap();
     let not_eve = |who: &Applicant| who.name.as_ref().is_some_and(|name| name.as_str() != "eve");
@@ -277,7 +277,7 @@ async fn declined_peer_is_neither_linked_nor_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_crl_fails_reload_and_new_joins() {
+async fn reloading_certificates_and_joining_both_fail_if_the_crl_is_damaged() {
     let authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     let mut events = ann.events();
@@ -291,7 +291,7 @@ async fn damaged_crl_fails_reload_and_new_joins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_own_certificate_does_not_block_expulsion() {
+async fn node_expels_a_revoked_member_even_if_its_own_certificate_file_is_damaged() {
     let mut authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     let bob = authority.member("bob", 2).resolver(at(&ann)).await.unwrap();
@@ -364,7 +364,7 @@ async fn joining_with_the_crl_of_another_ca_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_attributes_messages_only_to_unrevoked_publishers() {
+async fn stored_message_of_a_revoked_publisher_is_reported_as_a_gap() {
     let mut authority = Authority::new("plant authority");
     let store = authority.path("store");
     let archive = authority.member("archive", 1).store(&store).await.unwrap();

@@ -72,7 +72,7 @@ async fn delivery_count_reports_how_many_members_have_the_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_published_offline_reach_first_neighbor() {
+async fn messages_published_offline_are_delivered_once_a_neighbor_connects() {
     let ann = join("alone").await.unwrap();
     let chat = ann.channel("chat");
     let mut last = None;
@@ -173,7 +173,7 @@ struct Line {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn typed_channel_decodes_protobuf_and_flags_invalid() {
+async fn typed_channel_decodes_protobuf_and_reports_invalid_payloads() {
     let (ann, bob) = pair("typed").await;
     let mut inbox = bob.channel_of::<Line>("lines").subscribe();
     ann.channel_of::<Line>("lines").publish(&Line { text: "typed".into() }).await.unwrap();
@@ -337,7 +337,7 @@ async fn blocked_publishes_keep_order_and_can_be_cancelled() {
 }
 
 #[test]
-fn readme_matches_chat_example_within_25_lines() {
+fn chat_example_has_at_most_25_lines_and_appears_in_the_readme() {
     let example = include_str!("../../examples/chat.rs");
     let code: Vec<_> = example.lines().filter(|line| !line.is_empty() && !line.starts_with("//")).collect();
     assert!(code.len() <= 25, "{} lines", code.len());

@@ -29,7 +29,7 @@ async fn check<C: Codec<Tree, Error: Debug>>(encoded: &[u8], nested: u8) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn json_and_cbor_round_trip_and_reject_invalid() {
+async fn json_and_cbor_codecs_preserve_values_and_reject_invalid_payloads() {
     check::<Json>(b"[[]]", b'[').await;
     check::<Cbor>(b"\x81\x80", 0x81).await;
 }

@@ -31,7 +31,7 @@ async fn non_neighbor_reports_its_links_and_counters() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_shows_in_the_report() {
+async fn diagnostics_report_includes_the_backlog_of_a_slow_reader() {
     let mut world = World::new();
     let mut config = Config::default();
     config.subscription_items = 10;
@@ -52,7 +52,7 @@ async fn a_slow_reader_shows_in_the_report() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reports_are_rate_limited_across_streams() {
+async fn opening_new_streams_does_not_bypass_the_rate_limit_on_reports() {
     let (ann, bob) = World::new().pair().await;
     sleep(Duration::from_secs(2)).await;
     let (mut inspector, began) = (ann.inspect(bob.node_id()), Instant::now());
@@ -75,7 +75,7 @@ async fn reports_are_rate_limited_across_streams() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn inspector_survives_session_expiry_and_cancellation() {
+async fn inspector_gets_a_fresh_report_after_an_expired_session_or_a_cancelled_call() {
     let (ann, bob) = World::new().pair().await;
     sleep(Duration::from_secs(2)).await;
     let mut inspector = ann.inspect(bob.node_id());
@@ -88,7 +88,7 @@ async fn inspector_survives_session_expiry_and_cancellation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_report_returns_its_specific_cause() {
+async fn failed_diagnostics_request_returns_its_specific_cause() {
     let mut world = World::new();
     let mut config = Config::default();
     config.diagnostics = false;

@@ -99,7 +99,7 @@ fn node_stopped_for_a_minute_recovers_in_five_seconds() {
 }
 
 #[test]
-fn idle_node_reports_every_three_second_pause() {
+fn node_without_traffic_detects_each_three_second_pause_of_its_process() {
     let mut world = World::new();
     world.start(0, 0, Clock::Shared);
     world.start(0, 0, Clock::Stoppable);

@@ -126,7 +126,7 @@ async fn publish_alone(mesh: &Mesh, numbers: std::ops::Range<u32>) {
 }
 
 #[tokio::test]
-async fn unavailable_history_returns_error_or_report() {
+async fn subscriber_gets_an_error_or_a_loss_report_if_history_is_unavailable() {
     let mesh = join("alone").await.unwrap();
     assert!(mesh.channel("a").subscribe().cursor().is_none(), "it did not begin with history");
     let all = mesh.subscribe_all().history(History::Last(1)).await;
@@ -163,7 +163,7 @@ async fn cursor_is_none_while_listing_latest_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn latest_values_larger_than_queue_are_all_delivered() {
+async fn reader_gets_all_latest_values_even_if_they_exceed_its_queue_size() {
     let (network, ann, _bob) = simulated_pair().await;
     set_values(&ann, 40).await;
     let mut config = Config::default();

@@ -37,7 +37,7 @@ async fn departure(events: &mut Events) -> Option<(Instant, MemberLoss)> {
 
 /// Covers the moment at which Ann has accepted Bob's link but Bob has not yet received the reply.
 #[tokio::test(start_paused = true)]
-async fn leave_during_link_setup_is_not_a_failure() {
+async fn member_that_leaves_during_link_setup_is_not_reported_as_failed() {
     let mut departures = 0;
     for wait in (0..400).step_by(10).map(Duration::from_millis) {
         let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(40));
@@ -77,7 +77,7 @@ async fn message_sent_just_before_leave_arrives() {
 /// A filter blocks the driver to simulate a stopped process. The stall outlasts both the leave timeout and
 /// its grace period.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stall_during_leave_still_reports_uncommitted_messages() {
+async fn leaving_node_reports_uncommitted_messages_even_if_its_driver_stalls() {
     const LEAVE: Duration = Duration::from_millis(500);
     let join = || Mesh::join("home").open().role(Role::Transient).listen(([127, 0, 0, 1], 0).into());
     let ann = join().resolver("none").await.unwrap();

@@ -56,7 +56,7 @@ async fn open_and_password_meshes_of_one_name_are_separate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leave_is_reported_as_left_and_closes_handles() {
+async fn leaving_notifies_the_other_members_and_closes_the_local_handles() {
     let (ann, bob) = pair("leave").await;
     let (mut at_ann, mut own, mut inbox) = (ann.events(), bob.events(), bob.subscribe_all());
     let started = Instant::now();
@@ -107,7 +107,7 @@ async fn node_can_rejoin_immediately_after_its_handle_is_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rejoin_gets_new_epoch_and_no_duplicates() {
+async fn rejoining_node_gets_a_higher_epoch_and_no_duplicate_messages() {
     let directory = tempfile::tempdir().unwrap();
     let key = directory.path().join("bob.key");
     let ann = join("again").await.unwrap();
@@ -205,7 +205,7 @@ async fn unreachable_resolver_does_not_prevent_join() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn valid_ticket_joins_and_invalid_ones_are_rejected() {
+async fn joining_succeeds_with_a_valid_ticket_and_fails_with_an_invalid_one() {
     let ann = join_with_password("party").await.unwrap();
     let ticket = ann.invite(Some(Duration::from_secs(60))).await.unwrap();
     let listen = "127.0.0.1:0".parse().unwrap();

@@ -27,7 +27,7 @@ fn ask(from: &Mesh, to: &Mesh) -> JoinHandle<Result<Bytes, RequestError>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn request_identifies_sender_and_gets_reply() {
+async fn responder_can_identify_the_sender_of_a_request_and_reply_to_it() {
     let (ann, bob) = pair("answers").await;
     let longest = "n".repeat(127);
     answer_all(&bob, &longest);
@@ -175,7 +175,7 @@ async fn ring(mesh: &str, names: &[&str]) -> Vec<Mesh> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn request_any_and_all_reach_non_neighbors() {
+async fn requests_to_any_or_all_members_also_reach_non_neighbors() {
     let nodes = ring("any and all", &["ann", "bob", "cem", "dana", "eve"]).await;
     let ann = &nodes[0];
     let question = ann.channel("c");

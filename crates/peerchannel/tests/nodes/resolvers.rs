@@ -64,7 +64,7 @@ async fn node_links_only_to_members_despite_forged_records() {
 
 /// Simulates a node that restarted with a new identity while a resolver still lists the old one.
 #[tokio::test(flavor = "multi_thread")]
-async fn stale_identity_record_does_not_prevent_later_link() {
+async fn resolver_record_with_an_outdated_node_id_does_not_prevent_a_later_link() {
     let (ann, _bob) = pair("old").await;
     let old = vec![record(Identity::generate().node_id(), ann.local_address())];
     let cleo = join("old").custom_resolver(FixedResolver(old)).await.unwrap();

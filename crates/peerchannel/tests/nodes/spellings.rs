@@ -30,7 +30,7 @@ async fn equivalent_mesh_names_join_the_same_mesh() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn simultaneous_joins_settle_on_normalized_name() {
+async fn nodes_that_join_simultaneously_agree_on_the_normalized_mesh_name() {
     let mut world = World::new();
     let [ann, bob] = ["static:10.0.0.2:4000", "static:10.0.0.1:4000"]
         .map(|other| world.join_mesh(NFD, "").open().resolver(other));
@@ -40,7 +40,7 @@ async fn simultaneous_joins_settle_on_normalized_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn literal_name_mesh_is_joined_by_name_or_ticket() {
+async fn node_can_join_a_mesh_with_an_unnormalized_name_by_name_or_by_ticket() {
     let mut world = World::new();
     let old = world.join_mesh(NFD, "old").open().literal_name().await.unwrap();
     let ticket: Ticket = old.invite(None).await.unwrap().parse().unwrap();
@@ -94,7 +94,7 @@ async fn equivalent_channel_names_address_one_channel() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn literal_mesh_name_is_detected_from_member_or_store() {
+async fn node_adopts_an_unnormalized_mesh_name_from_a_member_or_from_its_store() {
     let (mut world, folder) = (World::new(), tempfile::tempdir().unwrap());
     let old = world.join_mesh(NFD, "old").open().literal_name().await.unwrap();
     old.channel("#k\u{fc}che").publish("held").await.unwrap();

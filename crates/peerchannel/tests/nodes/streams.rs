@@ -18,7 +18,7 @@ async fn echo(mut stream: MemberStream) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stream_echoes_megabytes_and_identifies_peer() {
+async fn byte_stream_carries_megabytes_both_ways_and_identifies_its_peer() {
     let (ann, bob) = pair("streams").await;
     let mut at_bob = bob.channel("s").streams();
     let (sent, ann_id) = ((0..3_000_000u32).flat_map(u32::to_le_bytes).collect::<Vec<u8>>(), ann.node_id());

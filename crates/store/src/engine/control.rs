@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn purge_is_dropped_when_its_tool_exits() {
+    fn purge_request_is_dropped_when_the_tool_that_sent_it_exits() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path();
         let lock_control = || lock_file(&path.join(LOCK_FILE)).unwrap();

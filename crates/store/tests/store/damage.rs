@@ -182,7 +182,7 @@ fn report(store: &Store, reports: &[(u64, u64, u64)]) -> bool {
 }
 
 #[test]
-fn damage_reports_merge_and_survive_index_rebuild() {
+fn damage_reports_are_merged_and_survive_an_index_rebuild() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, everything());
     store.commit(&changes([message(3)]), 1).unwrap();
@@ -307,7 +307,7 @@ fn damage_report_with_a_false_sequence_does_not_block_a_newer_value() {
 }
 
 #[test]
-fn live_batch_removes_unverified_placeholders_with_higher_sequences() {
+fn storing_a_live_batch_removes_unverified_placeholders_for_later_messages() {
     let folder = tempfile::tempdir().unwrap();
     let (store, mut live) = (open(&folder, everything()), Changes::default());
     assert!(report(&store, &[(1, 1, 7), (5, 9, 7), (500, 900, 7)]));

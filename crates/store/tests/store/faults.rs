@@ -70,7 +70,7 @@ fn full_disk_returns_error_and_store_recovers() {
 }
 
 #[test]
-fn power_failure_during_compaction_stays_consistent() {
+fn store_stays_consistent_after_a_power_failure_during_compaction() {
     let (mut rng, mut disk) = (ChaCha8Rng::seed_from_u64(7), SimulatedDisk::default());
     let rules = keep("bulk", Limits::default().bytes(300_000)).keep_all(Limits::default());
     let (kept, bulk, filler) = (stream(1, "kept"), stream(1, "bulk"), "x".repeat(100_000));

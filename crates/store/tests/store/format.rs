@@ -90,7 +90,7 @@ fn golden_format_2_store_reads_completely() {
 }
 
 #[test]
-fn new_store_reads_like_the_golden_stores() {
+fn newly_written_store_returns_the_same_data_as_the_golden_stores() {
     let folder = tempfile::tempdir().unwrap();
     fill(&open(&folder, rules()));
     check(&open(&folder, rules())).unwrap();

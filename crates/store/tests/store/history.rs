@@ -8,7 +8,7 @@ use peerchannel_wire::{Channels, Epoch, LoggedBatch, ReplayQuery, StreamId, Wind
 use crate::common::{batch, changes, everything, history, list, on, seq, stream, values};
 
 #[test]
-fn replay_orders_by_time_and_keeps_publisher_order() {
+fn replay_is_sorted_by_time_but_preserves_the_order_of_each_publisher() {
     let store = on(&SimulatedDisk::default(), everything());
     let (ann, bob) = (stream(1, "a"), stream(2, "a"));
     let restarted = StreamId { epoch: Epoch::new(2).unwrap(), ..ann.clone() };
@@ -63,7 +63,7 @@ fn listing_starts_each_stream_at_the_requested_history_range() {
 }
 
 #[test]
-fn a_listing_pages_through_the_selected_streams() {
+fn paginated_listing_returns_exactly_the_streams_that_match_the_query() {
     let store = on(&SimulatedDisk::default(), everything());
     let names = (0..2500).map(|n| format!("s/{n}")).chain(["s", "sx", "t/1"].map(String::from));
     store.commit(&changes(names.map(|name| batch(&stream(1, &name), 1, 1, &["x"]))), 1).unwrap();

@@ -10,7 +10,7 @@ use crate::common::{
 };
 
 #[test]
-fn byte_limit_applies_per_pattern_and_bounds_disk() {
+fn byte_limit_bounds_the_disk_usage_of_only_the_channels_that_match_its_pattern() {
     let disk = SimulatedDisk::default();
     let store = on(&disk, keep("logs/#", Limits::default().bytes(1 << 20)).keep_all(Limits::default()));
     let (logs, large) = (stream(1, "logs/a"), "x".repeat(66_000));
@@ -40,7 +40,7 @@ fn age_limit_expires_messages_but_not_values() {
 }
 
 #[test]
-fn backdated_copy_does_not_expire_earlier_batches() {
+fn backdated_batch_does_not_cause_earlier_batches_of_its_stream_to_expire() {
     let store = on(&SimulatedDisk::default(), keep("#", Limits::default().age(Duration::from_secs(1))));
     let copied = |logged| LoggedBatch { stored_ms: 1, ..logged };
     let batches = [
@@ -53,7 +53,7 @@ fn backdated_copy_does_not_expire_earlier_batches() {
 }
 
 #[test]
-fn changed_rules_evict_only_matching_channels() {
+fn changing_the_storage_rules_evicts_messages_only_from_matching_channels() {
     let disk = SimulatedDisk::default();
     let batches = [batch(&stream(1, "a"), 1, 1, &["k=a"]), batch(&stream(1, "b"), 1, 2, &["k=b"])];
     on(&disk, everything()).commit(&changes(batches), 1).unwrap();
@@ -81,7 +81,7 @@ fn evicted_values_are_reported_for_their_channel() {
 }
 
 #[test]
-fn lower_limit_shrinks_folder_and_erases_payloads() {
+fn lowering_the_limits_shrinks_the_folder_and_erases_evicted_payloads() {
     let (folder, ann, filler) = (tempfile::tempdir().unwrap(), stream(1, "a"), "x".repeat(500_000));
     let store = open(&folder, everything());
     for n in 1..=40 {
@@ -119,7 +119,7 @@ fn peak_bytes(limit: u64, channels: u64) -> u64 {
 }
 
 #[test]
-fn small_messages_count_with_their_framing_and_index() {
+fn byte_limit_includes_the_framing_and_index_overhead_of_small_messages() {
     let peak = peak_bytes(1 << 20, 200);
     assert!(peak < 5 << 20, "{peak} bytes");
 }
@@ -169,7 +169,7 @@ fn long_downtime_expires_messages_only_once_clock_is_stable() {
 }
 
 #[test]
-fn clock_correction_during_restart_is_not_downtime() {
+fn clock_correction_during_a_restart_does_not_cause_messages_to_expire() {
     let disk = SimulatedDisk::default();
     let store = monthly(&disk);
     assert_eq!([stored_count_after(&store, 100, 0), stored_count_after(&store, 60, 1000)], [1, 2]);

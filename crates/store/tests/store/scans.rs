@@ -35,7 +35,7 @@ fn head(store: &Store) -> Watermark {
 }
 
 #[test]
-fn scan_lists_grown_streams_even_after_expiry() {
+fn scan_includes_a_stream_that_grew_even_if_its_new_messages_have_expired() {
     let store = on(
         &SimulatedDisk::default(),
         Rules::default().keep_all(Limits::default().age(Duration::from_secs(1))),
@@ -88,7 +88,7 @@ fn scan_returns_several_pages_only_if_many_streams_match() {
 }
 
 #[test]
-fn a_clock_step_does_not_hide_recent_live_arrivals() {
+fn scan_finds_recently_received_live_messages_despite_a_wall_clock_jump() {
     const HOUR_MS: u64 = 3_600_000;
     let store = on(&SimulatedDisk::default(), everything());
     for (number, monotonic_ms, step_ms) in [(1, 10_000, 0), (2, 20_000, 0), (3, 30_000, HOUR_MS)] {

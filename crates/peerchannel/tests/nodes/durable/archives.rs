@@ -50,7 +50,7 @@ async fn archived_state_survives_crash_of_all_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_history_streams_from_non_neighbor_archive() {
+async fn reader_gets_a_long_history_from_an_archive_that_is_not_its_neighbor() {
     let mut world = World::new();
     let mut small = Config::default();
     small.subscription_bytes = 32 << 10;
@@ -83,7 +83,7 @@ async fn long_history_streams_from_non_neighbor_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn archives_sync_missing_messages_and_values() {
+async fn two_archives_copy_missing_messages_and_values_from_each_other() {
     let (mut world, mut disks) = (World::new(), [SimulatedDisk::default(), SimulatedDisk::default()]);
     // Each archive is down while the other one stores part of the messages.
     for (round, disk) in [0, 1, 0].into_iter().enumerate() {

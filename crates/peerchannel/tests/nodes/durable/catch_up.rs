@@ -82,14 +82,14 @@ async fn reconnected_readers_catch_up_from_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_past_retention_come_from_archive() {
+async fn stalled_reader_gets_messages_from_the_archive_after_they_leave_retention() {
     let ([_archive, ann, _], mut plain) = stalled(&mut World::new(), &SimulatedDisk::default(), None).await;
     tokio::join!(publish(&ann, "c", MANY..MANY + 10, 1), expect(&mut plain, 0..MANY + 10));
     expect_nothing(&mut plain).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn stream_and_cursor_wait_for_unreachable_archive() {
+async fn running_and_resumed_readers_wait_for_messages_that_an_offline_archive_holds() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let ([archive, ann, reader], mut running) = stalled(&mut world, &disk, Some(ALL)).await;
     let disk = crash(&world, archive, &disk);
@@ -120,7 +120,7 @@ async fn subscription_without_history_gets_a_gap_if_archive_stays_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leave_with_backlog_does_not_advance_cursor() {
+async fn leaving_the_mesh_does_not_move_the_cursor_past_undelivered_messages() {
     let ([_archive, ann, reader], mut all) =
         stalled(&mut World::new(), &SimulatedDisk::default(), Some(ALL)).await;
     reader.leave().await;
@@ -164,7 +164,7 @@ async fn history_with_a_large_message_crosses_a_slow_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_completes_when_its_archive_returns() {
+async fn reader_gets_the_requested_history_once_the_crashed_archive_restarts() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
     let ann = join_via(&archive, world.join("ann")).await;
@@ -193,7 +193,7 @@ async fn live_reader_gets_no_loss_report_when_archive_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn repaired_old_messages_are_not_delivered_as_new() {
+async fn old_messages_copied_between_archives_are_not_delivered_to_a_live_reader() {
     for absence in [10, 200] {
         let (mut world, time) = (World::new(), Time::new());
         let first = world

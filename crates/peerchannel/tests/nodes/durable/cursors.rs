@@ -95,7 +95,7 @@ async fn expect_report(subscription: &mut Subscription, reason: IncompleteReason
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_backlog_is_read_once_with_small_cursor() {
+async fn reader_resumes_through_a_large_backlog_without_duplicates_or_a_large_cursor() {
     let mut world = World::new();
     let archive = unsigned(&mut world, "archive").store_with(on(&filled(0..3000, DAY))).await.unwrap();
     let (reader, mut start) = (join_via(&archive, unsigned(&mut world, "reader")).await, ALL);
@@ -156,7 +156,7 @@ async fn history_keeps_outbox_runs_in_order_if_the_earlier_run_is_stored_later()
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_orders_chain_of_outbox_runs_stored_out_of_order() {
+async fn reader_gets_successive_outbox_runs_in_order_even_if_stored_out_of_order() {
     check_run_order(7000, |number| match number {
         1..=3 => Some(number - 1),
         _ => (number == LATER + 1500).then_some(3),
@@ -206,7 +206,7 @@ async fn reader_gets_old_messages_from_an_archive_that_was_offline_for_days() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn either_of_two_archives_resumes_a_small_cursor() {
+async fn reader_resumes_from_the_second_archive_after_the_first_one_crashes() {
     let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
     let first = unsigned(&mut world, "first").store_with(on(&disk)).await.unwrap();
     let second = join_via(&first, unsigned(&mut world, "second").store_with(on(&filled(0..MANY, DAY)))).await;
@@ -219,7 +219,7 @@ async fn either_of_two_archives_resumes_a_small_cursor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_repeats_nothing_from_a_new_archive() {
+async fn reader_gets_no_duplicates_when_it_resumes_from_a_new_archive() {
     let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
     let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
     let cursor = read_all(&mut world, &old).await;
@@ -241,7 +241,7 @@ async fn cursor_repeats_nothing_from_a_new_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replacement_archive_serves_late_messages_to_cursor() {
+async fn resumed_reader_gets_old_messages_that_reached_a_replacement_archive_late() {
     let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
     let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
     let cursor = read_all(&mut world, &old).await;
@@ -281,7 +281,7 @@ async fn resumed_reader_detects_a_restored_archive_and_gets_its_new_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_resumes_live_streams_whose_positions_it_pruned() {
+async fn reader_resumes_active_streams_whose_positions_were_pruned_from_its_cursor() {
     let mut world = World::new();
     let archive = unsigned(&mut world, "archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
     let [ann, reader] = [
@@ -318,7 +318,7 @@ async fn cursor_resumes_live_streams_whose_positions_it_pruned() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_gains_watermark_when_first_archive_joins() {
+async fn cursor_gets_a_watermark_when_an_archive_joins_a_mesh_that_had_none() {
     let mut world = World::new();
     let (ann, bob) = world.pair().await;
     let mut running = history(&bob, "c", History::Last(0)).await;
@@ -329,7 +329,7 @@ async fn cursor_gains_watermark_when_first_archive_joins() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_without_archive_prunes_only_dead_streams() {
+async fn without_an_archive_a_cursor_drops_only_the_positions_of_absent_publishers() {
     let mut world = World::new();
     let (ann, bob) = world.pair().await;
     let mut first = history(&bob, "c", ALL).await;

@@ -14,7 +14,7 @@ fn sensor(world: &mut World, disk: &SimulatedDisk) -> Join {
 }
 
 #[tokio::test(start_paused = true)]
-async fn offline_messages_survive_crashes_and_send_once() {
+async fn messages_published_offline_survive_crashes_and_are_delivered_once() {
     let (mut world, mut disk) = (World::new(), SimulatedDisk::default());
     for numbers in [0..3, 3..6] {
         let offline = sensor(&mut world, &disk).await.unwrap();
@@ -126,7 +126,7 @@ async fn offline_publish_fails_if_outbox_cannot_store_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unarchived_message_stays_in_outbox_without_resend() {
+async fn outbox_keeps_a_message_without_redelivering_it_while_the_archive_is_full() {
     let (mut world, disk, outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
     let mut live = archive.channel("c").subscribe();
@@ -319,7 +319,7 @@ async fn outbox_without_its_archive(world: &mut World) -> (SimulatedDisk, Simula
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_archive_blocks_only_its_own_channels() {
+async fn outbox_delays_only_the_channels_that_need_an_offline_archive() {
     let mut world = World::new();
     let (disk, outbox) = outbox_without_its_archive(&mut world).await;
     let reader = world.join("reader").await.unwrap();
@@ -404,7 +404,7 @@ async fn restarted_publisher_reaches_reader_while_archive_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forgotten_archive_is_not_relearned_from_members() {
+async fn outbox_does_not_wait_for_a_forgotten_archive_that_other_members_remember() {
     let (mut world, outbox) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
     let reader = join_via(&archive, world.join("reader")).await;

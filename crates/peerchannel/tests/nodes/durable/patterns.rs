@@ -12,7 +12,7 @@ async fn matching(mesh: &Mesh, pattern: &str, history: History) -> Subscription 
 }
 
 #[tokio::test(start_paused = true)]
-async fn patterns_match_wildcards_but_channel_names_do_not() {
+async fn wildcards_are_expanded_in_patterns_but_are_literal_in_channel_names() {
     let (ann, bob) = World::new().pair().await;
     let (mut level, mut rest) =
         (bob.subscribe_matching("s/+/t").unwrap(), bob.subscribe_matching("s/#").unwrap());
@@ -28,7 +28,7 @@ async fn patterns_match_wildcards_but_channel_names_do_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pattern_history_works_without_an_archive() {
+async fn subscription_to_a_pattern_gets_history_without_an_archive() {
     let mut world = World::new();
     let (ann, _bob) = world.pair().await;
     let set = async |channel: &str, number: u32| {
@@ -58,7 +58,7 @@ async fn pattern_history_works_without_an_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_from_first_neighbor_are_delivered_live() {
+async fn reader_that_subscribed_while_alone_gets_the_messages_of_a_new_neighbor() {
     let mut world = World::new();
     let reader = world.join("reader").await.unwrap();
     let mut live = matching(&reader, "s/#", History::Last(0)).await;

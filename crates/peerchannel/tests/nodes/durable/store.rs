@@ -44,7 +44,7 @@ fn syncs(archive: &Mesh) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn syncs_are_batched_unless_a_receipt_is_awaited() {
+async fn archive_batches_its_disk_syncs_unless_a_publisher_waits_for_a_receipt() {
     let mut world = World::new();
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
     let ann = join_via(&archive, world.join("ann")).await;
@@ -88,7 +88,7 @@ async fn messages_expire_by_elapsed_time_despite_clock_steps() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn damaged_batch_is_a_gap_until_repaired() {
+async fn damaged_batch_is_reported_as_a_gap_until_another_archive_repairs_it() {
     let mut world = World::new();
     let [damaged, intact] = two_copies(&mut world).await;
     let archive = world.join("archive").store_with(on(&damaged)).await.unwrap();
@@ -178,7 +178,7 @@ async fn reader_waits_for_an_absent_archive_that_may_have_the_batch() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unidentified_loss_is_reported_and_fetched_again() {
+async fn archive_reports_and_refetches_a_batch_that_is_too_damaged_to_identify() {
     let mut world = World::new();
     let [damaged, intact] = two_copies(&mut world).await;
     flip(&damaged, FIRST + 1, 150);
@@ -208,7 +208,7 @@ async fn expect_truncation(subscription: &mut Subscription) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unidentified_loss_is_copied_only_to_a_new_archive() {
+async fn new_archive_inherits_a_data_loss_warning_but_an_existing_archive_does_not() {
     let mut world = World::new();
     let [damaged, intact] = two_copies(&mut world).await;
     flip(&damaged, FIRST + 1, 150);
@@ -221,7 +221,7 @@ async fn unidentified_loss_is_copied_only_to_a_new_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_archive_does_not_roll_back_damaged_value() {
+async fn new_archive_does_not_serve_an_older_value_in_place_of_a_damaged_one() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let original = world.join("original").store_with(on(&disk)).await.unwrap();
     let set = async |mesh: &Mesh, number: u32| {

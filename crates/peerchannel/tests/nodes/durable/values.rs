@@ -21,7 +21,7 @@ async fn write(mesh: &Mesh, value: &'static str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn later_write_supersedes_value_from_fast_clock() {
+async fn later_write_supersedes_a_value_from_a_writer_whose_clock_is_ahead() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
     let ahead = join_via(&archive, world.join("ahead")).await;
@@ -110,7 +110,7 @@ async fn expect_values(meshes: &[&Mesh], values: &[u32]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_after_clock_rollback_supersedes_own_value() {
+async fn writer_can_overwrite_its_own_value_after_its_clock_is_set_back() {
     for has_outbox in [false, true] {
         let (mut world, time, folder) = (World::new(), Time::new(), tempfile::tempdir().unwrap());
         let identity = folder.path().join("id");
@@ -161,7 +161,7 @@ async fn stale_outbox_value_does_not_undo_own_deletion() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writer_retries_timestamp_query_until_archive_answers() {
+async fn writer_asks_again_for_future_dated_values_if_the_archive_was_unreachable() {
     let (mut world, time) = (World::new(), Time::new());
     let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
     write(&ann, "1").await;
@@ -181,7 +181,7 @@ async fn writer_retries_timestamp_query_until_archive_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn publish_now_supersedes_value_from_fast_clock() {
+async fn calling_publish_now_overwrites_a_value_from_a_writer_whose_clock_is_ahead() {
     let (mut world, time) = (World::new(), Time::new());
     let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
     write(&ann, "1").await;
@@ -194,7 +194,7 @@ async fn publish_now_supersedes_value_from_fast_clock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn confirmed_offline_write_supersedes_earlier_write() {
+async fn value_written_offline_supersedes_an_earlier_value_despite_clock_skew() {
     // The outage is longer than some of the skews.
     for (ann_ahead, bob_ahead) in [(YEAR, 0), (0, -YEAR), (30, 0), (0, -30)] {
         for has_outbox in [false, true] {
@@ -217,7 +217,7 @@ async fn confirmed_offline_write_supersedes_earlier_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn confirmed_write_supersedes_unseen_earlier_write() {
+async fn archived_write_supersedes_a_future_dated_value_that_its_writer_had_not_seen() {
     let (mut world, time) = (World::new(), Time::new());
     let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
     let bob = join_via(&archive, world.join("bob").wall_clock(time.clock(0))).await;
@@ -232,7 +232,7 @@ async fn confirmed_write_supersedes_unseen_earlier_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn committed_write_wins_without_an_archive() {
+async fn committed_write_supersedes_a_future_dated_value_without_an_archive() {
     let (mut world, time) = (World::new(), Time::new());
     let keeper = world.join("keeper").wall_clock(time.clock(0)).await.unwrap();
     let ann = join_via(&keeper, world.join("ann").wall_clock(time.clock(YEAR))).await;
@@ -247,7 +247,7 @@ async fn committed_write_wins_without_an_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn confirmed_outbox_value_does_not_undo_later_deletion() {
+async fn value_queued_in_an_outbox_while_offline_does_not_undo_a_later_deletion() {
     for (ann_ahead, bob_ahead) in [(0, 0), (YEAR, 0), (0, -YEAR)] {
         let (mut world, time) = (World::new(), Time::new());
         let (archive, ann) = archive_and_writer(&mut world, time, ann_ahead).await;
@@ -353,7 +353,7 @@ async fn resumed_reader_gets_a_value_whose_message_has_expired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn immediate_deletion_by_node_with_fast_clock_is_not_undone() {
+async fn key_stays_deleted_if_a_node_whose_clock_is_ahead_deletes_it_right_after_a_write() {
     let (mut world, time) = (World::new(), Time::new());
     let archive = world
         .join("archive")
@@ -373,7 +373,7 @@ async fn immediate_deletion_by_node_with_fast_clock_is_not_undone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn value_commits_after_its_only_custodian_crashes() {
+async fn value_is_committed_even_if_its_only_custodian_crashes_after_receiving_it() {
     let mut world = World::new();
     let ann = world.join("ann").await.unwrap();
     let published = ann.channel("v").publish_keyed("key", "1").await.unwrap();

@@ -124,7 +124,7 @@ mod full {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn full_stack_metrics_match_limits_and_simulator() {
+    async fn full_stack_stays_within_its_limits_and_agrees_with_the_simulator() {
         let (seed, wall) = (seed(), std::time::Instant::now());
         println!(
             "seed {seed}: PEERCHANNEL_SEED={seed} cargo test --workspace --test nodes fullstack:: -- --nocapture"

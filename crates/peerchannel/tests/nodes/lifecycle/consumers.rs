@@ -78,7 +78,7 @@ async fn dropping_a_stalled_subscription_releases_the_publisher() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backlog_is_delivered_on_close_but_is_a_gap_on_leave() {
+async fn closing_a_subscription_delivers_its_backlog_but_leaving_reports_a_gap() {
     let (publisher, subscriber, mut closed) = pair().await;
     let mut unread = subscriber.channel("c").subscribe().lossless();
     publish(&publisher, 100).await;
@@ -91,7 +91,7 @@ async fn backlog_is_delivered_on_close_but_is_a_gap_on_leave() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lossless_subscription_covers_history_and_own_messages() {
+async fn lossless_subscription_drops_neither_history_nor_locally_published_messages() {
     let (publisher, subscriber, _) = pair().await;
     let mut echo = publisher.channel("c").subscribe().lossless();
     publish(&publisher, 100).await;

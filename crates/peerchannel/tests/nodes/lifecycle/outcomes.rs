@@ -17,7 +17,7 @@ async fn messages_stay_uncommitted_if_all_peers_only_publish() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn last_custodian_reports_failed_handoff_on_leave() {
+async fn last_custodian_to_leave_reports_the_messages_that_it_could_not_hand_off() {
     let world = World::new(0, 0.0, ms(0));
     let (ann, bob) = (world.join(0).await.unwrap(), world.join(1).await.unwrap());
     ann.channel("c").publish("x").await.unwrap();
@@ -26,7 +26,7 @@ async fn last_custodian_reports_failed_handoff_on_leave() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn is_everybody_is_false_without_other_members() {
+async fn delivery_count_does_not_claim_full_delivery_if_there_are_no_other_members() {
     let mesh = World::new(0, 0.0, ms(0)).join(0).await.unwrap();
     let reached = mesh.channel("c").publish("x").await.unwrap().delivered().await.unwrap();
     assert_eq!((reached.members, reached.of, reached.is_everybody()), (0, 0, false));

@@ -21,7 +21,7 @@ async fn channels_share_the_links_and_do_not_mix() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn publisher_half_delivers_to_subscriber_half() {
+async fn messages_sent_through_a_publisher_handle_reach_a_subscription() {
     let (ann, bob) = World::new().pair().await;
     // The compiler ensures that neither half has the other's methods.
     let (prices, mut inbox) = (ann.channel("prices").publisher(), bob.channel("prices").subscribe());

@@ -32,7 +32,7 @@ async fn custom_resolver_determines_the_mesh_topology() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_without_referrals_links_only_to_resolved_peers() {
+async fn node_with_referrals_disabled_connects_only_to_peers_from_its_resolver() {
     let mut world = World::new();
     let mut config = Config::default();
     config.mesh.referrals = false;

@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_sort_like_their_numbers() {
+    fn encoded_keys_preserve_the_order_of_the_numbers_that_they_contain() {
         let samples = [0, 1, 255, 256, 1 << 32, u64::MAX];
         let pairs: Vec<_> = samples.iter().flat_map(|a| samples.map(|b| [*a, b])).collect();
         assert!(pairs.iter().map(|pair| key(*pair)).is_sorted());

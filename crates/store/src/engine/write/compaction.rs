@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_prefers_empty_segments_to_copying() {
+    fn compaction_chooses_empty_segments_before_those_with_live_data() {
         assert_eq!(chosen(&[0, 0, 500, 1024]), [1, 2]);
         assert_eq!(chosen(&[0, 900, 300, 10, 1024]), [1, 4, 3]);
     }
