@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn copy_with_more_hops_is_not_a_duplicate() {
+    fn copy_of_a_message_with_more_hops_left_is_not_treated_as_a_duplicate() {
         let mut asides = SeenMessages::default();
         assert_eq!(asides.classify(&key(1), 2), Novelty::New);
         asides.note(key(1), 2);
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn seen_and_latest_caches_are_bounded() {
+    fn caches_of_seen_messages_and_of_latest_values_are_bounded() {
         let mut asides = SeenMessages::default();
         for n in 1..=(SEEN_MAX as u64 + 10) {
             asides.note(key(n), 0);

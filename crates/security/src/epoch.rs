@@ -80,7 +80,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn epochs_increase_for_any_clock(clocks in proptest::collection::vec(0..SEQUENCE_MAX - 1000, 1..50)) {
+        fn epochs_always_increase_regardless_of_the_clock(clocks in proptest::collection::vec(0..SEQUENCE_MAX - 1000, 1..50)) {
             let mut epochs = Epochs::default();
             let mut last = None;
             for clock in clocks {

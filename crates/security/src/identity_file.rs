@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn state_folder_inherits_epochs_and_state_files() {
+    fn new_state_folder_inherits_the_epochs_and_files_stored_beside_the_key() {
         let directory = tempfile::tempdir().unwrap();
         let (key, folder) = (store(&directory), directory.path().join("state/deep"));
         let mut beside = IdentityFile::open(&key).unwrap();

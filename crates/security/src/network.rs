@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn network_is_limited_to_its_share() {
+    fn addresses_in_one_network_cannot_take_more_than_that_networks_share() {
         let shares = NetworkShares::default();
         let take = |ip: &str| shares.take(ip.parse().unwrap(), 4);
         let (_one, two) = (take("192.0.2.1").unwrap(), take("::ffff:192.0.2.9").unwrap());
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn network_is_untracked_after_releasing_all_its_shares() {
+    fn entry_for_a_network_is_removed_once_all_its_shares_are_released() {
         let shares = NetworkShares::default();
         for host in 0..100 {
             let _share = shares.take(IpAddr::from([10, 0, host, 1]), 2).unwrap();

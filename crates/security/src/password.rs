@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn six_words_are_strong_enough() {
+    fn passphrases_and_long_random_passwords_pass_the_strength_check() {
         for text in
             ["orbit velvet cactus thunder mango quill", "correct horse battery staple", "xK9#mQ2$vL7pZw"]
         {
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn unnormalized_password_has_raw_and_normalized_key() {
+    fn password_yields_a_second_key_if_unicode_normalization_changes_it() {
         let stretch = |text| StretchedPassword::danger_low_cost(&password(text), &name("m")).unwrap();
         let clean = stretch("caf\u{e9} noir");
         assert!(clean.other_spelling().is_none());

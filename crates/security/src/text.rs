@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn all_encodings_and_line_ends_decode_equally() {
+    fn text_decodes_identically_in_every_supported_encoding_and_line_ending() {
         let clean = "caf\u{e9} \u{1d11e}\n\nlast\n";
         for end in ["\n", "\r\n", "\r"] {
             let marked = format!("\u{feff}{}", clean.replace('\n', end));

@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn unexpected_server_is_refused_before_client_auth() {
+    fn client_rejects_an_unexpected_server_before_revealing_its_own_key() {
         let (dialer, answerer) = (tls(), Identity::generate());
         let expected = Identity::generate().node_id();
         let (client, presented) = dialer.client(Some(expected)).unwrap();
@@ -412,7 +412,7 @@ mod tests {
 
     #[test]
     #[cfg(feature = "aws-lc-rs")]
-    fn the_post_quantum_key_exchange_comes_first() {
+    fn tls_provider_prefers_the_post_quantum_key_exchange() {
         assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519MLKEM768);
     }
 }

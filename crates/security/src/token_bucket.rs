@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_burst_or_zero_window_still_allows_tokens() {
+    fn bucket_with_a_burst_or_window_of_zero_still_issues_tokens() {
         let taken = |mut bucket: TokenBucket| (0..100).filter(|_| bucket.take(Duration::ZERO)).count();
         assert_eq!(taken(TokenBucket::new(0, Duration::from_secs(1))), 1);
         assert_eq!(taken(TokenBucket::new(u32::MAX, Duration::ZERO)), 100);

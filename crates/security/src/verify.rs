@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_signer_message_or_signature_fails() {
+    fn verification_fails_if_the_signer_the_message_or_the_signature_is_wrong() {
         let (ann, bob) = (Identity::from_seed(&[1; 32]), Identity::from_seed(&[2; 32]));
         let signature = ann.sign(b"hello");
         assert!(verify(&ann.node_id(), b"hello", &signature));

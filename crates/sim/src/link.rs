@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn first_send_after_silence_restarts_idle_timer() {
+    fn idle_timer_restarts_only_on_the_first_send_to_a_silent_peer() {
         let mut end = silent_at(0, 0, SECOND);
         assert_eq!(end.idle_deadline(), KEEP_ALIVE_NS + ACK_DELAY_NS + IDLE_NS);
         end.record_sent(2 * SECOND);
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn end_ref_round_trips_through_link_id() {
+    fn reference_to_a_connection_end_round_trips_through_its_link_id() {
         for end in [EndRef { slot: 7, serial: 9, side: 1 }, EndRef { slot: 1 << 30, serial: 1, side: 0 }] {
             assert_eq!(EndRef::from_id(end.id()), end);
         }

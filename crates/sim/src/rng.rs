@@ -119,14 +119,14 @@ mod tests {
     }
 
     #[test]
-    fn streams_differ_by_purpose_and_are_repeatable() {
+    fn forked_rng_is_deterministic_and_differs_for_each_purpose() {
         let roll = |purpose| SeededRng::fork(1, purpose).number();
         assert_ne!(roll("a"), roll("b"));
         assert_eq!(roll("a"), roll("a"));
     }
 
     #[test]
-    fn sample_means_match_distributions() {
+    fn random_samples_have_the_mean_of_their_distribution() {
         let close = |got: f64, want: f64| assert!((got - want).abs() < 0.05 * want, "{got} not {want}");
         close(mean(SeededRng::unit), 0.5);
         close(mean(SeededRng::exponential), 1.0);

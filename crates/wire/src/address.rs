@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn bulk_encoding_matches_individual_encoding() {
+    fn encoding_a_list_of_node_addresses_equals_encoding_each_one_separately() {
         let parse = |text: &str| text.parse::<SocketAddr>().unwrap();
         let nodes: Vec<NodeAddress> = [["192.0.2.7:1", "[2001:db8::7]:2"], ["[::1]:3", "127.0.0.1:4"]]
             .iter()

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_scope_advertises_only_store_id() {
+    fn archive_advertises_only_its_store_id_if_its_channel_list_is_too_large() {
         let few = vec![matching("a/#"), Channels::All];
         let (long, many) = (vec![matching(&"a".repeat(100)); 50], vec![matching("a"); 65]);
         for (channels, stated) in [(few.clone(), few), (long, vec![]), (many, vec![])] {

@@ -600,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_signed_and_survive_withholding() {
+    fn message_keys_are_signed_and_remain_when_other_bodies_are_replaced_by_hashes() {
         let mesh = MeshId::from_bytes([1; 32]);
         let keyed = |key: &'static str| {
             batch(&["a", "b", "c"]).with_keys(vec![(0, "x".into()), (2, Bytes::from_static(key.as_bytes()))])
@@ -617,7 +617,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_keys_are_ignored() {
+    fn batch_decoder_ignores_invalid_message_keys() {
         let check = |keys: Vec<(u32, Bytes)>| {
             let sent = batch(&["a", "b"]).with_keys(keys).sign(None);
             assert_eq!(Batch::decode(sent.encoded().clone()).unwrap().keys().count(), 0);
@@ -630,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn background_batch_stays_bulk_when_forwarded() {
+    fn background_batch_stays_on_the_bulk_lane_when_it_is_forwarded() {
         let batch = || UnsignedBatch::new(Sequence::ZERO.next(), 7, vec![Bytes::from_static(b"x")]).unwrap();
         let keys = vec![(0, Bytes::from_static(b"key"))];
         for batch in

@@ -205,7 +205,7 @@ mod tests {
     proptest! {
         /// Compares `ChunkSet` with `BTreeSet` as the model.
         #[test]
-        fn chunk_set_matches_btree_set(
+        fn chunk_set_behaves_like_a_btree_set(
             some in prop::collection::btree_set(0..200usize, 0..40),
             others in prop::collection::btree_set(0..200usize, 0..40),
             parts in 1..5usize,

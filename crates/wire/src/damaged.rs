@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_stream_range_decodes_as_damage_report() {
+    fn encoded_stream_range_can_be_decoded_as_a_report_of_a_damaged_batch() {
         let message = proto::ReplayDamaged::decode(&range(3).to_proto().encode_to_vec()[..]).unwrap();
         assert_eq!(DamagedBatch::from_proto(message), Ok(DamagedBatch::new(range(3))));
     }

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_without_node_is_skipped() {
+    fn decoder_skips_a_dht_entry_that_names_no_node() {
         let nobody = proto::DhtEntry { node: None, written_min: 1 };
         let message = proto::DhtSlot { entries: vec![nobody, entry(3).to_proto()] };
         let read = DhtSlot::decode(&message.encode_length_delimited_to_vec()).unwrap();

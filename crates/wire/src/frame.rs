@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn retained_frame_pins_only_its_own_memory() {
+    fn small_decoded_frame_does_not_keep_the_receive_buffer_alive() {
         let mut decoder = FrameDecoder::new(100_000);
         for length in [10, 500, 16_000] {
             decoder.push(&framed(&vec![7; length]));

@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distance_is_planar_distance_plus_heights() {
+    fn distance_between_coordinates_is_their_planar_distance_plus_both_heights() {
         let a = Coordinate::new(0, 3_000, 500, 100);
         let b = Coordinate::new(4_000, 0, 250, 100);
         assert_eq!(a.distance(&b), Duration::from_micros(5_750));

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn unroutable_address_is_not_a_relay() {
+    fn unroutable_address_is_rejected_as_a_relay_address() {
         for address in ["127.0.0.1:1", "[::1]:1", "169.254.1.1:1", "[fe80::1]:1", "0.0.0.0:1", "192.0.2.7:0"]
         {
             assert_eq!(RelayAddress::new(at(address)), None, "{address}");

@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn values_request_can_resume_after_a_key() {
+    fn request_for_the_values_after_a_given_key_round_trips() {
         let after = Some((stream("a").channel, "k".into()));
         let request =
             ReplayRequest::Values(Tier::Archive, ReplayQuery { after, ..ReplayQuery::new(Channels::All) });

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_sum_tracks_added_removed_and_changed_members() {
+    fn hash_sum_changes_when_a_member_is_added_removed_or_updated() {
         let mark = |n: u8, incarnation, status| MemberMark {
             node: NodeId::from_bytes([n; 32]),
             epoch: Epoch::new(7).unwrap(),

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inserts_and_removes_match_btree_set() {
+    fn sequence_set_behaves_like_a_btree_set_under_insertion_and_removal() {
         let seq = |number| Sequence::new(number).unwrap();
         let ranges = || (1..=6).flat_map(|first| (first - 1..=6).map(move |last| (first, last)));
         for (a, b, removed) in
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn coarsen_merges_the_lowest_ranges_first() {
+    fn coarsening_a_set_merges_its_lowest_ranges_first() {
         let mut set = SequenceSet::from_bounds(&[1, 1, 3, 4, 8, 8, 10, 10]).unwrap();
         assert_eq!(set.coarsen(2).to_bounds(), [2, 2, 5, 7]);
         assert_eq!(set.to_bounds(), [1, 8, 10, 10]);

@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn case_and_white_space_do_not_matter() {
+    fn ticket_parser_ignores_case_and_white_space() {
         let text = ticket().to_string();
         let (a, b) = text.split_at(40);
         assert_eq!(format!("  {a}\r\n  {b}\n").parse(), Ok(ticket()));
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_ticket_reports_its_version() {
+    fn ticket_of_a_newer_version_is_rejected_with_an_error_that_names_the_version() {
         let content = proto::TicketContent { version: 2, ..Default::default() }.encode_to_vec();
         let body = proto::Ticket { content: content.into(), signature: Bytes::new() }.encode_to_vec();
         assert_eq!(Ticket::decode(body.into()), Err(ParseTicketError::Version("2".into())));

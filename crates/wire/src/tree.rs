@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_route_decodes_as_all_links() {
+    fn unknown_route_is_decoded_as_a_flood_over_all_links() {
         for route in
             [Route::AllLinks, Route::OwnTree, Route::SharedTree(0), Route::SharedTree(7), Route::History]
         {

@@ -337,7 +337,7 @@ mod tests {
     use crate::broadcast::stream::Evidence;
 
     #[test]
-    fn only_the_named_forwarder_relays_a_stripe() {
+    fn striped_batch_is_forwarded_only_by_the_neighbor_that_the_publisher_chose() {
         for (forwarder, expected) in [(0, vec![2, 3]), (2, vec![])] {
             let mut lower = Lower::new();
             let parts = &mut StripingParts {

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn pause_reported_twice_counts_once() {
+    fn process_pause_raises_the_health_score_only_once_if_it_is_reported_twice() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         let mut health = Health::default();
         assert!(health.late(at(100), Duration::from_secs(2)));

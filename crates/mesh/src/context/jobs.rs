@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn member_records_use_at_most_half_of_the_verify_jobs() {
+    fn member_records_occupy_at_most_half_of_the_verification_jobs() {
         let record = |node: u8, epoch: u64, signature: u8| {
             let (node, epoch) = (NodeId::from_bytes([node; 32]), Epoch::new(epoch).unwrap());
             let facts = MemberFacts::new(node, epoch, 0, MemberName::default());
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_origin_leaves_capacity_for_others() {
+    fn one_origin_can_take_only_half_of_the_free_verification_capacity() {
         let mut jobs = Jobs::new(1 << 20);
         let mut fill = |origin: u8| {
             let mut ids = Vec::new();

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn difference_handles_the_maximum_sequence() {
+    fn subtracting_ranges_works_at_the_maximum_sequence_number() {
         let seq = |n| Sequence::new(n).unwrap();
         let last = seq(peerchannel_wire::limits::SEQUENCE_MAX);
         assert_eq!(without(&[(seq(5), last)], &[(seq(3), last)]), []);
@@ -74,7 +74,7 @@ mod tests {
     proptest! {
         /// The reference model is a set of numbers.
         #[test]
-        fn difference_matches_a_set_model(
+        fn subtracting_ranges_gives_the_same_result_as_subtracting_sets(
             some in prop::collection::vec((1..40u64, 0..9u64), 0..6),
             others in prop::collection::vec((1..40u64, 0..9u64), 0..6),
         ) {

@@ -147,7 +147,7 @@ mod tests {
     proptest! {
         /// The reference model is a `BTreeMap`. Many ids share a prefix.
         #[test]
-        fn stream_list_matches_a_btree_map(
+        fn stream_list_behaves_like_a_btree_map(
             steps in prop::collection::vec((0..3u8, 0..3u8, 0..3u8, 1..3u64, 0..3u8, 0..99u32), 0..100),
         ) {
             let (mut list, mut naive) = (StreamList::default(), BTreeMap::new());

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn publish_time_error_of_a_thinned_timeline_is_proportional_to_age() {
+    fn timeline_estimates_a_past_position_with_an_error_proportional_to_its_age() {
         let end = 3_600_000;
         let timeline = timeline((1..=end).step_by(20));
         assert_eq!(timeline.checkpoints.len(), CHECKPOINTS_MAX);
@@ -157,13 +157,13 @@ mod tests {
     }
 
     #[test]
-    fn checkpoint_at_the_end_of_an_earlier_burst_is_retained() {
+    fn timeline_retains_the_checkpoint_at_the_end_of_an_earlier_burst_of_messages() {
         let timeline = timeline((1..=1000).chain(5000..6000));
         assert_eq!(timeline.before(Moment::at(time(3000))).get(), 1000);
     }
 
     #[test]
-    fn timeline_transfers_to_a_node_whose_clock_started_later() {
+    fn timeline_can_be_transferred_to_a_node_whose_clock_started_later() {
         let sender = timeline([1000, 9000].into_iter());
         let mut receiver = Timeline::default();
         receiver.merge(time(2000), &sender.export(time(10_000), Sequence::new(9000).unwrap()));

@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn timer_slots_are_unique_and_ordered() {
+    fn each_kind_of_timer_has_its_own_slot_in_the_timer_table() {
         assert!(NODE_TIMERS.windows(2).all(|pair| pair[0] < pair[1]));
         for (index, timer) in NODE_TIMERS.iter().enumerate() {
             assert!(matches!(timer.slot(), Slot::Own(own) if own == index), "{timer:?}");
@@ -418,7 +418,7 @@ mod tests {
     proptest! {
         /// The reference model is a set of pairs, ordered by time and timer.
         #[test]
-        fn timers_match_an_ordered_set_model(
+        fn timer_table_behaves_like_an_ordered_set(
             steps in prop::collection::vec((0..5u8, any_timer(), 0..20u64), 0..120),
         ) {
             let (mut timers, mut naive) = (Timers::default(), BTreeMap::<Timer, Time>::new());

@@ -27,7 +27,7 @@ fn lower() -> Lower {
 }
 
 #[test]
-fn messages_are_held_while_a_higher_epoch_is_requested() {
+fn node_buffers_its_own_messages_while_it_waits_for_a_higher_epoch() {
     let mut lower = lower();
     let mut epochs = Epochs::new(NonZeroU32::MIN);
     let env = &mut epochs_env!(lower);

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn high_error_coordinate_gives_no_prediction() {
+    fn rtt_is_not_predicted_if_either_coordinate_has_a_high_error() {
         let place = Vivaldi::default();
         assert_eq!(place.predict(&Coordinate::new(1, 1, 1, 0)), None);
         let place = Vivaldi { error: 0.1, ..Vivaldi::default() };

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn packed_frames_fit_the_size_limit() {
+    fn member_digest_frames_stay_within_the_size_limit() {
         let all = marks(64);
         let ranges: Vec<MemberRange> = (0..40).flat_map(|_| split_range(&all, (None, None))).collect();
         for ranges in pack_into_frames(ranges) {

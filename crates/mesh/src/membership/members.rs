@@ -543,7 +543,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn higher_epoch_of_a_known_member_counts_as_a_return() {
+    fn known_member_with_a_higher_epoch_is_reported_as_having_rejoined() {
         let mut members = members(10);
         let mut apply = |epoch| members.apply(member(epoch, 0, MemberStatus::Alive), false, Time::ZERO);
         assert_eq!((apply(1), apply(2), apply(3)), (Change::Up, Change::Back, Change::Back));
@@ -585,7 +585,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn neighbor_outside_the_sample_is_retained() {
+    fn member_table_retains_a_neighbor_that_is_outside_the_sample() {
         let mut members = members(4);
         for n in 0..100 {
             members.apply(of(id(n), 1, 0, MemberStatus::Alive), n == 50, Time::ZERO);
@@ -596,7 +596,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn sample_does_not_grow_if_neighbors_would_overfill_it() {
+    fn member_sample_is_not_enlarged_if_neighbors_would_push_it_over_its_limit() {
         let mut members = members(4);
         for n in 0..12 {
             members.apply(of(id(n), 1, 0, MemberStatus::Alive), true, Time::ZERO);

@@ -111,7 +111,7 @@ mod tests {
     use crate::membership::members::tests::{id, members, of};
 
     #[test]
-    fn hash_sums_ignore_insertion_order_and_old_tombstones() {
+    fn hash_of_the_member_table_does_not_depend_on_insertion_order_or_old_tombstones() {
         let now = Time::ZERO + Duration::from_secs(100);
         let (mut a, mut b) = (members(100), members(100));
         for n in 0..20 {
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn running_sum_matches_rows_after_random_operations() {
+    fn incremental_hash_of_the_member_table_equals_a_recomputed_one_after_random_changes() {
         for seed in 0..50 {
             let mut rng = Rng::fork([seed; 32], 0);
             let mut members = members(24);

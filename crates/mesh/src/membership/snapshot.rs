@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn second_table_request_needs_a_better_source_or_a_timeout() {
+    fn member_table_is_requested_again_only_from_a_better_source_or_after_a_timeout() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         assert!(snapshot.should_request(Time::ZERO, JOINING));
         snapshot.on_requested(Time::ZERO, JOINING);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_prefers_another_established_neighbor() {
+    fn node_prefers_another_established_neighbor_when_it_retries_a_table_request() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         snapshot.on_requested(Time::ZERO, ESTABLISHED);
         let choose = |sources: &[Source]| snapshot.choose(sources.iter().copied()).map(|source| source.link);
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_link_cancels_only_its_own_request() {
+    fn closing_a_link_cancels_the_table_request_only_if_it_was_sent_on_that_link() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         snapshot.on_requested(Time::ZERO, ESTABLISHED);
         assert!(!snapshot.on_link_closed(ANOTHER.link));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn table_is_complete_after_two_checks_at_the_neighbors_size() {
+    fn table_is_complete_once_two_checks_find_it_as_large_as_the_neighbors_table() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         snapshot.on_size(size(70));
         assert_eq!(snapshot.check(Time::ZERO + RETRY, size(69)), Progress::Advancing);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn only_departures_from_the_asked_neighbor_skip_the_rate_limit() {
+    fn records_of_departed_members_bypass_the_rate_limit_only_in_a_requested_table() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         snapshot.on_requested(Time::ZERO, ESTABLISHED);
         assert!(!snapshot.admit_departed(ANOTHER.link));

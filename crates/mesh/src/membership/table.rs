@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn table_matches_a_btree_map() {
+    fn table_behaves_like_a_btree_map() {
         for seed in 0..20 {
             let mut rng = Rng::fork([seed; 32], 0);
             let (mut table, mut map) = (Table::default(), BTreeMap::new());

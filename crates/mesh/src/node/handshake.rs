@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn node_short_of_neighbors_connects_to_the_peer_it_probed() {
+    fn node_that_needs_neighbors_sends_connect_on_the_link_it_dialed_for_a_liveness_check() {
         let mut node = node_with_one_member();
         node.overlay.probe_liveness(&mut overlay_env!(node), Time::ZERO);
         let dialed = std::iter::from_fn(|| node.poll_output()).find_map(|output| match output {

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn lifting_backoffs_retains_the_offense_count() {
+    fn offense_counts_are_retained_when_all_backoffs_are_lifted() {
         let mut avoided = PeerBackoff::default();
         avoided.add(node(1), at(0));
         avoided.forgive_all(at(1));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn full_backoff_table_evicts_the_earliest_expiry() {
+    fn full_backoff_table_evicts_the_entry_that_expires_soonest() {
         let mut avoided = PeerBackoff::default();
         for index in 0..=BACKOFFS_MAX {
             avoided.add(node(index), Time::ZERO + Duration::from_secs(index as u64));

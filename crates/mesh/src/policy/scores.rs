@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn eviction_needs_four_unanswered_pulls_over_two_seconds() {
+    fn neighbor_is_evicted_only_after_four_unanswered_pulls_that_span_two_seconds() {
         let at = |ms| Time::ZERO + Duration::from_millis(ms);
         let mut unanswered = UnansweredPulls::default();
         let verdicts = [0, 300, 600, 900, 1900, 2000].map(|ms| unanswered.add(at(ms)));

@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn history_over_the_stream_limit_lists_the_newest_streams() {
+    fn store_lists_the_newest_streams_if_a_channel_has_more_than_a_listing_can_hold() {
         let mut store = Store::new(1 << 24);
         let streams: Vec<StreamId> = (1..=2 * LISTED_MAX as u64)
             .map(|n| StreamId { epoch: Epoch::new(n).unwrap(), ..stream(1) })

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn merge_orders_by_time_and_preserves_stream_order() {
+    fn merged_messages_are_sorted_by_time_but_stay_in_order_within_each_stream() {
         assert_eq!(merged(&[]), []);
         assert_eq!(merged(&[&[], &[5]]), [(1, 1)]);
         assert_eq!(merged(&[&[1, 3], &[2, 4]]), [(0, 1), (1, 1), (0, 2), (1, 2)], "by publish time");

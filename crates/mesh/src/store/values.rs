@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn new_value_is_stamped_after_a_known_but_unstored_value() {
+    fn new_value_gets_a_later_stamp_than_a_value_that_was_seen_but_not_stored() {
         let mut values = Values::new(1 << 20);
         values.note_publish_time(&stream(1).channel, b"a", 50);
         assert_eq!([b"a", b"b"].map(|key| values.stamp(&stream(1), key, 10)), [51, 10]);

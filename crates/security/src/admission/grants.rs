@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn readmitting_a_node_consumes_no_further_grant_use() {
+    fn readmitting_a_node_does_not_count_as_another_use_of_the_grant() {
         let (grants, node) = (Grants::default(), |byte| NodeId::from_bytes([byte; 32]));
         grants.issue(&terms(2), 1).unwrap();
         let redeem = |byte| grants.redeem(&terms(2), &ANN, &node(byte), 50);

@@ -182,7 +182,7 @@ fn correct_password_is_admitted() {
 }
 
 #[test]
-fn wrong_password_is_refused_without_leaking_proof() {
+fn opener_with_a_wrong_password_is_refused_and_sends_no_key_confirmation() {
     let mut responder_side = ResponderSide::new(vec![password("m", "right")]);
     let result = run(&OpenerSide::default(), &password("m", "wrong"), &mut responder_side);
     result.refused(AdmissionRefusal::BadCredential);
@@ -249,7 +249,7 @@ fn banned_node_is_refused_despite_valid_password() {
 }
 
 #[test]
-fn other_credential_kind_is_refused_as_unknown_mesh() {
+fn peer_with_another_kind_of_credential_is_refused_with_an_unknown_mesh_error() {
     let open_asks =
         run(&OpenerSide::default(), &open("m"), &mut ResponderSide::new(vec![password("m", "word")]));
     open_asks.refused(AdmissionRefusal::UnknownMesh);
@@ -262,7 +262,7 @@ fn other_credential_kind_is_refused_as_unknown_mesh() {
 }
 
 #[test]
-fn relay_attack_fails() {
+fn admission_fails_if_a_man_in_the_middle_forwards_the_frames() {
     // Mallory terminates both connections and forwards the frames. The mesh tag does not match.
     let opener_side = OpenerSide { peer: MALLORY, connection: 1, ..OpenerSide::default() };
     let mut responder_side =
@@ -324,7 +324,7 @@ fn reflection_attack_fails() {
 }
 
 #[test]
-fn echoed_hello_is_malformed() {
+fn opener_rejects_an_echo_of_its_own_hello_as_malformed() {
     for admission in [open("m"), password("m", "word")] {
         let mut opener = OpenerSide::default().start(&admission);
         let (frames, _) = outputs(|| opener.poll_output());
@@ -425,7 +425,7 @@ fn silent_peer_times_out_at_deadline() {
 }
 
 #[test]
-fn abandoned_guesses_count_as_failures() {
+fn password_guess_counts_as_a_failure_even_if_the_peer_disconnects_early() {
     // A peer that received our confirmation has tested a guess, even if it then disconnects.
     let mut responder_side = ResponderSide::new(vec![password("m", "right")]);
     let mut waits = None;
@@ -451,7 +451,7 @@ fn abandoned_guesses_count_as_failures() {
 }
 
 #[test]
-fn silence_and_garbage_count_as_failures() {
+fn timeouts_and_malformed_frames_are_counted_as_failed_admissions() {
     let misbehave: [fn(&mut Responder, &mut Gate); 2] = [
         |responder, gate| responder.handle_timeout(NOW + ADMISSION_DEADLINE, gate),
         |responder, gate| responder.handle_malformed(NOW, gate),
@@ -476,7 +476,7 @@ fn disconnect_before_hello_is_not_a_failure() {
 }
 
 #[test]
-fn full_gate_refuses_with_retry_delay() {
+fn responder_refuses_with_a_retry_delay_when_no_admission_slot_is_free() {
     let mut gate = Gate::new();
     let held: Vec<_> = (0..200).map(|_| Responder::new(NOW, ANN, LOCALHOST, &mut gate, [1; 32])).collect();
     assert_eq!(held.iter().filter(|responder| !responder.is_over()).count(), 32);
@@ -490,7 +490,7 @@ fn full_gate_refuses_with_retry_delay() {
 }
 
 #[test]
-fn exporter_failure_refuses_admission() {
+fn opener_aborts_admission_if_the_tls_exporter_fails() {
     let none = |_: &[u8]| None;
     let context =
         Context { me: ANN, peer: BOB, offer: Offer::default(), unix_time: Duration::ZERO, exporter: &none };

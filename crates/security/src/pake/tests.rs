@@ -177,7 +177,7 @@ fn agree(opener: &Side, responder: &Side) -> bool {
 }
 
 #[test]
-fn equal_inputs_derive_equal_keys() {
+fn both_sides_derive_the_same_key_from_the_same_inputs() {
     assert!(agree(&Side::default(), &Side::default()));
 }
 

@@ -155,7 +155,7 @@ fn list(issuer: &Issuer, revoked: &[u64]) -> CertificateRevocationList {
 }
 
 #[test]
-fn only_revoked_certificate_is_refused() {
+fn certificate_is_refused_as_revoked_only_if_the_crl_lists_it() {
     let root = authority("plant authority");
     let (ann, bob) = (numbered(&root, "ann", 7), numbered(&root, "bob", 8));
     let list = list(&root, &[7]);
@@ -256,7 +256,7 @@ fn delegation_is_bound_to_node_and_mesh() {
 }
 
 #[test]
-fn record_must_match_certificate_name_and_epoch() {
+fn member_record_is_rejected_unless_its_certificate_covers_its_name_and_epoch() {
     let root = authority("plant authority");
     let shown = std::sync::Arc::new(for_ann(&issue(&root, &[], &params("ann"))));
     let check = |name: &str, epoch, certificate| {
@@ -359,7 +359,7 @@ fn valid_certificates_are_mutually_admitted() {
 }
 
 #[test]
-fn refusal_identifies_side_with_bad_certificate() {
+fn both_sides_report_which_of_them_refused_an_untrusted_certificate() {
     let (root, foreign) = (authority("plant authority"), authority("foreign authority"));
     let holder = |issuer, name| issue(issuer, &[], &params(name));
     let reason = AdmissionRefusal::UnknownIssuer;
@@ -418,7 +418,7 @@ fn admission_rule_can_decline_valid_credential() {
 }
 
 #[test]
-fn replaced_authorities_apply_to_next_admission() {
+fn replacing_the_trusted_authorities_takes_effect_at_the_next_admission() {
     let (old, new) = (authority("old authority"), authority("new authority"));
     let ann = member(ANN, &issue(&new, &[], &params("ann")), &new, None);
     let bob = member(BOB, &issue(&new, &[], &params("bob")), &old, None);

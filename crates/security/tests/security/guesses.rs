@@ -60,7 +60,7 @@ fn guesses_from_one_network_are_rate_limited() {
 }
 
 #[test]
-fn answered_guesses_scale_linearly_with_networks() {
+fn attacker_with_100_networks_gets_at_most_40_password_guesses_per_network() {
     let (all, cpu) = answered(|number| {
         let [.., low] = (number % 100).to_be_bytes();
         [10, 0, low, 1].into()

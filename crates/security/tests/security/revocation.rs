@@ -116,7 +116,7 @@ fn revoked_ca_is_refused_wherever_it_is_configured() {
 }
 
 #[test]
-fn crl_of_an_untrusted_root_needs_the_root_certificate() {
+fn crl_signed_by_an_untrusted_root_loads_only_with_that_roots_certificate() {
     let pki = Pki::new();
     pki.crl("no-mid", "root", 2, "mid", "");
     assert!(pki.load("mid", "no-mid mid.crl").is_err());
@@ -139,7 +139,7 @@ fn certificate_outside_the_scope_of_all_crls_is_refused() {
 }
 
 #[test]
-fn unsupported_crls_are_errors() {
+fn loading_an_unsupported_crl_fails_with_the_reason() {
     let pki = Pki::new();
     for (extensions, why) in [
         ("2.5.29.27=critical,ASN1:INTEGER:1".to_owned(), "delta CRL"),

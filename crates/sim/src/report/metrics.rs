@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn metric_respects_time_window() {
+    fn metric_is_computed_only_from_samples_within_the_time_window() {
         let samples = vec![sample(10.0, 3), sample(20.0, 2), sample(30.0, 1), sample(40.0, 5)];
         let outcome = Outcome { samples, ..Outcome::default() };
         let part = |from, until| Part {
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn recovery_time_is_the_worst_over_events_if_all_have_healed() {
+    fn recovery_metric_takes_the_slowest_recovery_and_is_none_if_one_never_finished() {
         let mark = |what: &str, at, one| Mark {
             at,
             what: what.into(),
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn values_format_with_unit_and_truncated_decimals() {
+    fn values_are_formatted_with_their_unit_and_truncated_decimals() {
         let check = |unit: Unit, value, text: &str| assert_eq!(unit.show(value), text);
         check(Unit::Share, 0.999_996, "99.999 %");
         check(Unit::Share, 0.999, "99.9 %");

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn worst_value_follows_metric_direction() {
+    fn worst_value_depends_on_whether_higher_or_lower_is_better() {
         let values = [3.0, 1.0, 2.0];
         let less = Summary::of(&values, Better::Less).unwrap();
         assert_eq!((less.mean, less.p99, less.worst, less.seeds), (2.0, 3.0, 3.0, 3));
@@ -84,7 +84,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nearest_rank_returns_sample_at_quantile(
+        fn nearest_rank_method_returns_the_sample_at_the_given_quantile(
             mut values in prop::collection::vec(-1e9..1e9, 1..300),
             share in 0.0..=1.0,
         ) {

@@ -102,7 +102,7 @@ fn check_golden(name: &str, text: &str) {
 }
 
 #[test]
-fn single_seed_report_includes_details() {
+fn report_for_a_single_seed_matches_the_golden_text() {
     check_golden("one-seed.txt", &report(vec![outcome(1, Some(42.0), 1.1)]).to_text());
 }
 
@@ -127,7 +127,7 @@ fn failing_seeds_are_listed_with_replay_command() {
 }
 
 #[test]
-fn mean_bound_does_not_apply_to_single_seeds() {
+fn target_for_the_mean_is_met_even_if_one_seed_exceeds_it() {
     let report = report(vec![outcome(1, Some(40.0), 1.6), outcome(2, Some(40.0), 1.2)]);
     assert_eq!(report.rows[1].verdict, Verdict::Met, "1.4 on average");
     assert!(report.passes() && report.runs.iter().all(|run| run.passed));
@@ -163,7 +163,7 @@ fn comparison_reports_only_significant_changes() {
 }
 
 #[test]
-fn comparison_lists_changes_verdicts_and_cautions() {
+fn comparison_with_a_worse_report_matches_the_golden_text() {
     let before = report(vec![outcome(1, Some(42.0), 1.1), outcome(2, Some(41.0), 1.2)]);
     let mut after =
         report(vec![outcome(1, None, 1.9), outcome(2, Some(41.0), 2.0), outcome(3, Some(41.5), 2.1)]);

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_values_parse() {
+    fn valid_scenario_values_are_parsed_correctly() {
         let all: All = toml::from_str("share = 0.3\nrate = 2\nspan = \"1.5min\"\nwhole = 1_000").unwrap();
         assert_eq!(all.share.unwrap().get(), 0.3);
         assert_eq!(all.rate.unwrap().get(), 2.0);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_show_line_value_and_allowed_range() {
+    fn parse_error_shows_the_line_the_value_and_the_allowed_range() {
         let check = |line: &str, value: &str, allowed: &str| {
             let error = toml::from_str::<All>(line).unwrap_err().to_string();
             assert!(error.contains(line), "the line with the key: {error}");

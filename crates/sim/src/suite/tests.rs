@@ -114,7 +114,7 @@ fn no_job_starts_after_deadline() {
 }
 
 #[test]
-fn suite_parses_and_filters_rows() {
+fn suite_file_is_parsed_and_can_be_filtered_by_scenario_name() {
     let text =
         "[[entry]]\nscenario = \"a\"\npicture = true\n[[entry]]\nscenario = \"b\"\nnodes = 9\nseeds = 3";
     let suite = Suite::parse(text).unwrap();
@@ -129,7 +129,7 @@ fn suite_parses_and_filters_rows() {
 }
 
 #[test]
-fn document_lists_each_target_with_its_command() {
+fn results_page_shows_each_target_with_the_command_that_reproduces_it() {
     let text = "title = \"a small mesh\"\nshows = \"That it is small.\"\nseeds = 2\n[[target]]\nmetric = \
                 \"violations\"\nwhat = \"invariants broken\"\nat_most = 0\n[[target]]\nmetric = \"redundancy\"";
     let scenario = scenario(text);

@@ -240,7 +240,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn probes_back_off_exponentially() {
+    fn interval_between_probes_of_a_silent_peer_grows_exponentially() {
         let rtt = 100 * MS;
         let pause = probe_timeout(rtt, rtt / 16);
         for (now, probe) in [(0, 0), (1, pause), (pause + 1, 3 * pause), (3 * pause + 1, 7 * pause)] {

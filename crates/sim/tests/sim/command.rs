@@ -67,7 +67,7 @@ fn missed_target_prints_a_replay_command_and_exits_with_1() {
 }
 
 #[test]
-fn invalid_input_exits_2() {
+fn simulator_exits_with_status_2_on_invalid_input() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("wrong.toml"), "title = \"t\"\n[network]\nloss = 2").unwrap();
     let check = |words: &[&str], part: &str| {

@@ -4,7 +4,7 @@ use peerchannel_sim::transport;
 use peerchannel_transport::{EndpointConfig, Lane, LaneLimits};
 
 #[test]
-fn constants_match_transport() {
+fn simulator_uses_the_same_constants_as_the_real_transport() {
     let config = EndpointConfig::default();
     assert_eq!(transport::KEEP_ALIVE, config.keep_alive);
     assert_eq!(transport::IDLE_TIMEOUT, config.idle_timeout);
@@ -17,11 +17,11 @@ fn constants_match_transport() {
 }
 
 #[test]
-fn pause_threshold_matches_core() {
+fn simulator_uses_the_same_process_pause_threshold_as_the_core() {
     assert_eq!(transport::RESUME_NOTICED, peerchannel_mesh::STOPPED);
 }
 
 #[test]
-fn admission_deadline_matches_security_crate() {
+fn simulator_uses_the_same_admission_deadline_as_the_security_crate() {
     assert_eq!(transport::ADMISSION_DEADLINE, peerchannel_security::ADMISSION_DEADLINE);
 }

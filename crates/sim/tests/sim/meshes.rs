@@ -331,7 +331,7 @@ fn flash_crowd_with_few_slots_forms_one_mesh(size: Size) {
 }
 
 #[test]
-fn every_recovery_branch_is_assigned_to_a_run() {
+fn every_recovery_code_path_has_a_simulation_that_must_reach_it() {
     let assigned = |branch: &&&str| BRANCHES.iter().any(|(_, branches)| branches.contains(branch));
     let unassigned: Vec<_> = RECOVERY_BRANCHES.iter().filter(|branch| !assigned(branch)).collect();
     assert!(unassigned.is_empty(), "no run has to reach {unassigned:?}");

@@ -47,7 +47,7 @@ fn different_seed_gives_different_run() {
 }
 
 #[test]
-fn real_codec_gives_equivalent_results() {
+fn simulation_gives_equivalent_results_with_and_without_the_real_codec() {
     let plan = Plan { nodes: 30, duration: seconds(60), ..Plan::default() };
     let moved = run(&plan);
     let encoded = run(&Plan { codec: true, ..plan });
@@ -59,7 +59,7 @@ fn real_codec_gives_equivalent_results() {
 }
 
 #[test]
-fn exceeded_neighbor_limit_is_a_violation() {
+fn simulator_reports_a_violation_if_a_node_exceeds_the_neighbor_limit() {
     let mut plan = Plan { nodes: 20, duration: seconds(60), ..Plan::default() };
     plan.checks.neighbors_max = Some(3);
     let outcome = run(&plan);
@@ -69,7 +69,7 @@ fn exceeded_neighbor_limit_is_a_violation() {
 }
 
 #[test]
-fn exceeding_limits_of_a_settled_mesh_is_a_violation() {
+fn simulator_reports_a_violation_if_a_settled_mesh_has_excess_traffic_or_link_churn() {
     let mut plan = Plan { nodes: 30, duration: seconds(150), ..Plan::default() };
     let rules = |plan: &Plan| -> Vec<String> {
         run(plan).violations.into_iter().map(|violation| violation.rule).collect()

@@ -47,7 +47,7 @@ fn every_scenario_passes_invariants_with_30_nodes() {
 }
 
 #[test]
-fn suite_rows_match_scenario_files() {
+fn suite_lists_exactly_the_scenario_files_that_exist() {
     let rows: Vec<String> = Suite::own().unwrap().entries.into_iter().map(|entry| entry.scenario).collect();
     let names = Shelf::own().names().unwrap();
     assert_eq!(rows.iter().find(|row| !names.contains(row)), None, "in the list, but there is no such file");

@@ -60,7 +60,7 @@ mod full {
     /// Members identify the withholding sybils from the first messages. After half a minute, hardly any
     /// member depends on a sybil for delivery.
     #[test]
-    fn p99_at_most_doubles_under_a_4_to_1_sybil_majority_with_one_certificate() {
+    fn p99_latency_at_most_doubles_if_80_percent_of_nodes_are_sybils_with_one_certificate() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
         let [usual, besieged] =
             [0.0, 0.8].map(|share| measure_p99(sybils(share), Workload::SHORT, Duration::ZERO));
@@ -79,7 +79,7 @@ mod full {
 
     /// Without certificates, members can recognize sybils only by the messages that they withhold.
     #[test]
-    fn sybils_in_password_mesh_delay_messages_only_for_30_s() {
+    fn sybils_in_a_password_mesh_at_most_double_the_p99_latency_after_30_seconds() {
         let sybils = |share| Sybils { share, surround: true, ..Sybils::default() };
         let [usual, besieged] =
             [0.0, 0.8].map(|share| measure_p99(sybils(share), Workload::SHORT, seconds(30)));

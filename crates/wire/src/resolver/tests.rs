@@ -155,7 +155,7 @@ fn a_request_without_a_usable_address_is_malformed() {
 }
 
 #[test]
-fn too_many_addresses_are_malformed() {
+fn address_list_over_the_limit_is_rejected() {
     let one = socket_to_proto(&"192.0.2.1:5".parse().unwrap());
     assert!(addresses_from_proto(&vec![one.clone(); NODE_ADDRESSES_MAX]).is_ok());
     let error = addresses_from_proto(&vec![one; NODE_ADDRESSES_MAX + 1]).unwrap_err();
@@ -172,7 +172,7 @@ fn the_largest_reply_fits_its_frame() {
 }
 
 #[test]
-fn long_detail_is_truncated_at_char_boundary() {
+fn long_refusal_text_is_truncated_at_a_character_boundary() {
     let detail = "ä".repeat(300);
     let refusal = ResolverRefusal { kind: ResolverRefusalKind::Quota, detail };
     let (_, decoded) = ResolverReply::decode(body(&ResolverReply::Refused(refusal).encode(1))).unwrap();

@@ -17,7 +17,7 @@ fn read_as_anything(bytes: &Bytes) {
 }
 
 #[test]
-fn partial_frame_waits_for_more_bytes() {
+fn decoder_waits_for_more_bytes_if_a_frame_is_incomplete() {
     for entry in entries().iter().filter(|entry| entry.reader != Reader::Datagram) {
         for cut in 0..entry.bytes.len() {
             let mut decoder = FrameDecoder::new(limits::BULK_FRAME_MAX);

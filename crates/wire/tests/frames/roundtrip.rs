@@ -333,7 +333,7 @@ proptest! {
     }
 
     #[test]
-    fn data_frame_encoded_len_matches_encoding(frames in lane()) {
+    fn encoded_len_of_a_data_frame_equals_the_length_of_its_encoding(frames in lane()) {
         let mut encoder = LaneEncoder::new();
         // Assign index 0, which encodes to no bytes, to another stream.
         let other = corpus::stream(0xff, "none of theirs");
@@ -385,7 +385,7 @@ proptest! {
 }
 
 #[test]
-fn a_full_dictionary_reuses_its_oldest_index() {
+fn full_dictionary_of_stream_ids_reuses_its_oldest_index() {
     let (mut encoder, mut decoder) = (LaneEncoder::new(), LaneDecoder::new());
     let streams = limits::DICTIONARY_MAX as usize + 10;
     // Two passes: in the second, every stream has been evicted before it recurs.

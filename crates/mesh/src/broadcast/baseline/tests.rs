@@ -26,7 +26,7 @@ fn stream_starts_after_its_baseline_position() {
 }
 
 #[test]
-fn baseline_wait_ends_if_all_neighbors_are_joining() {
+fn node_stops_waiting_for_a_baseline_if_all_its_neighbors_are_joining() {
     let mut lower = Lower::new();
     let (mut baseline, streams) = (JoinBaseline::new(at(0)), StreamTable::new(&lower.cx.config));
     let discovery = Discovery { asking: false, in_parts: false };
@@ -44,7 +44,7 @@ fn baseline_wait_ends_if_all_neighbors_are_joining() {
 }
 
 #[test]
-fn baseline_timeout_is_extended_while_full_frames_arrive() {
+fn baseline_timeout_is_extended_when_a_full_frame_of_timelines_arrives() {
     let mut baseline = JoinBaseline::new(at(0));
     assert!(!baseline.has_timed_out(at(4), at(0)) && baseline.has_timed_out(at(5), at(0)));
     baseline.record_timeline_frame(at(4), EXTENSION_STREAMS_MAX);

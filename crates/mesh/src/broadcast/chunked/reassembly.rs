@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn first_chunk_cancels_requests_to_other_sources() {
+    fn receiving_a_chunk_from_one_source_cancels_the_requests_to_other_sources() {
         let (mut reassembly, body) = reassembly(8);
         reassembly.record_manifest(LinkId(1), Supply::Later, at(0));
         assert_eq!(reassembly.assign_shares(at(0), &NEAREST), [], "there is no other source");
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_sender_is_replaced_by_parallel_sources() {
+    fn missing_chunks_are_divided_among_other_sources_when_the_sender_is_lost() {
         let (mut reassembly, body) = reassembly(40);
         for link in 1..=3 {
             reassembly.record_manifest(LinkId(link), Supply::Asked, at(0));

@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn split_subranges_cover_the_whole_range() {
+    fn splitting_a_digest_range_yields_subranges_that_cover_all_of_it() {
         for count in [0, 1, 15, 16, 17, 500] {
             let parts = split(positions(count), PARTS, None, None);
             assert_eq!(parts.iter().map(|(p, _, _)| p.len() as u64).sum::<u64>(), count);

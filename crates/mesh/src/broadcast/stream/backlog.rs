@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn speed_tests_do_not_overlap_while_the_parent_delivers() {
+    fn next_speed_test_of_a_neighbor_is_delayed_unless_the_parent_has_stalled() {
         let mut backlog = Backlog::new(at(0), at(250));
         assert!(!backlog.is_due(at(249)) && backlog.is_due(at(250)));
         backlog.trial = Some((LinkId(1), at(250)));

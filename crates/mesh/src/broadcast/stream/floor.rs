@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_epoch_is_readmitted_only_if_it_was_never_retired() {
+    fn epoch_below_a_retired_one_can_be_allowed_only_if_it_was_not_retired_itself() {
         let epoch = |n| Epoch::new(n).unwrap();
         let mut floor = Floor::default();
         (1..=20).for_each(|n| floor.retire(epoch(10 * n)));

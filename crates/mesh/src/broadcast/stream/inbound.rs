@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_ranges_lie_between_held_messages() {
+    fn missing_ranges_exclude_messages_that_are_held_back_or_being_verified() {
         assert_eq!(missing(&inbound(2, &[4, 5, 8]), 10), [(3, 3), (6, 7), (9, 10)]);
         assert_eq!(missing(&inbound(2, &[]), 2), []);
         assert_eq!(missing(&inbound(2, &[3]), 3), []);
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_ranges_end_at_the_maximum_sequence() {
+    fn missing_ranges_are_correct_at_the_maximum_sequence_number() {
         let last = peerchannel_wire::limits::SEQUENCE_MAX;
         assert_eq!(missing(&inbound(0, &[last]), last), [(1, last - 1)]);
         assert_eq!(missing(&inbound(last - 1, &[last]), last), []);
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn held_messages_are_popped_in_order_and_once() {
+    fn held_back_messages_are_released_once_each_and_in_order() {
         let mut inbound = inbound(0, &[1, 2, 4]);
         let mut out = Vec::new();
         while let Some((sequence, _)) = inbound.pop_next() {

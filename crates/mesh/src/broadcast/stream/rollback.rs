@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_message_published_after_a_skip_causes_rollback() {
+    fn stream_is_rolled_back_only_if_a_skipped_message_was_published_after_the_skip() {
         let seq = |n| Sequence::new(n).unwrap();
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         // Messages arrived up to 5, and a neighbor claimed position 100 when the wall clock showed 12 s.

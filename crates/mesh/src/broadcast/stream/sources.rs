@@ -72,7 +72,7 @@ mod tests {
     proptest! {
         /// The reference model is a `BTreeMap`.
         #[test]
-        fn sources_match_a_btree_map(steps in prop::collection::vec((0..3u8, 0..12u64, 0..9u64), 0..100)) {
+        fn table_of_positions_by_link_behaves_like_a_btree_map(steps in prop::collection::vec((0..3u8, 0..12u64, 0..9u64), 0..100)) {
             let (mut sources, mut naive) = (Sources::default(), BTreeMap::new());
             for (step, link, through) in steps {
                 let (link, through) = (LinkId(link), Sequence::new(through).unwrap_or_default());

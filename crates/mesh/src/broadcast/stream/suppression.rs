@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn rewind_leaves_the_processed_position_unchanged() {
+    fn rewinding_a_stream_does_not_move_the_applications_position_back() {
         let mut inbound = Inbound::new(seq(10), Time::ZERO);
         inbound.skip_unwanted(seq(20));
         inbound.skip_unwanted(seq(15));

@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn dormant_stream_resumes_at_its_position() {
+    fn dormant_stream_resumes_from_its_stored_position() {
         let id = |origin| StreamId {
             origin: NodeId::from_bytes([origin; 32]),
             epoch: Epoch::new(1).unwrap(),
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_streams_do_not_count_against_the_channel_limit() {
+    fn idle_streams_do_not_count_against_an_origins_channel_limit() {
         let id = |number: usize| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(1).unwrap(),
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn retired_epoch_is_not_followed_again() {
+    fn stream_table_rejects_streams_of_a_retired_or_older_epoch() {
         let id = |epoch, channel: &str| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(epoch).unwrap(),
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_with_a_message_evicts_a_merely_advertised_stream() {
+    fn full_table_evicts_an_advertised_stream_for_one_whose_message_has_arrived() {
         let id = |channel: &str| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(1).unwrap(),
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn search_finds_an_idle_stream_among_many_busy_ones() {
+    fn new_stream_takes_the_slot_of_an_idle_stream_even_if_many_others_are_busy() {
         let id = |number: usize| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(1).unwrap(),

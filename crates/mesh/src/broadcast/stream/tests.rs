@@ -31,7 +31,7 @@ fn insert(lower: &mut Lower, streams: &mut StreamTable, stream: &StreamId, seque
 }
 
 #[test]
-fn delivery_releases_held_bytes() {
+fn delivering_held_back_messages_frees_their_buffer_space() {
     let mut lower = Lower::new();
     let (mut streams, stream) = table_with_hole(&mut lower);
     assert!(streams.held_bytes() > 0 && !streams.deliver_ready(&mut lower.cx, &stream));
@@ -41,7 +41,7 @@ fn delivery_releases_held_bytes() {
 }
 
 #[test]
-fn every_skip_updates_held_bytes_and_fingerprint() {
+fn skipping_messages_for_any_reason_frees_their_buffer_and_changes_the_fingerprint() {
     let skips: [fn(&mut Lower, &mut StreamTable, &StreamId); 5] = [
         |lower, streams, stream| {
             let loss = Loss { last: seq(3), reason: GapReason::Gone };
@@ -66,7 +66,7 @@ fn every_skip_updates_held_bytes_and_fingerprint() {
 }
 
 #[test]
-fn local_publish_changes_the_fingerprint() {
+fn publishing_a_message_changes_the_fingerprint_of_the_stream_positions() {
     let mut lower = Lower::new();
     let mut streams = StreamTable::new(&lower.cx.config);
     assert_eq!(streams.fingerprint_all(&lower.env(), NOW), None);

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn eight_messages_in_a_minute_make_the_rate_high_until_idle() {
+    fn publish_rate_is_high_from_eight_messages_a_minute_until_the_publisher_is_idle() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         let mut publish_rate = PublishRate::default();
         for second in 0..7 {

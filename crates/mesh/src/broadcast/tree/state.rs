@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn unused_trees_are_evicted_first() {
+    fn unused_trees_are_evicted_before_trees_that_are_in_use() {
         let mut trees = Trees::default();
         let real = Tree::Own(id(0));
         trees.entry(real, at(1)).used = at(2);

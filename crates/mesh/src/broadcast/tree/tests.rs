@@ -55,7 +55,7 @@ fn lazy_peer_gets_one_ihave_for_several_batches() {
 }
 
 #[test]
-fn duplicate_prunes_its_link_once() {
+fn link_that_delivers_duplicates_is_pruned_only_once() {
     let mut lower = Lower::new();
     let (mut plumtree, stream, tree) = join(&mut lower);
     for link in [1, 2, 2] {

@@ -57,7 +57,7 @@ fn backoff_delay_doubles_up_to_a_minute() {
 }
 
 #[test]
-fn prefix_backs_off_after_too_many_failures() {
+fn gate_delays_an_address_prefix_after_too_many_failed_admissions() {
     let mut gate = gate_with_backoff("192.0.2.1");
     let mut now = Duration::ZERO;
     for expected in [1, 2, 4, 8, 16, 32, 60, 60] {
@@ -70,7 +70,7 @@ fn prefix_backs_off_after_too_many_failures() {
 }
 
 #[test]
-fn backoff_applies_per_prefix() {
+fn backoff_applies_to_each_address_prefix_separately() {
     let table = [
         ("192.0.2.1", "192.0.2.200", true),
         ("192.0.2.1", "192.0.3.1", false),
@@ -111,7 +111,7 @@ fn failed_attempt_ends_exemption_from_backoff() {
 }
 
 #[test]
-fn successful_proof_forgives_only_that_nodes_failures() {
+fn admitting_a_node_clears_its_own_failures_but_not_those_of_other_nodes() {
     let try_it =
         |gate: &mut Gate, peer, ending| attempt(gate, Duration::ZERO, node(peer), "192.0.2.1", ending);
     let mut gate = Gate::new();
@@ -217,7 +217,7 @@ fn one_prefix_cannot_take_all_slots() {
 }
 
 #[test]
-fn each_prefix_gets_half_of_remaining_slots() {
+fn each_address_prefix_can_take_half_of_the_remaining_admission_slots() {
     let mut gate = Gate::new();
     let mut enter =
         |from: &str| std::iter::from_fn(|| gate.enter(SECOND, node(1), ip(from)).ok()).take(99).count();
@@ -236,7 +236,7 @@ fn protocol_violation_ends_exemption_from_backoff() {
 }
 
 #[test]
-fn leaked_permit_expires() {
+fn admission_permit_expires_if_it_is_never_returned() {
     let mut gate = Gate::new();
     let lost: Vec<_> =
         (0..SUSPECTS_MAX).map(|_| gate.enter(SECOND, node(1), ip("10.0.0.1")).unwrap()).collect();
@@ -247,7 +247,7 @@ fn leaked_permit_expires() {
 }
 
 #[test]
-fn slots_for_known_nodes_are_bounded() {
+fn concurrent_admissions_of_previously_admitted_nodes_are_limited() {
     let mut gate = Gate::new();
     gate.admitted(SECOND, node(1), MESH);
     let inside: Vec<_> = (0..1000).filter_map(|_| gate.enter(SECOND, node(1), ip("10.0.0.1")).ok()).collect();
