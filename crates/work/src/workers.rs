@@ -12,7 +12,7 @@ const WORKERS_MAX: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct Workers {
     me: NodeId,
-    /// The epoch in which each worker was last seen, or `None` for this member.
+    /// The epoch in which each worker was last seen. The value is `None` if the worker is the local node.
     known: BTreeMap<NodeId, Option<Epoch>>,
 }
 
