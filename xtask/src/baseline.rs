@@ -125,7 +125,7 @@ mod tests {
                        enum E { E_ZERO = 0; E_ONE = 1; }";
 
     #[test]
-    fn added_field_or_value_is_compatible() {
+    fn adding_a_field_or_an_enum_value_is_not_a_breaking_change() {
         let new = OLD
             .replace("uint32 a = 1;", "uint32 a = 1; uint64 d = 4;")
             .replace("E_ONE = 1;", "E_ONE = 1; E_TWO = 2;");

@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_and_targets_may_be_mixed() {
+    fn options_and_fuzz_targets_are_accepted_in_any_order() {
         let expected = Options { seconds: 900, keep: true, targets: vec!["core", "dns"] };
         assert_eq!(options(&["core", "--seconds", "900", "dns", "--keep"]), Ok(expected));
         for wrong in [&["--seconds"][..], &["--seconds", "0"], &["--second", "5"]] {

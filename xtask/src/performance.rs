@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missed_target_is_bold() {
+    fn result_that_misses_its_target_is_shown_in_bold() {
         let ours = json!({ "metric": "rate", "title": "per second", "shown": "2", "met": false, "target": "0.5 (>= 1)" });
         let raw = json!({ "metric": "rate", "shown": "4" });
         let systems = json!([{ "system": "ours", "medians": [ours] }, { "system": "raw", "medians": [raw] }]);

@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn exceeded_time_is_marked_and_counted() {
+    fn timing_report_marks_and_counts_each_exceeded_time_limit() {
         let (table, exceeded) = timing_report("refused\t2000\t31.5\nback\t5000\t5200\n");
         assert_eq!(exceeded, 1);
         assert!(table.contains("back") && table.contains("EXCEEDED"), "{table}");

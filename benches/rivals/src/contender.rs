@@ -73,7 +73,7 @@ mod tests {
     use super::contacts;
 
     #[test]
-    fn contacts_exclude_self_and_connect_all_nodes() {
+    fn initial_contacts_connect_all_nodes_and_no_node_to_itself() {
         for count in [2, 10, 50, 100, 200] {
             let mut known = vec![false; count];
             let mut next = vec![0];

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_format_compactly() {
+    fn numbers_are_shown_with_three_significant_digits() {
         let cases = [
             (3_400_000.0, "3.40 M"),
             (11_900.0, "11.9 k"),

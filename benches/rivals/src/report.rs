@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_compare_medians_from_the_same_run() {
+    fn report_checks_each_target_against_medians_from_the_same_run() {
         let (mut report, rate) = (Report::default(), Metric::DeliveriesPerSecond);
         add(&mut report, "flood-64k-10", System::Raw, rate, &[10.0, 30.0, 20.0]);
         add(&mut report, "flood-64k-10", System::Zenoh, rate, &[8.0]);

@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exact_name_selects_only_that_row() {
+    fn benchmark_rows_are_selected_by_exact_name_or_else_by_prefix() {
         let called = |name: &str| ROWS.iter().filter(|row| row.is_called(name)).count();
         assert_eq!((called("lone"), called("lone-2"), called("join-10"), called("nothing")), (5, 1, 1, 0));
     }

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_bytes_pass_through_and_invalid_utf16_fails() {
+    fn line_reader_accepts_invalid_utf8_but_rejects_invalid_utf16() {
         assert_eq!(read(b"\xef\xbba\rb\n\xff\n", 64).unwrap(), [line(b"\xef\xbba\rb"), line(b"\xff")]);
         assert_eq!(read(b"a\rb\nc\rd\n", 2).unwrap(), [line(b"a\rb"), line(b"c\rd")]);
         assert_eq!(read(b"\xff", 64).unwrap(), [line(b"\xff")]);

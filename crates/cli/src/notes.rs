@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn offline_is_not_reported_when_unnamed_member_leaves() {
+    fn going_offline_is_not_reported_if_the_only_neighbor_was_unnamed_and_left() {
         let gone = |reason| MeshEvent::NeighborDown { node: node(1), reason };
         let left = NeighborLoss::Disconnected(DisconnectReason::LeavingMesh);
         let lost = NeighborLoss::Lost(peerchannel::LinkLoss::TimedOut);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn offline_is_reported_if_a_named_member_was_present() {
+    fn going_offline_is_reported_if_a_named_member_was_present() {
         let left = |byte| MeshEvent::NeighborDown {
             node: node(byte),
             reason: NeighborLoss::Disconnected(DisconnectReason::LeavingMesh),
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn ban_and_expulsion_notes_name_the_peer() {
+    fn user_is_shown_which_peer_banned_or_expelled_the_local_node() {
         let mut notes = Notes::default();
         notes.of(&up(2, "bob"));
         let reason = NeighborLoss::Disconnected(DisconnectReason::Banned);
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_credential_is_reported_once_per_address() {
+    fn peer_with_a_different_password_is_reported_once_per_ip_address() {
         let mut notes = Notes::default();
         let event =
             |port, reason| MeshEvent::TurnedAway { node: node(4), address: address(port), reason, others: 0 };

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hang_up_is_detected_without_writing() {
+    async fn closed_output_is_detected_even_if_nothing_is_written() {
         let (lines, _written) = Lines::to(Sink::default(), || true);
         lines.closed().await;
     }

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recipient_status_explains_unreachable_error() {
+    fn error_for_an_unreachable_recipient_is_explained_by_its_member_status() {
         let unreachable = DirectError::Failed(DirectFailureReason::Unreachable);
         let word = |status, suspended| explain(&unreachable, Some((status, suspended))).0;
         assert_eq!(word(MemberStatus::Alive, true), "suspended");

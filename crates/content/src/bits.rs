@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn count_includes_only_pieces_within_bounds() {
+    fn bitmap_counts_each_piece_once_and_ignores_indexes_out_of_range() {
         let mut bits = Bits::none(70);
         assert!(bits.insert(0) && bits.insert(69) && !bits.insert(69) && !bits.insert(70));
         assert_eq!((bits.count(), bits.contains(69), bits.contains(70)), (2, true, false));

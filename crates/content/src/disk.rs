@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn rename_is_undone_if_a_supported_folder_sync_fails() {
+    fn rename_is_undone_if_syncing_the_folder_fails_unless_syncing_is_unsupported() {
         let [eio, einval, enospc, eopnotsupp] = [5, 22, 28, 95];
         for (code, is_stored) in [(eio, false), (enospc, false), (einval, true), (eopnotsupp, true)] {
             let folder = tempfile::tempdir().unwrap();

@@ -328,7 +328,7 @@ mod tests {
     use crate::offer::Offer;
 
     #[tokio::test]
-    async fn backoff_starts_when_a_slow_source_fails() {
+    async fn redial_backoff_is_measured_from_the_time_that_the_source_failed() {
         let join =
             |resolver| Mesh::join("fetch").open().listen(([127, 0, 0, 1], 0).into()).resolver(resolver);
         let source = join("none".to_owned()).await.unwrap();

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offer_names_are_sanitized() {
+    fn names_of_offered_files_are_sanitized() {
         for (name, safe) in [
             ("a.txt", "a.txt"),
             ("../../etc/passwd", "passwd"),
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_names_change_only_if_the_os_requires_it() {
+    fn names_inside_a_folder_are_changed_only_if_the_os_requires_it() {
         for (name, windows) in [
             (".gitignore", ".gitignore"),
             ("-x", "-x"),

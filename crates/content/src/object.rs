@@ -590,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn resume_keeps_only_valid_pieces() {
+    fn resumed_download_reuses_only_the_intact_pieces() {
         let folder = tempfile::tempdir().unwrap();
         let whole = Object::open(&file(folder.path(), 4 * PIECE as usize)).unwrap().0;
         let copy = receive(&whole, folder.path()).unwrap();

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_is_a_problem_only_while_data_is_missing() {
+    fn archive_is_reported_as_damaged_only_while_data_is_missing() {
         let problem = |change: fn(&mut ArchiveDiagnostics)| {
             let mut report = ArchiveDiagnostics::default();
             change(&mut report);

@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn burst_of_losses_is_summarized() {
+    fn journal_lists_three_losses_of_a_burst_and_counts_the_rest() {
         let mut journal = Journal::new(&[]);
         (0..1000).for_each(|number| journal.loss(None, number.to_string()));
         journal.topology(Instant::now(), &topology(1, &[], &[]));

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_report_marks_member_unreachable() {
+    fn member_is_shown_as_unreachable_when_its_last_report_is_stale() {
         let (mut readings, now) = (Readings::default(), Instant::now());
         assert_eq!(readings.state(now), ReportState::Pending);
         readings.record(now, Ok(report(1, 0)));

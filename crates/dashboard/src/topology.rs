@@ -271,14 +271,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn disconnected_groups_are_partitions() {
+    fn each_disconnected_group_of_members_is_counted_as_a_partition() {
         assert_eq!(partitions(&topology(3, &[], &[(0, 2), (1, 2)])), (1, vec![Some(0); 3]));
         let split = topology(5, &[], &[(0, 3), (1, 2)]);
         assert_eq!(partitions(&split), (3, [0, 1, 1, 0, 2].map(Some).to_vec()));
     }
 
     #[test]
-    fn groups_count_as_connected_if_both_link_to_silent_members() {
+    fn two_groups_are_assumed_connected_if_both_have_links_to_non_reporting_members() {
         let bridged = topology(4, &[1, 2], &[(0, 1), (2, 3)]);
         assert_eq!(partitions(&bridged), (1, vec![Some(0), None, None, Some(0)]));
         assert_eq!(topology(3, &[1], &[(0, 1)]).partitions, 2);

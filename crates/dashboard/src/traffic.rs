@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn preview_is_text_only_for_text_payloads() {
+    fn payload_is_previewed_as_text_only_if_it_is_valid_text() {
         assert_eq!(text_of(b"a\r\nb\x1b").unwrap(), "a\nb\\u{1b}");
         assert_eq!(text_of("€".repeat(200).as_bytes()).unwrap(), "€".repeat(170));
         assert_eq!(text_of(b"a\xe2\x82"), None);

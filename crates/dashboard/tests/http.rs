@@ -121,7 +121,7 @@ async fn server_limits_the_number_of_pages_that_receive_updates() {
 }
 
 #[tokio::test]
-async fn demo_button_clicks_reach_the_request_receiver() {
+async fn server_forwards_demo_actions_to_the_application_and_returns_its_reply() {
     let mut dashboard = Dashboard::bind(0).await.unwrap();
     let mut requests = dashboard.demo_controls();
     let server = Server::start(dashboard).await;

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn commits_persist_across_reopen() {
+    fn committed_changes_are_loaded_when_the_store_is_reopened() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("store");
         let (ann, bob) =

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn description_omits_password() {
+    fn description_of_the_database_omits_the_password() {
         let check = |url: &str, place: &str| {
             let store = PostgresStore::new(url).unwrap().password("hunter2");
             assert_eq!(store.place, place);

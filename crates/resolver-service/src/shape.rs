@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn line_shape_chains_unexpired_members_in_registration_order() {
+    fn line_shape_arranges_unexpired_members_in_registration_order() {
         let mut line = Shaped::new(LineShape);
         for node in [3, 1, 4, 2] {
             line.register(node, [192, 0, 2, node]);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn nearness_is_common_prefix_length() {
+    fn nearness_of_two_addresses_is_the_length_of_their_common_prefix() {
         let check = |a: &str, b: &str, bits| {
             assert_eq!(common_prefix_len(a.parse().unwrap(), b.parse().unwrap()), bits);
         };

@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_are_merged_by_node() {
+    async fn addresses_of_one_node_from_several_resolvers_are_merged() {
         let one =
             Arc::new(Scripted { found: vec![node(1, &[1, 2]), Found::at(at(9))], ..Default::default() });
         let two = Arc::new(Scripted {
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn late_result_is_included_in_next_answer() {
+    async fn result_of_a_slow_resolver_is_included_in_the_next_answer() {
         let fast = Arc::new(Scripted { found: vec![node(1, &[1])], ..Default::default() });
         let takes = Duration::from_secs(2);
         let slow = Arc::new(Scripted { found: vec![node(2, &[2])], takes, ..Default::default() });
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn register_returns_shortest_lease() {
+    async fn registering_with_several_resolvers_returns_the_shortest_lease() {
         let permanent = Arc::new(Scripted::default());
         let long = Arc::new(Scripted { lifetime: Some(Duration::from_secs(600)), ..Default::default() });
         let short = Arc::new(Scripted { lifetime: Some(Duration::from_secs(100)), ..Default::default() });

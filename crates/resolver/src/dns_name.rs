@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_round_trips() {
+    fn every_form_of_dns_name_is_printed_as_it_was_parsed() {
         for text in [
             "mesh.example.org",
             "nodes",
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn parse_errors_name_the_cause() {
+    fn error_for_an_invalid_dns_name_states_the_cause() {
         let check = |text: &str, part: &str| {
             let error = text.parse::<DnsName>().unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");

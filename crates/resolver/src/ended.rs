@@ -83,7 +83,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn panic_logs_error_but_cancellation_does_not() {
+    async fn panicked_task_is_logged_as_an_error_but_a_cancelled_one_is_not() {
         let panicked = tokio::spawn(async { panic!("scripted") }).await.unwrap_err();
         let cancelled = {
             let task = tokio::spawn(std::future::pending::<()>());

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn results_are_limited_to_max() {
+    async fn static_resolver_returns_at_most_the_requested_number_of_nodes() {
         let resolver = resolver(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
         assert_eq!(resolver.resolve(MESH, 2).await.unwrap().len(), 2);
         assert_eq!(resolver.resolve(MESH, 0).await.unwrap(), []);

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn parse_errors_name_the_cause() {
+    fn error_for_an_invalid_host_or_port_states_the_cause() {
         let check = |text: &str, part: &str| {
             let error = text.parse::<HostPort>().unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn resolve_returns_ticket_nodes() {
+    fn ticket_resolver_returns_the_nodes_listed_in_the_ticket() {
         let found = resolver().nodes(5, 999).unwrap();
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].node, Some(NodeId::from_bytes([3; 32])));

@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_registration_is_retried_immediately_only_once() {
+    fn registrar_redoes_a_lost_registration_at_once_but_backs_off_if_that_fails() {
         let (mut registrar, _) = registered();
         let now = registrar.poll_timeout().unwrap();
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Refresh));
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn address_change_updates_immediately() {
+    fn registrar_sends_an_update_as_soon_as_its_addresses_change() {
         let (mut registrar, now) = registered();
         registrar.set_addresses(now, vec![at(1)]);
         assert_eq!(registrar.poll(now), None, "nothing changed");
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_update_is_retried_as_update() {
+    fn registrar_retries_a_failed_update_without_registering_again() {
         let (mut registrar, now) = registered();
         registrar.set_addresses(now, vec![at(2)]);
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Update));
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn registrar_idles_until_it_has_addresses() {
+    fn registrar_schedules_nothing_while_it_has_no_addresses() {
         let (mut registrar, now) = registered();
         registrar.set_addresses(now, vec![]);
         assert_eq!(registrar.poll_timeout(), None);
@@ -400,14 +400,14 @@ mod tests {
     }
 
     #[test]
-    fn waking_up_refreshes_at_once() {
+    fn registrar_refreshes_its_lease_immediately_when_it_is_woken() {
         let (mut registrar, now) = registered();
         registrar.wake(now);
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Refresh));
     }
 
     #[test]
-    fn quota_error_uses_maximum_backoff() {
+    fn registrar_uses_the_maximum_backoff_after_a_quota_error() {
         let (mut registrar, now) = start();
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Register));
         registrar.completed(now, &Err(ResolverError::Quota { what: "it".into(), reason: "full".into() }));

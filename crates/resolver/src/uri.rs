@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_round_trips() {
+    fn every_form_of_resolver_uri_is_printed_as_it_was_parsed() {
         let key = "ab".repeat(32);
         let forms = [
             "lan".to_owned(),
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn node_key_applies_to_following_addresses() {
+    fn directory_key_in_a_uri_applies_to_the_addresses_that_follow_it() {
         let (one, two) = ("11".repeat(32), "22".repeat(32));
         let uri = parse_resolver_uri(&format!("service:a:1,{one}@b:2,c:3,{two}@d:4")).unwrap();
         let ResolverUri::Service(addresses) = uri else { panic!("{uri:?}") };

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_own_connection_ids_validate() {
+    fn generator_accepts_only_connection_ids_made_with_its_own_key() {
         let (mut ours, mut theirs) = (ConnectionIds::new([1; 32]), ConnectionIds::new([2; 32]));
         // A foreign id passes by chance once in 65,536, so hardly any of a hundred should.
         let known = (0..100).filter(|_| ours.validate(&theirs.generate_cid()).is_ok()).count();

@@ -349,7 +349,7 @@ mod tests {
     const STOP: Duration = Duration::from_secs(5);
 
     #[test]
-    fn connection_waits_for_socket_drain_after_suspend() {
+    fn connections_are_paused_after_a_suspend_until_the_socket_is_drained() {
         let mut tasks = Tasks::new(None);
         assert!(!tasks.reads() && tasks.passes());
         assert!(!tasks.after(STOP).passes());
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn first_socket_read_after_suspend_pauses_connections() {
+    fn connections_are_paused_even_if_the_socket_reader_runs_first_after_a_suspend() {
         let mut tasks = Tasks::new(None);
         assert!(tasks.after(STOP).reads());
         assert!(!tasks.passes());

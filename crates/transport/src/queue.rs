@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn drain_is_reported_once_when_queue_falls_below_a_quarter() {
+    async fn full_queue_reports_once_that_it_has_drained_below_a_quarter() {
         let queue = queue(100_000);
         assert_eq!(queue.push(frame(49_000)), Ok(QueueLevel::Low));
         assert_eq!(queue.push(frame(30_000)), Ok(QueueLevel::High));
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn batch_is_bounded_and_ordered() {
+    async fn queue_yields_its_frames_in_order_in_batches_of_bounded_size() {
         let queue = queue(1 << 20);
         for length in [40_000, 20_000, 20_000, 2] {
             queue.push(frame(length)).unwrap();
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn finishing_queue_drains_and_rejects_pushes() {
+    async fn finished_queue_yields_its_remaining_frames_but_rejects_new_ones() {
         let queue = queue(1000);
         queue.push(frame(10)).unwrap();
         queue.finish();
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn data_lane_rejects_push_before_establish() {
+    fn data_lane_rejects_frames_until_the_link_is_established() {
         let queue = LaneQueue::new(Lane::Bulk, 1 << 20);
         assert_eq!(queue.push(frame(10)), Err(PushError::NotEstablished));
         assert_eq!(queue.room(), 0);

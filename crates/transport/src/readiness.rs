@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pending_source_is_repolled_only_after_wake() {
+    fn pending_source_is_polled_again_only_after_its_waker_is_called() {
         let (readiness, context) = (Readiness::new(), Context::from_waker(Waker::noop()));
         let mut kept = None;
         let pending = readiness.poll(&context, |context| {

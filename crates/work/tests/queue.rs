@@ -106,7 +106,7 @@ async fn tasks_are_shared_by_all_workers_and_each_is_done_once() {
 /// A partition isolates a worker while it runs a task. That worker continues, and a second worker reruns the
 /// task. The submitter receives only one result.
 #[tokio::test(start_paused = true)]
-async fn task_rerun_during_a_partition_yields_only_one_result() {
+async fn submitter_gets_one_result_when_a_partition_makes_a_task_run_twice() {
     let mut world = World::new();
     let (_ann, queue) = world.join().await;
     let workers = [world.worker("bob").await, world.worker("cy").await];

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entry_is_cached_only_when_complete() {
+    fn cache_entry_is_reused_only_if_it_was_written_completely() {
         let cache = tempfile::tempdir().unwrap();
         let release = Release::new(&PINS[0], cache.path());
         let write = |folder: &Path| fs::write(folder.join("file"), "").map_err(at(folder));

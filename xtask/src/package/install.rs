@@ -124,14 +124,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_dependencies_of_the_command_are_patched() {
+    fn only_crates_that_the_cli_depends_on_are_patched() {
         let packages = [CLI, "a", "a-b"].map(|name| Packed { name, version: "0.1.0" });
         let lock = "name = \"peerchannel-cli\"\nname = \"a-b\"\n";
         assert_eq!(patches(&packages, lock), "\n[patch.crates-io]\na-b = { path = \"../a-b-0.1.0\" }\n");
     }
 
     #[test]
-    fn only_the_dev_profile_is_copied() {
+    fn only_the_dev_profile_is_copied_from_the_manifest() {
         let manifest = "[profile.dev]\na = 1\n[profile.release]\nb = 2\n[profile.dev.package.c]\nd = 3";
         assert_eq!(dev_profile(manifest), "[profile.dev]\na = 1\n[profile.dev.package.c]\nd = 3\n");
     }

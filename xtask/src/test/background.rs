@@ -51,7 +51,7 @@ mod tests {
     use crate::process::cargo;
 
     #[test]
-    fn output_and_failure_are_reported() {
+    fn background_command_returns_its_output_and_whether_it_failed() {
         let folder = tempfile::tempdir().unwrap();
         let run =
             |argument| Background::start(cargo(&[argument]), &folder.path().join("log")).unwrap().finish();

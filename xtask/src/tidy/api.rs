@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn docs_must_state_units_limit_sources_defaults_and_cancel_safety() {
+    fn public_docs_must_state_units_defaults_cancel_safety_and_the_sources_of_limits() {
         let cases: [(&str, &[&str]); 12] = [
             ("/// Most.\npub const MAX: usize = 3;", &["unit", "source"]),
             ("/// Most links: a guess.\npub const MAX: usize = 3;", &[]),
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn private_and_hidden_items_are_exempt() {
+    fn private_and_hidden_items_are_exempt_from_the_doc_rules() {
         let cases = [
             "/// Most.\nconst MAX: usize = 3;",
             "/// Most.\npub(crate) const MAX: usize = 3;",

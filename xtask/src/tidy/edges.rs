@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn allowed_dependency_passes() {
+    fn allowed_dependency_is_not_reported() {
         assert_eq!(advice("peerchannel-mesh", "peerchannel-wire", None), "");
         assert_eq!(advice("peerchannel-resolver-service", "peerchannel-resolver", Some("dev")), "");
         assert_eq!(advice("peerchannel-mesh", "bytes", None), "");
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn unlisted_crate_is_reported() {
+    fn crate_missing_from_the_dependency_table_is_reported() {
         assert!(advice("peerchannel-new", "bytes", None).contains("add the crate to the table"));
     }
 }

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn finding_names_the_line_and_both_modules() {
+    fn layer_violation_is_reported_with_its_line_and_both_modules() {
         let found = findings(LIB, &[("links/mod.rs", "use crate::{\n    config,\n    overlay,\n};")]);
         let expected = "src/links/mod.rs:3: layer order: `links` must not refer to `overlay`";
         assert!(found[0].to_string().starts_with(expected), "{found:?}");
@@ -402,14 +402,14 @@ mod tests {
     }
 
     #[test]
-    fn comments_doc_links_and_strings_are_exempt() {
+    fn layer_check_ignores_comments_doc_links_and_strings() {
         let code =
             "//! [`Node`](crate::Node)\n/// [`crate::overlay`]\nconst A: &str = \"crate::node\"; // Node";
         check("links/mod.rs", code, &[]);
     }
 
     #[test]
-    fn table_must_list_exactly_the_declared_modules() {
+    fn layer_table_must_list_exactly_the_declared_modules() {
         let texts = |lib: &str| findings(lib, &[]).iter().map(Finding::to_string).collect::<Vec<_>>();
         for module in ["mod store;", "pub mod store {}"] {
             let expected = format!("src/lib.rs:6: layer table: add `store` to the table in {TABLE}");
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn inline_module_of_the_root_is_checked() {
+    fn layer_order_also_applies_to_inline_modules_of_the_crate_root() {
         let lib = LIB.replace("mod config;", "mod config { use crate::links::Link; }");
         assert_eq!(findings(&lib, &[])[0].rule, "layer order");
     }

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_links_pass() {
+    fn valid_markdown_links_are_not_reported() {
         assert_eq!(findings("docs/a.md", "[p](protocol.md#4-x) [r](../README.md) [d](./decisions/)"), "");
         assert_eq!(findings("README.md", "[p](docs/protocol.md), [w](https://example.org/x)"), "");
         assert_eq!(findings("a.md", "# One (two)\n[o](#one-two)"), "");

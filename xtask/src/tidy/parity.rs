@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_needs_a_verdict_and_a_test() {
+    fn every_row_of_the_parity_table_needs_a_verdict_and_a_test() {
         let row = |id: String| format!("| {id} | a thing | same | `x` | `it_works` |\n");
         let all: String = TABLES
             .iter()
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_whose_tests_were_all_skipped_are_named() {
+    fn parity_row_is_listed_if_all_of_its_tests_were_skipped() {
         let row = |number, tests| format!("| {number} | a thing | same | `x` | {tests} |\n");
         let text = row(1, "`one`") + &row(2, "`one`, `other`") + &row(3, "`other`") + &row(4, "–");
         let parity = Source { name: "docs/parity.md".into(), text };

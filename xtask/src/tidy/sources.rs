@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn clean_file_passes() {
+    fn source_file_that_follows_the_rules_is_not_reported() {
         assert_eq!(findings("crates/mesh/src/a.rs", "//! A.\n\nfn f() {}\n"), "");
     }
 

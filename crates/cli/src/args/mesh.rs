@@ -370,7 +370,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credential_overrides_one_from_a_lower_precedence_source() {
+    fn credential_is_taken_from_the_source_with_higher_precedence() {
         let upper = MeshOptions { open: true, ..MeshOptions::default() };
         let lower =
             MeshOptions { password_env: Some("V".into()), echo: Some(true), ..MeshOptions::default() };

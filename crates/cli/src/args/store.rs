@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keep_rule_parses_pattern_and_limits() {
+    fn keep_option_is_parsed_into_a_pattern_and_limits() {
         let check = |text: &str, pattern: &str, limits| {
             let keep: Keep = text.parse().unwrap();
             assert_eq!((keep.pattern.as_str(), keep.limits), (pattern, limits));

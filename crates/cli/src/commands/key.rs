@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_match_proquint_test_vectors() {
+    fn word_encoding_matches_the_proquint_test_vectors() {
         // The proquint paper encodes 127.0.0.1 as lusab-babad.
         assert_eq!(word(0x7f00), "lusab");
         assert_eq!(word(0x0001), "babad");

@@ -19,7 +19,7 @@ use super::{directory_uri, file_content, seed, succeed};
 use crate::common::{ONLINE, Proc};
 
 #[test]
-fn identities_keep_their_node_ids() {
+fn old_identity_files_yield_the_same_node_ids() {
     let fixtures = Fixtures::copy("0.1.0");
     for (file, member) in [("ann.key", ANN), ("bob.key", BOB), ("cy.key", CY)] {
         assert_eq!(fixtures.run(&format!("key show {file}")).trim(), member.id);
@@ -60,7 +60,7 @@ fn saved_anchors_reconnect_a_node_to_every_former_neighbor() {
 }
 
 #[test]
-fn tickets_keep_their_content_signatures_and_grants() {
+fn old_tickets_are_parsed_with_valid_signatures_and_grants() {
     let fixtures = Fixtures::copy("0.1.0");
     let admission = password_admission();
     for (file, members, expires_ms, uses) in [

@@ -17,7 +17,7 @@ use crate::common::{ONLINE, Proc};
 const SENSORS: usize = 1025;
 
 #[test]
-fn archive_serves_every_message() {
+fn archive_serves_every_message_from_an_old_store() {
     let archive = Archive::start();
     assert_eq!(archive.read("--channel orders --history 9 --count 4"), "ann: 1\nann: 2\nann: 3\nann: 4\n");
     assert_eq!(
@@ -79,7 +79,7 @@ fn version_2_cursor_keeps_its_positions() {
 const AFTER_SENSORS_CURSOR: [&str; 2] = ["[sensors/7] ann: again", "[sensors/new] ann: first"];
 
 #[test]
-fn cursor_files_resume_from_the_archive() {
+fn subscriber_resumes_reading_an_archive_from_old_cursor_files() {
     let archive = Archive::start();
     let sensors = archive.read("--match sensors/# --cursor sensors.cursor --count 2");
     assert_eq!(sorted_lines(&sensors), AFTER_SENSORS_CURSOR);

@@ -76,7 +76,7 @@ fn channel_name_is_validated_before_join() {
 }
 
 #[test]
-fn credential_errors_name_a_remedy() {
+fn error_for_a_missing_or_unusable_credential_explains_the_problem() {
     let place = Place::new();
     check(
         &["m"],

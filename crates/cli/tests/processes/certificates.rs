@@ -251,7 +251,7 @@ fn concurrently_issued_certificates_are_revocable() {
 }
 
 #[test]
-fn revoke_keeps_earlier_revocations_after_the_register_is_restored() {
+fn revocations_survive_restoring_an_older_list_of_issued_certificates() {
     let place = Place::new();
     let ca = path(&place, "ca");
     cert(&["ca", &ca]);

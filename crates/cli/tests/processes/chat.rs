@@ -54,7 +54,7 @@ fn send_command_in_chat_offers_a_file_and_reports_progress() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn full_screen_shows_history_and_restores_terminal() {
+fn full_screen_chat_shows_earlier_messages_and_restores_the_terminal_on_exit() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     // A message published without neighbors is held for the first one, and would not count as history.

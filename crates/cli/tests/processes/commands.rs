@@ -75,7 +75,7 @@ fn publisher_reports_number_of_members_reached() {
 }
 
 #[test]
-fn publish_lists_undelivered_messages() {
+fn publish_command_reports_each_message_that_was_not_delivered() {
     let place = Place::open();
     let alone = at(&place, "127.0.0.1:9", &["publish", "m", "--channel", "c", "--timeout", "2s"]);
     let ran = run(alone, "one\ntwo\n", ONLINE);
@@ -98,7 +98,7 @@ fn publish_lists_undelivered_messages() {
 }
 
 #[test]
-fn subscribe_prints_until_count_or_timeout() {
+fn subscribe_command_prints_messages_until_its_count_or_timeout_is_reached() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -171,7 +171,7 @@ fn command_exits_with_1_if_terminated_before_count_is_reached() {
 }
 
 #[test]
-fn members_status_and_invite_query_a_running_mesh() {
+fn members_status_and_invite_commands_succeed_against_a_running_mesh() {
     let place = Place::new();
     let ann = place.node("ann", &[]);
     let address = ann.addr();

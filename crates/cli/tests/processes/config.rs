@@ -24,7 +24,7 @@ fn line_of(shown: &str, key: &str) -> String {
 }
 
 #[test]
-fn precedence_is_flag_then_env_then_file_for_every_key_type() {
+fn flags_override_env_and_env_overrides_the_file_for_every_type_of_setting() {
     const FILE: &str = "name = 'file'\nresolver = ['dht']\n[tuning]\nmax_message = 1000\nslow_after = '5s'";
     const VARIABLES: &[(&str, &str)] = &[
         ("PEERCHANNEL_NAME", "variable"),
@@ -56,7 +56,7 @@ fn precedence_is_flag_then_env_then_file_for_every_key_type() {
 
 /// Uncommenting any line of the default file sets the value that the line shows.
 #[test]
-fn every_line_of_the_default_file_can_be_set() {
+fn every_setting_in_the_default_config_file_can_be_uncommented() {
     let printed = run(peerchannel(["config", "default"]), "", AT_ONCE).stdout;
     shown(&printed, &[], &[]);
     let (options, tuning) = printed.split_once("\n[tuning]\n").unwrap();

@@ -63,7 +63,7 @@ fn loss_is_reported_on_stderr_and_in_the_exit_status() {
 }
 
 #[test]
-fn lossless_node_flushes_backlog_before_leaving() {
+fn lossless_node_prints_all_queued_messages_before_leaving() {
     let mut hub = Proc::start("hub", command("node", "none", &[]));
     hub.send(&serde_json::json!({ "cmd": "subscribe", "channel": "other" }));
     let at = format!("static:{}", hub.addr());

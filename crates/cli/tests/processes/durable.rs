@@ -72,7 +72,7 @@ fn archive_serves_stored_messages_after_kill_and_restart() {
 }
 
 #[test]
-fn outbox_survives_kill_and_is_sent_once() {
+fn outbox_messages_survive_a_killed_publisher_and_are_delivered_once() {
     let place = Place::open();
     let kept =
         succeeds(ran(&place, NO_SEED, "publish m --channel c --store outbox --timeout 100ms", "1\n2\n"));
@@ -95,7 +95,7 @@ fn outbox_survives_kill_and_is_sent_once() {
 }
 
 #[test]
-fn store_and_pattern_errors_are_explained() {
+fn error_for_an_unusable_store_or_channel_pattern_states_the_cause() {
     let place = Place::open();
     let (_archive, at) = archive(&place, NO_SEED, "busy");
     let check = |arguments, code, text| ran(&place, &at, arguments, "x\n").expect(code, &[text]);

@@ -149,7 +149,7 @@ fn wait_rejoined(five: &Five, id: &str, marks: &[usize], name: &str) {
 
 #[cfg(unix)]
 #[test]
-fn sigterm_under_load_leaves_within_two_seconds() {
+fn busy_publisher_leaves_the_mesh_within_two_seconds_of_sigterm() {
     use std::io::Write as _;
 
     const LEAVE_LIMIT: Duration = Duration::from_secs(2);

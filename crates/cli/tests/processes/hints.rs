@@ -21,7 +21,7 @@ fn error_for_invalid_neighbor_limits_suggests_working_flags() {
 }
 
 #[test]
-fn join_errors_name_their_flag() {
+fn error_for_an_invalid_join_option_begins_with_the_name_of_the_flag() {
     let place = Place::open();
     let file = place.secret("text", "text").display().to_string();
     for (flag, value) in [

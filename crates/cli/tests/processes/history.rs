@@ -37,7 +37,7 @@ fn messages(node: &Proc, mark: usize, count: usize) -> Vec<(String, bool)> {
 }
 
 #[test]
-fn subscribe_history_replays_last_messages() {
+fn subscriber_that_requests_history_receives_the_last_messages() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -159,7 +159,7 @@ fn cursor_is_saved_when_no_history_is_requested() {
 }
 
 #[test]
-fn subscribe_latest_replays_one_value_per_key() {
+fn subscriber_that_requests_latest_values_receives_one_per_key() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -198,7 +198,7 @@ mod full {
     use super::*;
 
     #[test]
-    fn history_larger_than_default_queue_is_complete() {
+    fn subscriber_receives_all_history_even_if_it_exceeds_the_default_queue_size() {
         let place = Place::open();
         let mut ann = place.node("ann", &[]);
         let address = ann.addr();

@@ -18,10 +18,10 @@ const FOUND: Duration = Duration::from_secs(10);
 const SENT: Duration = Duration::from_secs(10);
 
 #[test]
-fn lan_join_needs_only_name_and_password() {
+fn node_joins_on_a_lan_with_only_the_mesh_name_and_password() {
     let cable = match Cable::new() {
         Ok(cable) => cable,
-        Err(why) => return skip("lan_join_needs_only_name_and_password", &why),
+        Err(why) => return skip("node_joins_on_a_lan_with_only_the_mesh_name_and_password", &why),
     };
     let place = Place::new();
     let mut ann = cable.node(0, "ann", &place, &[]);

@@ -23,7 +23,7 @@ fn payload(author: &str, number: usize) -> String {
 }
 
 #[test]
-fn five_publishers_deliver_once_and_in_order() {
+fn messages_of_five_publishers_are_delivered_once_and_in_order() {
     let place = Place::open();
     let mut nodes: Vec<Proc> = Vec::new();
     let mut addresses: Vec<String> = Vec::new();

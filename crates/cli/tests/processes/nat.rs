@@ -189,7 +189,7 @@ fn doctor_reports_nat_type_and_small_path_mtu() {
 }
 
 #[test]
-fn missing_relay_is_reported_by_doctor_and_transfers() {
+fn doctor_and_file_commands_report_peers_that_are_unreachable_without_a_relay() {
     let Some(mut lab) = lab() else { return };
     let public = lab.public().unwrap();
     let (directory, uri) = service(&public, "--no-relay --report 100ms");

@@ -56,7 +56,7 @@ fn node_reports_only_the_subscribed_channels() {
 }
 
 #[test]
-fn filter_drops_matching_messages_without_gap() {
+fn messages_dropped_by_the_local_filter_are_not_reported_as_a_gap() {
     let place = Place::open();
     let (mut ann, mut bob) = pair(&place);
     bob.send(&json!({ "cmd": "filter", "channel": "c", "verdict": "remote", "contains": "secret" }));
@@ -158,7 +158,7 @@ fn direct_message_is_acked_and_reaches_only_recipient() {
 }
 
 #[test]
-fn buffered_messages_are_sent_on_first_link_and_on_leave() {
+fn node_sends_buffered_messages_when_it_gets_a_neighbor_and_before_it_leaves() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     for number in 0..10 {

@@ -54,7 +54,7 @@ fn wait_metric(address: &str, line: &str) -> String {
 }
 
 #[test]
-fn idle_node_updates_store_metrics() {
+fn node_without_neighbors_updates_its_store_metrics() {
     let (place, folder) = (Place::new(), tempfile::tempdir().unwrap());
     let mut ann = place.node_with(
         "ann",
@@ -190,7 +190,7 @@ fn log_events_use_documented_names() {
 
 #[cfg(unix)]
 #[test]
-fn status_watch_repeats_until_sigterm() {
+fn status_command_in_watch_mode_prints_repeatedly_until_sigterm() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let mut command = peerchannel(["status", "m", "--json", "--watch=100ms", "--listen=127.0.0.1:0"]);

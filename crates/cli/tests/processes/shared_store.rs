@@ -135,8 +135,8 @@ impl Load {
 }
 
 #[test]
-fn shared_database_survives_directory_failover() {
-    let test = "shared_database_survives_directory_failover";
+fn registrations_in_a_shared_database_survive_directory_failover() {
+    let test = "registrations_in_a_shared_database_survive_directory_failover";
     let postgres = match Postgres::start() {
         Ok(postgres) => postgres,
         Err(why) => return skip(test, &why),

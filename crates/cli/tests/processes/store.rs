@@ -137,7 +137,7 @@ mod full_disk {
     }
 
     #[test]
-    fn archive_starts_and_evicts_without_free_space() {
+    fn archive_can_start_and_evict_messages_on_a_full_disk() {
         let steps = r#"
             start --store disk/s
             for run in 1 2 3 4 5 6 7 8; do
@@ -151,7 +151,8 @@ mod full_disk {
             "$PC" store verify disk/s
             "$PC" store info disk/s | grep 'none known'
         "#;
-        script("archive_starts_and_evicts_without_free_space", steps).inspect(|ran| ran.expect(0, &[]));
+        script("archive_can_start_and_evict_messages_on_a_full_disk", steps)
+            .inspect(|ran| ran.expect(0, &[]));
     }
 
     #[test]

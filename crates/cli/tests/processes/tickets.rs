@@ -26,7 +26,7 @@ fn guest(place: &Place, name: &str, ticket: &str) -> Proc {
 }
 
 #[test]
-fn ticket_admits_until_revoked() {
+fn ticket_admits_new_members_until_it_is_revoked() {
     let place = Place::new();
     let mut ann = place.node("ann", &[]);
     let at = ann.addr();
@@ -75,7 +75,7 @@ fn inviting(place: &Place, at: &str, uses: &str, file: &str) -> (Proc, String) {
 }
 
 #[test]
-fn inviter_fails_when_another_member_revokes_ticket() {
+fn invite_command_fails_when_another_member_revokes_its_ticket() {
     let place = Place::new();
     let ann = place.node("ann", &[]);
     let file = place.path("two.ticket").display().to_string();

@@ -75,7 +75,7 @@ fn named<'a>(topology: &'a Topology, name: &str) -> Option<&'a Member> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn links_and_channels_report_traffic_rates() {
+async fn monitor_reports_the_traffic_rates_of_links_and_channels() {
     let mut world = World::new().await;
     let [ann, bob] = world.members(["ann", "bob"]).await;
     let (channel, _inbox) = (ann.channel("c"), bob.channel("c").subscribe());
@@ -200,7 +200,7 @@ async fn busy_channels_do_not_push_a_quiet_one_out_of_the_message_sample() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_waits_for_late_joiner() {
+async fn topology_snapshot_includes_a_member_that_joins_while_it_is_taken() {
     let mut world = World::new().await;
     let _ann = world.members(["ann"]).await;
     let late = world.join("late");

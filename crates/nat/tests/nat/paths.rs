@@ -46,7 +46,7 @@ async fn stream_is_lossless_across_path_switches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_connection_falls_back_to_relay_before_timeout() {
+async fn connection_without_traffic_falls_back_to_the_relay_if_its_direct_path_is_blocked() {
     for blocked_after in 0..6 {
         let world = World::new(RelayLimits::default());
         world.block_direct_paths(false);

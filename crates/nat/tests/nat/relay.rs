@@ -63,7 +63,7 @@ async fn total_rate_limit_is_enforced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn disconnect_closes_only_the_selected_client() {
+async fn relay_disconnects_only_the_selected_client() {
     let world = World::new(RelayLimits::default());
     let (ann, bob) = (world.client(1).await, world.client(2).await);
     world.relay.disconnect(|client| client == ann.id);

@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn only_libpq_rules_fall_back_to_the_certificate_common_name() {
+    fn host_is_matched_against_the_common_name_only_under_libpq_rules() {
         let check = |root: &CertificateParams, rules, leaf: CertificateParams, host: &str| {
             let (root_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
             let leaf = leaf.signed_by(&key, &Issuer::from_params(root, &root_key)).unwrap();

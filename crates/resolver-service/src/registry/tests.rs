@@ -78,7 +78,7 @@ impl Directory {
 }
 
 #[test]
-fn registration_resolves_until_expiry() {
+fn registered_node_is_found_until_its_lease_expires() {
     let mut directory = Directory::new(RegistryConfig::default());
     directory.register(mesh(1), node(1)).unwrap();
     assert_eq!(directory.resolve(mesh(1), node(2), 5), [node(1)]);
@@ -138,7 +138,7 @@ fn update_replaces_addresses_under_the_same_registration_id() {
 }
 
 #[test]
-fn unregister_is_committed_and_idempotent() {
+fn unregistering_twice_succeeds_but_changes_the_store_only_once() {
     let mut directory = Directory::new(RegistryConfig::default());
     let registration = directory.register(mesh(1), node(1)).unwrap();
     let unregister = ResolverRequest::Unregister { mesh: mesh(1), registration };
@@ -176,7 +176,7 @@ fn quotas_refuse_new_registrations_but_allow_replacements() {
 }
 
 #[test]
-fn resolve_samples_distinct_unexpired_nodes() {
+fn registry_returns_a_random_sample_of_distinct_unexpired_nodes() {
     let mut directory = Directory::new(RegistryConfig::default());
     for n in 0..50 {
         directory.register(mesh(1), node(n)).unwrap();
@@ -199,7 +199,7 @@ fn resolve_samples_distinct_unexpired_nodes() {
 }
 
 #[test]
-fn restored_registrations_get_a_whole_lifetime() {
+fn registration_restored_from_the_store_gets_a_full_lease() {
     let mut directory = Directory::new(RegistryConfig { mesh_registrations_max: 1, ..Default::default() });
     let registration = RegistrationId::from_bytes([5; 16]);
     let stored =

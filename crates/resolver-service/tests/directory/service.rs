@@ -323,7 +323,7 @@ async fn directory_with_wrong_key_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dead_address_is_skipped() {
+async fn client_skips_unreachable_addresses_of_a_directory() {
     let server = serve(config(), MemoryStore).await;
     // A bound socket that never answers.
     let dead = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -519,7 +519,7 @@ async fn many_registrations_share_a_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn directory_with_shaper_forbids_referrals() {
+async fn directory_that_shapes_the_topology_forbids_its_clients_to_share_referrals() {
     let mut config = config();
     config.registry.shaper = Some(Arc::new(RandomShape));
     let server = serve(config, MemoryStore).await;
@@ -567,7 +567,7 @@ async fn failed_commit_is_not_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unregister_after_cancelled_register_removes_entry() {
+async fn client_can_remove_a_registration_whose_register_call_was_cancelled() {
     let server = serve(config(), Flaky { takes: Duration::from_millis(300), failures: 0 }).await;
     let ann = client(1, &uri_of(&server));
     tokio::select! {

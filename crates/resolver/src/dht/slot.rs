@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn search_tolerates_hours_of_clock_skew() {
+    fn dht_entry_is_found_despite_eleven_hours_of_clock_skew() {
         let (root, node) = (open_root(), NodeId::from_bytes([9; 32]));
         let check = |search_s: u64, write_s: u64, finds: bool| {
             let written = slot_of(&root, &node, write_s, 0).key();
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_old_or_changed_entry_needs_rewrite() {
+    fn dht_entry_must_be_rewritten_if_it_is_missing_old_or_changed() {
         let me = entry(1, 0);
         assert_eq!(presence(&[entry(2, 5)], &me), Presence::Missing);
         assert_eq!(presence(&[entry(2, 5), entry(1, REWRITE_MIN - 1)], &me), Presence::Current);

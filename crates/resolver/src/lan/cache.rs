@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn announcing_again_does_not_postpone_eviction() {
+    fn full_cache_evicts_its_oldest_entry_even_if_it_was_announced_again() {
         let mut cache = Cache::default();
         cache.insert("first", tag(2), at(1));
         cache.insert("second", tag(2), at(2));

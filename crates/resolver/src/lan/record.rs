@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn instance_name_and_tag_hide_node_and_mesh_key() {
+    fn mdns_instance_name_and_mesh_tag_do_not_reveal_the_node_id_or_mesh_key() {
         let service = service_of(&registration(&["192.0.2.7:4000"])).unwrap();
         assert!(!service.get_fullname().contains("0202"), "{}", service.get_fullname());
         let key = data_encoding::HEXLOWER.encode(&[1; 32]);
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn extra_addresses_are_truncated_to_one_txt_string() {
+    fn announcement_omits_addresses_that_do_not_fit_in_one_txt_string() {
         let addresses: Vec<String> = (1..=16).map(|i| format!("[2001:db8:1:2:3:4:5:{i:x}]:{i}")).collect();
         let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
         let service = service_of(&registration(&addresses)).unwrap().as_resolved_service();

@@ -95,7 +95,7 @@ async fn password_mesh_is_found_only_with_its_secret() {
 }
 
 #[tokio::test]
-async fn unreachable_dht_fails_within_seconds() {
+async fn resolving_fails_within_seconds_if_the_dht_is_unreachable() {
     let port = crate::port::ReservedPort::new();
     let closed = port.address();
     let resolver = DhtResolver::new([closed.into()]);

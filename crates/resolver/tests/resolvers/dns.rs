@@ -151,7 +151,7 @@ async fn invalid_records_are_skipped_and_results_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_server_or_closed_port_fails_within_seconds() {
+async fn resolving_fails_within_seconds_if_the_name_server_is_silent_or_its_port_closed() {
     let (server, port) = (DnsServer::start(), crate::port::ReservedPort::new());
     server.set_silent(true);
     let closed = DnsResolver::new(format!("mesh.test@{}", port.address()).parse().unwrap());

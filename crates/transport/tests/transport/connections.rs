@@ -37,7 +37,7 @@ async fn exporter_gives_both_ends_the_same_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unexpected_node_id_fails_with_wrong_node() {
+async fn dialing_fails_if_the_peer_has_an_unexpected_node_id() {
     let pair = pair().await;
     let expected = Identity::generate().node_id();
     let address = pair.b.local_address();
@@ -121,7 +121,7 @@ async fn close_reason_reaches_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn endpoint_close_notifies_peers_and_ends_accept() {
+async fn closing_an_endpoint_notifies_its_peers_and_ends_a_pending_accept_call() {
     let pair = pair().await;
     let accepting = tokio::spawn({
         let b = pair.b.clone();
@@ -137,7 +137,7 @@ async fn endpoint_close_notifies_peers_and_ends_accept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn endpoint_close_frees_port_despite_cancelled_dial() {
+async fn closing_an_endpoint_frees_its_port_even_after_a_cancelled_dial() {
     // With this timeout, a close that waited for the dial would hang.
     let mut patient = config();
     patient.handshake_timeout = Duration::from_secs(3600);

@@ -113,7 +113,7 @@ async fn duplicate_lane_stream_is_a_violation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_writer_detects_that_the_peer_stopped_reading() {
+async fn link_with_nothing_to_send_detects_that_the_peer_stopped_reading() {
     let mut raw = raw().await;
     raw.control_in.stop(VarInt::from_u64(CloseReason::TooSlow.code()).unwrap()).unwrap();
     let lost = within("over", raw.link.over()).await;
@@ -154,7 +154,7 @@ async fn incomplete_lane_header_times_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disconnect_waits_for_data_lanes_until_timeout() {
+async fn disconnect_frame_is_delivered_even_if_the_peer_leaves_a_data_lane_open() {
     let mut raw = raw().await;
     let mut stream = raw.lane(DataLane::Interactive).await;
     stream.write_all(&framed(b"data")).await.unwrap();
@@ -166,7 +166,7 @@ async fn disconnect_waits_for_data_lanes_until_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limited_number_of_lanes_may_wait_for_a_pending_link() {
+async fn number_of_lanes_waiting_for_an_unestablished_link_is_limited() {
     let raw = raw().await;
     // A control stream that may still become a link.
     let (mut control, _in) = raw.quic.open_bi().await.unwrap();

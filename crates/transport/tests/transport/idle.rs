@@ -51,7 +51,7 @@ impl Idle {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_peers_send_one_packet_per_keep_alive() {
+async fn peers_without_traffic_send_one_packet_per_keep_alive_interval() {
     for rtt in [2, 40, 100, 200] {
         let idle = Idle::new(Duration::from_millis(rtt), Conditions::default()).await;
         for sent in idle.five_minutes().await {

@@ -112,7 +112,7 @@ async fn sender_is_notified_once_after_a_full_queue_drains() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_reader_blocks_neither_control_nor_other_links() {
+async fn slow_reader_blocks_neither_the_control_lane_nor_other_links() {
     let pair = pair().await;
     let ((slow, _own), (_other, mut reader)) = link(&pair.at_a, &pair.at_b).await;
     let ((brisk, _own2), (_other2, mut brisk_reader)) = link(&pair.at_a, &pair.at_b).await;
@@ -183,7 +183,7 @@ async fn disconnect_arrives_after_all_pushed_frames() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn finish_completes_after_handles_are_dropped() {
+async fn finishing_a_link_delivers_its_frames_even_after_its_handles_are_dropped() {
     let pair = pair().await;
     let ((link, own), (_other, mut reader)) = link(&pair.at_a, &pair.at_b).await;
     for index in 0..100 {
@@ -208,7 +208,7 @@ async fn finish_completes_after_handles_are_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn simultaneous_finish_closes_cleanly() {
+async fn link_closes_cleanly_if_both_ends_finish_it_simultaneously() {
     let pair = pair().await;
     let ((a, mut at_a), (b, mut at_b)) = link(&pair.at_a, &pair.at_b).await;
     a.push(Lane::Interactive, frame(b"from a")).unwrap();
@@ -226,7 +226,7 @@ async fn simultaneous_finish_closes_cleanly() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn finish_times_out_if_peer_does_not_read() {
+async fn finishing_a_link_times_out_if_the_peer_does_not_read() {
     let mut config = config();
     config.finish_timeout = Duration::from_millis(300);
     let pair = pair_with(config).await;
@@ -296,7 +296,7 @@ async fn lanes_that_arrive_early_wait_until_link_is_established() {
 
 /// The frames must arrive however late this side establishes the link, even if the peer is gone by then.
 #[tokio::test(flavor = "multi_thread")]
-async fn frames_between_welcome_and_disconnect_arrive() {
+async fn frames_sent_between_the_welcome_and_an_immediate_disconnect_are_delivered() {
     let pair = pair().await;
     let (a, b) = control(&pair.at_a, &pair.at_b).await;
     let (b, mut at_b) = b.into_link();
@@ -324,7 +324,7 @@ async fn frames_between_welcome_and_disconnect_arrive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn closing_a_link_wakes_a_reader_that_waits_for_establish() {
+async fn closing_an_unestablished_link_wakes_its_waiting_reader() {
     let mut config = config();
     config.finish_timeout = Duration::from_secs(3600);
     let pair = pair_with(config).await;

@@ -47,7 +47,7 @@ fn started(ledger: &mut Ledger) -> Vec<u32> {
 }
 
 #[test]
-fn only_the_first_ranked_worker_claims_without_delay() {
+fn only_the_top_ranked_worker_claims_a_task_without_delay() {
     let mut ledger = worker();
     ledger.on_notice(NOW, node(9), epoch(1), task(task_of(1)));
     assert_eq!(started(&mut ledger), [1]);
@@ -59,7 +59,7 @@ fn only_the_first_ranked_worker_claims_without_delay() {
 }
 
 #[test]
-fn claim_is_taken_over_on_departure_or_lease_expiry() {
+fn task_is_taken_over_when_its_worker_departs_or_its_lease_expires() {
     let theirs = task_of(2);
     let taken = || {
         let mut ledger = worker();
@@ -85,7 +85,7 @@ fn claim_is_taken_over_on_departure_or_lease_expiry() {
 }
 
 #[test]
-fn losing_worker_aborts_on_conflicting_claim() {
+fn worker_aborts_its_task_only_if_a_conflicting_claim_takes_precedence() {
     let check = |number: u8, attempt: u32, stops: bool| {
         let mut ledger = worker();
         ledger.on_notice(NOW, node(9), epoch(1), task(number));
@@ -136,7 +136,7 @@ fn task_is_republished_when_a_worker_joins_or_a_claim_expires() {
 }
 
 #[test]
-fn late_worker_receives_every_open_task() {
+fn submitter_republishes_every_open_task_for_a_worker_that_joins_later() {
     let mut ledger = Ledger::new(node(1));
     for number in 0..40 {
         ledger.submit(NOW, id(number), Bytes::new());
@@ -174,7 +174,7 @@ fn tasks_of_departed_submitter_are_dropped() {
 }
 
 #[test]
-fn open_and_finished_tasks_are_bounded() {
+fn ledger_limits_the_memory_used_by_open_and_finished_tasks() {
     let mut ledger = Ledger::new(node(1));
     let large = Bytes::from(vec![0; BYTES_MAX / 4]);
     for number in 0..6 {

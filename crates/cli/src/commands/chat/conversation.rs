@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn file_status_update_replaces_its_line() {
+    fn new_status_of_a_file_replaces_its_previous_status_line() {
         let mut conversation = Conversation::default();
         for (number, text) in [(1, "reading"), (2, "other"), (1, "offered")] {
             conversation.add(Entry::File { number, text: text.into() });

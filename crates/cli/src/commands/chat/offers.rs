@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tracked_recipients_are_bounded() {
+    fn number_of_recipients_counted_for_an_offer_is_bounded() {
         let mut members = BTreeSet::new();
         let member = |number: usize| {
             let mut id = [0; 32];

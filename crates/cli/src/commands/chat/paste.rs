@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn paste_without_end_marker_ends_after_pause() {
+    async fn paste_without_an_end_marker_is_ended_by_a_pause_in_the_input() {
         let mut lines = PastedLines::default();
         lines.clean(&format!("{BEGIN}text"));
         lines.pause().await;

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn help_fits_beside_member_list() {
+    fn help_text_is_narrow_enough_to_fit_beside_the_member_list() {
         for line in HELP.lines() {
             assert!(line.len() <= 56, "{line}");
         }

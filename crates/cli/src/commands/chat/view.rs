@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn member_list_overflow_shows_a_count() {
+    fn member_list_shows_the_number_of_members_that_do_not_fit() {
         let members = (0..9).map(|n| listed(&format!("member {n}"), "")).collect();
         let mut view = View { members, ..View::default() };
         view.members[1].presence = "a long story about something else".into();

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn payload_round_trips_and_detects_corruption() {
+    fn decoder_accepts_an_intact_payload_and_rejects_a_corrupt_one() {
         let mut payload = encode(Phase::Load, 3, 7, Clock::start(), 64);
         assert_eq!(payload.len(), 64);
         let stamp = decode(&payload).unwrap();

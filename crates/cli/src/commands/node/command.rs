@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn documented_commands_parse() {
+    fn parser_accepts_the_documented_json_commands() {
         let check =
             |text: &str, command: Command| assert_eq!(parse(text).unwrap().command, command, "{text}");
         let reliable = |key: &str| PublishLane::Reliable { key: key.into() };
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn ref_is_returned_even_for_malformed_command() {
+    fn parser_returns_the_ref_field_even_of_a_malformed_command() {
         assert_eq!(
             parse(r#"{"cmd":"stats","ref":[1,{"a":null}]}"#).unwrap().reference,
             Some(serde_json::json!([1, {"a": null}]))

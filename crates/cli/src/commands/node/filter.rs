@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn most_specific_rule_wins() {
+    fn most_specific_filter_rule_decides_the_verdict() {
         let mut rules = Rules::default();
         let mut set = |channel: &str, contains: &str, verdict| {
             rules.set(Rule { channel: channel.into(), contains: contains.into(), verdict }).unwrap();

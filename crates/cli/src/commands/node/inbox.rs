@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selected_channels_follow_subscribe_and_unsubscribe() {
+    fn subscribing_and_unsubscribing_update_the_set_of_selected_channels() {
         let mut chosen = ChannelSet::Initial;
         assert!(chosen.has("a") && chosen.has("b"));
         chosen.subscribe("a").unwrap();

@@ -177,7 +177,7 @@ mod tests {
     const BOB: NodeId = NodeId::from_bytes([2; 32]);
 
     #[test]
-    fn member_is_retried_only_if_request_was_unhandled() {
+    fn requester_retries_a_member_only_if_it_did_not_take_the_request() {
         let (mut attempts, now) = (Attempts::new(Goal::Any, TIMEOUT), Instant::now());
         assert_eq!(attempts.start(&[ANN], now), Some(ANN));
         attempts.ended(ANN, Some(RequestError::NotTaken), now);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn request_to_all_waits_for_busy_member_until_it_leaves() {
+    fn request_to_all_members_is_unfinished_until_a_busy_member_leaves() {
         let (mut attempts, now) = (Attempts::new(Goal::All { replies_min: 1 }, TIMEOUT), Instant::now());
         assert_eq!([(); 3].map(|()| attempts.start(&[ANN, BOB], now)), [Some(ANN), Some(BOB), None]);
         attempts.ended(ANN, None, now);

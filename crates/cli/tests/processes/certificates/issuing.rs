@@ -48,7 +48,7 @@ fn ca_folder_accepts_encrypted_key_and_reencoded_files() {
 /// this by renaming the file while the command waits for the lock.
 #[cfg(target_os = "linux")]
 #[test]
-fn cert_issue_reads_ca_cert_through_its_locked_handle() {
+fn cert_issue_command_reads_the_ca_certificate_through_the_handle_it_locked() {
     use std::fs;
 
     use crate::common::{ONLINE, Proc, eventually};

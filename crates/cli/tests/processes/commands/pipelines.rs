@@ -53,7 +53,7 @@ fn file_on_stdin_arrives_byte_for_byte() {
 }
 
 #[test]
-fn raw_delimiter_is_newline_unless_overridden() {
+fn raw_output_ends_each_message_with_a_newline_unless_a_delimiter_is_given() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     publish(&mut ann, "c", "a\u{1b}");
@@ -148,7 +148,7 @@ fn overlapping_patterns_print_each_message_once_across_runs() {
 }
 
 #[test]
-fn subscriber_resumes_from_a_first_run_that_found_no_member() {
+fn subscriber_resumes_from_a_cursor_saved_before_any_member_was_found() {
     let place = Place::open();
     let selections = "--channel z --match a/+ --raw --cursor place";
     let mut alone = at(&place, &place.reserve_address(), &["sub", "m", "--timeout", "200ms"]);
@@ -184,7 +184,7 @@ fn overlapping_patterns_print_each_live_message_once() {
 }
 
 #[test]
-fn equivalent_unicode_names_are_one_channel() {
+fn equivalent_unicode_names_refer_to_the_same_channel() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     ann.send(&json!({ "cmd": "publish", "channel": "cafe\u{301}", "payload": "hi" }));

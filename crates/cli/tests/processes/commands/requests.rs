@@ -48,7 +48,7 @@ fn replied(ran: Ran) -> String {
 }
 
 #[test]
-fn payload_round_trips_without_shell_evaluation() {
+fn request_payload_is_echoed_unchanged_and_never_evaluated_by_a_shell() {
     let mesh = RequestMesh::new();
     let mut ann = mesh.reply("ann", "cat", &["--count", "3"]);
     let text = "$(touch ran) `touch ran`; touch ran '\"";
@@ -107,7 +107,7 @@ fn command_failure_reaches_requester_without_retry() {
 }
 
 #[test]
-fn reply_respects_concurrency_limit() {
+fn reply_command_respects_its_concurrency_limit() {
     let mesh = RequestMesh::new();
     let _ann = mesh.reply("ann", "mkdir lock && sleep 0.5 && rmdir lock && cat", &["--concurrency", "1"]);
     // Bob's first command ends only after his second has started.

@@ -58,7 +58,7 @@ fn snapshot(root: &Path) -> BTreeMap<PathBuf, (Option<Vec<u8>>, bool, SystemTime
 }
 
 #[test]
-fn thousands_of_files_arrive_without_special_files() {
+fn folder_with_thousands_of_files_arrives_without_its_symlinks_and_pipes() {
     let place = Place::open();
     let root = place.path("project");
     for number in 0..3000 {

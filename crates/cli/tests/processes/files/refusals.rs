@@ -28,7 +28,7 @@ fn sender_reports_that_a_receiver_declined_an_oversized_folder() {
 }
 
 #[test]
-fn receivers_sharing_a_dir_both_succeed() {
+fn two_receivers_can_download_into_the_same_folder() {
     let (place, first) = (Place::open(), open_seed());
     let (root, inbox) = (many_files(&place, 300), folder(&place, "inbox"));
     let receivers = ["ann", "bob"].map(|name| take(&first.addr(), name, &inbox));

@@ -45,7 +45,7 @@ fn target_session_attrs_selects_the_server() {
 }
 
 #[test]
-fn hung_first_host_is_skipped_at_startup() {
+fn directory_skips_a_hung_database_host_at_startup() {
     let Some(mut hung) = or_skip(Postgres::start()) else { return };
     let (well, place) = (Postgres::start().unwrap(), Place::open());
     hung.freeze();

@@ -114,7 +114,7 @@ fn modern(place: &Place) {
 }
 
 #[test]
-fn sslmode_selects_encryption() {
+fn sslmode_determines_whether_the_database_connection_is_encrypted() {
     let Some(setup) = Setup::start(&[], modern) else { return };
     setup.check_with_psql("secure@127.0.0.1", "sslmode=allow", TLS13);
     setup.check_with_psql("either@127.0.0.1", "sslmode=allow", PLAIN);
@@ -127,7 +127,7 @@ fn sslmode_selects_encryption() {
 }
 
 #[test]
-fn sslrootcert_and_sslmode_select_verification() {
+fn sslrootcert_and_sslmode_determine_how_the_database_server_is_verified() {
     let Some(setup) = Setup::start(&[], modern) else { return };
     setup.check_with_psql("either@db.test", "sslmode=verify-full sslrootcert=root.crt", TLS13);
     setup.check_with_psql("either@127.0.0.1", "sslmode=verify-full sslrootcert=root.crt", TLS13);
@@ -165,7 +165,7 @@ fn sslrootcert_system_implies_verify_full() {
 }
 
 #[test]
-fn store_ca_forces_verify_full_for_any_sslmode() {
+fn store_ca_option_enforces_full_verification_in_every_sslmode() {
     let Some(setup) = Setup::start(&[], modern) else { return };
     for mode in ["", "sslmode=disable", "sslmode=prefer", "sslmode=require", "sslmode=allow"] {
         setup.check_directory("either@127.0.0.1", mode, &["--store-ca=root.crt"], TLS13);
@@ -240,7 +240,7 @@ fn channel_binding_can_be_required() {
 }
 
 #[test]
-fn client_certificate_authenticates() {
+fn directory_can_authenticate_to_the_database_with_a_client_certificate() {
     let Some(setup) = Setup::start(&[], modern) else { return };
     issue(&setup.place, "client", "holder", "");
     let check = |files: &str, expected| {

@@ -59,7 +59,7 @@ async fn crashed_archive_is_shown_as_absent_until_it_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replaced_archive_is_absent_until_dismissed() {
+async fn replaced_archive_is_listed_until_the_user_dismisses_it() {
     let mut world = World::new().await;
     world.archive(&SimulatedDisk::default()).await.leave().await;
     let _other = world.archive(&SimulatedDisk::default()).await;

@@ -140,7 +140,7 @@ async fn check(resolver: CompositeResolver, lookups: usize) {
 }
 
 #[test]
-fn private_name_resolves_even_if_another_server_denies_it_first() {
+fn private_name_is_resolved_even_if_a_faster_name_server_does_not_know_it() {
     isolate(async {
         let _servers = [Server::start(0, PRIVATE, |_| Some(200)), Server::start(1, &[], |_| Some(0))];
         check(dns("mesh.test"), 1).await;
@@ -160,7 +160,7 @@ fn name_that_only_the_second_server_knows_is_found() {
 }
 
 #[test]
-fn first_server_wins_when_answers_differ() {
+fn first_configured_name_server_takes_precedence_when_answers_differ() {
     isolate(async {
         let public = ["--host-record=one.mesh.test,127.0.0.99"];
         let _servers = [Server::start(0, PRIVATE, |_| Some(200)), Server::start(1, &public, |_| Some(0))];
@@ -189,7 +189,7 @@ fn answer_arriving_after_timeout_is_used_by_next_lookup() {
 }
 
 #[test]
-fn silent_first_server_is_skipped() {
+fn resolver_uses_the_second_name_server_if_the_first_does_not_answer() {
     isolate(async {
         let _servers = [Server::start(0, &[], |_| None), Server::start(1, PRIVATE, |_| Some(0))];
         check(dns("mesh.test"), 1).await;
