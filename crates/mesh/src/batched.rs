@@ -1,4 +1,4 @@
-//! Batched outputs: a whole batch of messages is one item, for drivers that need high throughput.
+//! Node outputs in which a whole batch of messages is one item, for drivers that need high throughput.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Best-effort messages: hop-limited and volatile ones, which are not part of a reliable stream.
+//! Sending and forwarding of best-effort messages, which are not part of a reliable stream. There are two
+//! kinds: hop-limited and volatile.
 //!
 //! Both kinds are flooded over all links with duplicate suppression, and are never stored or repaired. A hop
 //! count (as in WCF Peer Channel) or a lifetime limits how far they travel. This module owns the caches of
@@ -72,7 +73,7 @@ pub(crate) struct SeenMessages {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Novelty {
-    /// Never seen.
+    /// The message has not been seen before.
     New,
     /// The message was seen before, but this copy has more hops left.
     Further,
@@ -100,7 +101,8 @@ impl SeenMessages {
         }
     }
 
-    /// Returns whether a value is the newest seen for its key, and records it if so.
+    /// Returns whether a volatile value is the newest that this node has seen for its key, and records it if
+    /// so.
     fn is_latest(&mut self, key: LatestKey, at: (Epoch, Sequence)) -> bool {
         if let Some(before) = self.latest.get_mut(&key) {
             let newer = at > *before;
@@ -125,7 +127,7 @@ fn seen_key(message: &Aside) -> SeenKey {
 impl BestEffort {
     // ---- hop-limited -------------------------------------------------------
 
-    /// Sends a locally published message to the neighbors. `hops` is at least 1.
+    /// Sends a hop-limited message that this node published to its neighbors. `hops` is at least 1.
     pub(crate) fn send_local(&mut self, cx: &mut Context, links: &Links, message: Aside, hops: u32) {
         let local = Local { hops_left: hops.saturating_sub(1), hops: 0, message };
         self.seen.note(seen_key(&local.message), hops);
@@ -316,8 +318,8 @@ impl BestEffort {
         cx.report_violation(from, "a message with a bad signature");
     }
 
-    /// Evaluates the propagation filter once, and delivers the message if the filter allows that. Returns
-    /// whether to forward the message.
+    /// Runs the propagation filter once on a best-effort message, and delivers the message if the filter
+    /// allows delivery. Returns whether to forward the message.
     fn filter_and_deliver(
         &mut self,
         env: &mut Env<'_>,
@@ -374,7 +376,7 @@ struct Verification {
     signature: peerchannel_wire::Signature,
 }
 
-/// Events that `node` routes from this component to others.
+/// An event that the best-effort component emits. The `node` module routes it to other components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BestEffortEvent {
     /// A neighbor forwarded a message of a publisher whose certificate is not known.

@@ -1,4 +1,4 @@
-//! Node configuration, with the source of every default.
+//! The configuration of a node. Each setting documents its default and the reason for that default.
 
 use std::time::Duration;
 
@@ -20,16 +20,20 @@ pub struct Config {
     /// Number of neighbors above which the least useful link is dropped and new peers are refused. Default
     /// 12.
     pub neighbors_high: usize,
-    /// The neighbor limit of a node that accepts inbound connections. It replaces `neighbors_high` once the
-    /// node has been dialed, in meshes of ten or more members. Default 32: nodes that cannot be dialed depend
-    /// on those that can (protocol.md section 3.4). Links above the target are closed as soon as neither end
+    /// The neighbor limit of a node that accepts inbound connections. Default 32.
+    ///
+    /// This limit replaces `neighbors_high` once the node has been dialed, in meshes of ten or more members.
+    /// It is higher because nodes that cannot be dialed must find their neighbors among those that can
+    /// (protocol.md section 3.4). Links in excess of `neighbors_target` are closed as soon as neither end
     /// needs them.
     pub dialable_high: usize,
     /// Maximum number of members that form a full mesh, with a link between every pair. Default 9: most
     /// meshes are small, and one hop is the best route. The effective value is at most `neighbors_high + 1`.
     pub full_mesh_members_max: usize,
-    /// Maximum payload in bytes of a reliable message that this node publishes. Default 1 MiB, at most 64 MiB
-    /// and a quarter of `retention_bytes`. Members should agree: a member accepts messages up to its
+    /// Maximum payload in bytes of a reliable message that this node publishes. Default 1 MiB. The value may
+    /// exceed neither 64 MiB nor a quarter of `retention_bytes`.
+    ///
+    /// All members should use the same value. A receiver accepts messages up to the size of its own
     /// `hold_back_bytes`, and reports larger ones as gaps.
     pub max_message: usize,
     /// Whether batches are signed by their origin and checked by every receiver. Default on.
@@ -41,10 +45,12 @@ pub struct Config {
     pub trees: bool,
     /// Whether this node's own messages are also delivered locally, as in Peer Channel. Default off.
     pub echo: bool,
-    /// Whether this node exchanges referrals with other members and dials the referred nodes. Default on. If
-    /// off, it links only to nodes that its resolvers return and to nodes that dial it, so the resolvers
-    /// determine the topology and must repair it. A resolver that controls the topology also turns referrals
-    /// off.
+    /// Whether this node exchanges referrals (addresses of other nodes) with members and dials the referred
+    /// nodes. Default on.
+    ///
+    /// If off, this node links only to nodes that its resolvers return and to nodes that dial it. The
+    /// resolvers then determine the topology and must repair it. Referrals are also turned off when a
+    /// resolver controls the topology.
     pub referrals: bool,
     /// Bytes of messages retained to serve other members, shared fairly among the origins. Default 64 MiB.
     pub retention_bytes: usize,
@@ -59,24 +65,27 @@ pub struct Config {
     /// guess). The value must be between `max_message` and half of `retention_bytes`.
     pub held_alone_bytes: usize,
     /// Maximum number of other origins' streams that a node tracks. Default 65 536. At the limit, the node
-    /// refuses new streams and reports that. All members should agree.
+    /// refuses new streams and reports the refusal. All members should use the same value.
     ///
-    /// This also limits the channels that one origin may use in one epoch, including idle ones. That limit is
-    /// `streams_max / 2` or `channels_per_origin_max`, whichever is higher.
+    /// This setting also limits the number of channels that one origin may use in one epoch, including idle
+    /// channels. An origin may use `streams_max / 2` or `channels_per_origin_max` channels, whichever is
+    /// higher.
     pub streams_max: usize,
     /// Maximum number of channels in which one origin may have messages in flight; idle channels do not
     /// count. Default 0, which means half of `streams_max`, at most 16 384. The value is capped at
     /// `streams_max`.
     ///
-    /// Neighbors that run release 0.1.0 track fewer channels. If only such neighbors can commit this node's
-    /// messages, idle channels count against this limit too, and the default is 256.
+    /// Neighbors that run release 0.1.0 track fewer channels. A stricter rule therefore applies when they are
+    /// the only neighbors that can commit this node's messages. Idle channels then count against the limit
+    /// too, and the default is 256.
     pub channels_per_origin_max: usize,
     /// Maximum number of member records that a node stores. Default 10 000 (protocol.md section 5). In a
     /// larger mesh, the node stores a uniform sample of about this size and estimates the total. All members
     /// should agree, because a node forwards only the records that it stores.
     pub members_max: usize,
-    /// Capacity of the passive view: potential neighbors learned from other members. Default 64. With that
-    /// many, only one node in a thousand (0.9^64) knows no live peer after 90 % of the nodes fail at once.
+    /// Capacity of the passive view, the list of potential neighbors learned from other members. Default 64.
+    /// If 90 % of the nodes fail at once, a view of 64 leaves only one node in a thousand (0.9^64) without a
+    /// live peer to dial.
     pub passive_max: usize,
     /// Maximum number of stored candidates from resolvers. Default 256 (a guess).
     pub candidates_max: usize,
@@ -94,13 +103,13 @@ pub struct Config {
     /// (Peer Channel's maintainer interval).
     pub resolve_interval: Duration,
     /// Interval between liveness checks of a random member that is not linked to this node, with 25 % jitter.
-    /// Default 5 min: a dial costs about 6 KB, or 20 B/s (a guess).
+    /// Default 5 min (a guess). Each check is a dial of about 6 KB, so the default costs 20 B/s on average.
     pub audit_interval: Duration,
     /// Time for which the node tries to fetch missing messages before it reports them as a gap. Default 30 s
     /// (a guess).
     pub repair_limit: Duration,
-    /// Maximum time that `leave` waits for messages to be committed. Default 1 s, which keeps the whole of
-    /// leaving within 2 s.
+    /// Maximum time that `leave` waits for this node's messages to be committed. Default 1 s, so that `leave`
+    /// completes within 2 s in total.
     pub leave_timeout: Duration,
 }
 
@@ -141,7 +150,7 @@ impl Default for Config {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// `1 <= low <= target <= high <= 64` does not hold.
+    /// The neighbor limits violate `1 <= low <= target <= high <= 64`.
     #[error(
         "neighbor limits low {low}, target {target}, high {high}: need 1 <= low <= target <= high <= {NEIGHBORS_MAX}"
     )]
@@ -184,13 +193,14 @@ pub enum ConfigError {
         field: &'static str,
         /// The configured value.
         value: usize,
-        /// The maximum allowed value, given the limiting field.
+        /// The maximum allowed value of `field`, given the value of the field named by `of`.
         max: usize,
-        /// The allowed fraction of the limiting field as text, such as `half of `. Empty for the whole value.
+        /// The fraction of the field `of` that `field` may reach, as text for the error message, such as
+        /// `half of `. Empty if `field` may equal `of`.
         share: &'static str,
-        /// The name of the limiting field.
+        /// The name of the configuration field that sets the maximum.
         of: &'static str,
-        /// The value of the limiting field.
+        /// The value of the configuration field that sets the maximum.
         of_value: usize,
     },
     /// A value is below the minimum that another field sets.
@@ -217,12 +227,12 @@ const TIME_MIN: Duration = Duration::from_millis(100);
 /// applies instead if that is lower.
 const ACTIVE_CHANNELS_DEFAULT: usize = 16_384;
 
-/// Upper limit of the retention and hold-back buffers: 16 GiB, or 1 GiB on a 32-bit target, where both must
-/// fit the address space.
+/// Upper limit of `retention_bytes` and of `hold_back_bytes`. It is 16 GiB, or 1 GiB on a 32-bit target so
+/// that both buffers fit into the address space.
 const BUFFER_BYTES_MAX: usize = 1 << if usize::BITS >= 64 { 34 } else { 30 };
 
-/// Default number of streams per origin that release 0.1.0 tracks. Members that run this release can be
-/// recognized because they lack the custody feature.
+/// Default number of streams per origin that release 0.1.0 tracks. A member that runs release 0.1.0 is
+/// recognized by its lack of the custody feature.
 pub(crate) const LEGACY_CHANNELS_MAX: usize = 256;
 
 /// Maximum configurable number of neighbors. Further connections cost more than they are worth (29 to 36 KB
@@ -287,8 +297,8 @@ impl Config {
         }
     }
 
-    /// Returns the time to transfer `bytes` at `min_rate`. A member may be silent for this long without
-    /// counting as slow.
+    /// Returns the time needed to transfer `bytes` at `min_rate`. A member that is receiving those bytes may
+    /// be silent for that time without counting as slow.
     pub(crate) fn transfer_time_at_min_rate(&self, bytes: usize) -> Duration {
         // `min_rate` may be zero, but the time must be finite.
         let rate = self.min_rate.max(1024) as u64;

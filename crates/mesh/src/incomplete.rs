@@ -21,8 +21,8 @@ pub enum IncompleteReason {
     InvalidChannel,
     /// The subscription ended before all of its history was replayed. Its cursor is still correct.
     HistoryInterrupted,
-    /// The archives that the cursor refers to were replaced or restored from a backup. Older messages are
-    /// treated as already read.
+    /// The archives that the subscription's cursor refers to were replaced or restored from a backup.
+    /// Messages older than the cursor are treated as already read.
     ArchiveReplaced,
 }
 

@@ -1,4 +1,4 @@
-//! The inputs that a driver passes to a node. They are named in the past tense.
+//! The inputs that a driver passes to a node. Each input reports something that has already happened.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -26,7 +26,8 @@ pub struct Candidate {
     pub addresses: Vec<SocketAddr>,
 }
 
-/// An admitted control stream: both ends have proved the mesh's credential.
+/// The details of a newly opened link. Both ends have already proved the mesh's credential on its control
+/// stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkOpened {
     /// The id of the new link.
@@ -37,7 +38,8 @@ pub struct LinkOpened {
     pub dial: Option<DialId>,
     /// The remote socket address.
     pub address: SocketAddr,
-    /// The number that prefixes this link's streams and datagrams.
+    /// The link number, which prefixes this link's QUIC streams and datagrams to identify them on the
+    /// connection.
     pub number: LinkNumber,
     /// The connection's current round-trip time.
     pub rtt: Duration,
@@ -105,7 +107,8 @@ pub enum Input {
     DialFailed {
         /// The dial that failed.
         dial: DialId,
-        /// The last address tried, which the event reports.
+        /// The last address that the driver tried. The node includes it when it reports the failure to the
+        /// application.
         address: Option<SocketAddr>,
         /// The reason for the failure.
         failure: DialFailure,
@@ -132,7 +135,7 @@ pub enum Input {
         /// The frame.
         frame: DataFrame,
     },
-    /// The peer finished a data lane.
+    /// The peer finished its sending side of one of the link's data lanes.
     LaneFinished {
         /// The link of the lane.
         link: LinkId,
@@ -179,8 +182,8 @@ pub enum Input {
         /// Whether the signature is valid.
         valid: bool,
     },
-    /// Verification found that a member record has a valid signature, but that its certificate does not admit
-    /// the node to the mesh. The peer that forwarded the record is not at fault.
+    /// The result of verifying a member record whose signature is valid, but whose certificate does not admit
+    /// the member to the mesh. The peer that forwarded the record is not at fault.
     Unwelcome {
         /// The verification job.
         job: JobId,

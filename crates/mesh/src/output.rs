@@ -19,7 +19,8 @@ use crate::input::{Candidate, DialFailure, DialId, JobId, LinkId, LinkLoss};
 pub enum Output {
     /// Dial a node and complete admission. Answer with `LinkOpened` or `DialFailed`.
     Dial {
-        /// The id to include in the answer.
+        /// The id that the driver must include when it reports the dial's result with `LinkOpened` or
+        /// `DialFailed`.
         dial: DialId,
         /// The node and addresses to dial.
         candidate: Candidate,
@@ -32,7 +33,8 @@ pub enum Output {
     Establish {
         /// The link.
         link: LinkId,
-        /// The number that prefixes the link's streams and datagrams.
+        /// The link number, which prefixes the link's QUIC streams and datagrams to identify them on the
+        /// connection.
         number: LinkNumber,
     },
     /// Send a control frame.
@@ -69,14 +71,14 @@ pub enum Output {
     Resolve,
     /// Sign with the node's identity; answer with `Signed`.
     Sign {
-        /// The id to include in the answer.
+        /// The id that the driver must return with the signature in `Input::Signed`.
         job: JobId,
         /// The data to sign.
         transcript: Transcript,
     },
     /// Check a signature; answer with `Verified`.
     Verify {
-        /// The id to include in the answer.
+        /// The id that the driver must return with the result in `Input::Verified`.
         job: JobId,
         /// The expected signer.
         signer: NodeId,
@@ -88,7 +90,7 @@ pub enum Output {
     /// Verify a member record's signature, and that its certificate admits the node under that name. Answer
     /// with `Verified` or `Unwelcome`. Used only in meshes with certificates.
     VerifyMember {
-        /// The id to include in the answer.
+        /// The id that the driver must return with the result in `Input::Verified` or `Input::Unwelcome`.
         job: JobId,
         /// The record.
         record: MemberRecord,
@@ -142,19 +144,19 @@ impl From<Farewell> for ControlFrame {
 pub enum DeliveryLane {
     /// In order, exactly once or reported as a gap.
     Reliable,
-    /// Hop-limited.
+    /// A best-effort message that travels only a limited number of hops.
     Local {
         /// The number of hops that the message had left when it was delivered.
         hops_left: u32,
     },
-    /// Best effort, only the latest value of a key.
+    /// A best-effort message for which only the latest value of its key is delivered.
     Volatile,
 }
 
 /// A message for the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivery {
-    /// Origin, epoch and channel.
+    /// The stream of the message: its publisher, epoch and channel.
     pub stream: StreamId,
     /// The sequence number in the stream, counted separately for each lane. It is zero if this node published
     /// the message and the propagation filter prevented sending it.
@@ -163,7 +165,7 @@ pub struct Delivery {
     pub lane: DeliveryLane,
     /// The number of links traversed; 0 for this node's own messages.
     pub hops: u32,
-    /// The origin's wall clock in ms since 1970: advisory.
+    /// The publish time by the publisher's wall clock, in ms since 1970. It is advisory only.
     pub published_ms: u64,
     /// The key that the message was published with, or empty if it has none.
     pub key: Bytes,
@@ -179,7 +181,8 @@ pub struct Delivery {
 pub struct Past {
     /// The messages, and the gaps between them.
     pub items: Vec<PastItem>,
-    /// The subscription's position before the first item, for a [`Reader`](crate::Reader).
+    /// The subscription's read position just before the first history item. A [`Reader`](crate::Reader)
+    /// starts from this position.
     pub read: Cursor,
 }
 
@@ -198,9 +201,11 @@ pub enum PastItem {
         last: Sequence,
         /// The reason why the messages are missing.
         reason: GapReason,
-        /// Whether a neighbor's listing is the only evidence that the messages exist. Such a gap is reported
-        /// to the application but not to its [`Reader`](crate::Reader). Otherwise a false listing would move
-        /// the cursor past future messages.
+        /// Whether the only evidence that the missing messages exist is a neighbor's list of its streams.
+        ///
+        /// Such a gap is reported to the application, but not to the subscription's
+        /// [`Reader`](crate::Reader). The neighbor's list could be false. The reader would then move its
+        /// cursor past messages that have not been published yet, and skip them later.
         hearsay: bool,
     },
 }
@@ -208,7 +213,7 @@ pub enum PastItem {
 /// The reason why messages of a stream will never be delivered to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum GapReason {
-    /// Every neighbor that had them has dropped them from its retention.
+    /// Every neighbor that had the missing messages has evicted them from its retention.
     Gone,
     /// The propagation filters of all neighbors prevent serving the messages.
     Filtered,
@@ -310,13 +315,15 @@ pub enum Event {
         /// The reason for the loss.
         loss: NeighborLoss,
     },
-    /// A member joined with a new epoch, or returned after being declared failed. A return is reported at
-    /// least 10 s after the failure, because the record that shows the member alive may predate a crash.
+    /// A member joined with a new epoch, or returned after being declared failed.
+    ///
+    /// A return is reported at least 10 s after the failure. An earlier sign of life could be an old record
+    /// that the member signed before it crashed.
     ///
     /// In a mesh larger than `members_max`, this node stores only a sample of the members, and reports only
-    /// those. No event is emitted when a member enters or exits the sample because the mesh shrank or grew;
-    /// `Node::members` lists the current sample. For five minutes after the sample grows, joins in the added
-    /// part are not reported either.
+    /// those. The sampled fraction changes as the mesh shrinks or grows. Members that enter or exit the
+    /// sample for that reason cause no event; `Node::members` lists the current sample. For five minutes
+    /// after the sample is enlarged, real joins of members in the added part are not reported either.
     MemberUp {
         /// The node.
         node: NodeId,
@@ -389,10 +396,11 @@ pub enum Event {
         /// The last committed sequence number.
         through: Sequence,
     },
-    /// The result of [`Node::count_members_with`](crate::Node::count_members_with): all members have the
-    /// message, or the query timed out.
+    /// The result of a [`Node::count_members_with`](crate::Node::count_members_with) query, which counts the
+    /// members that have received a given message. It is emitted when all members have the message, or when
+    /// the query times out.
     Reached {
-        /// The token of the query.
+        /// The token that `Node::count_members_with` returned.
         token: u64,
         /// The number of members that have the message, excluding this node.
         members: usize,
@@ -401,8 +409,8 @@ pub enum Event {
         /// stores only a sample of the members.
         of: usize,
     },
-    /// This node has left, and no custodian acknowledged this range of its messages. They are lost unless a
-    /// peer received them without acknowledging.
+    /// This node has left the mesh, and no custodian acknowledged this range of the messages that it
+    /// published. The messages are lost, unless a peer received them without sending an acknowledgement.
     Uncommitted {
         /// The channel.
         channel: ChannelName,
@@ -434,14 +442,15 @@ pub enum Event {
         /// A description of the violation.
         what: &'static str,
     },
-    /// A ticket's grant was revoked. The driver must pass the revocation to admission.
+    /// A ticket's grant was revoked. The driver must pass the revocation to its admission handshake, so that
+    /// the ticket is refused.
     GrantRevoked(Revocation),
     /// The named resource reached its limit, and an item was dropped. The statistics count every occurrence.
     Overloaded(&'static str),
     /// The node has left: all links are closed.
     Left,
-    /// This node has left without finding another custodian for these messages. A member that lacks
-    /// them may never get them.
+    /// This node has left the mesh without handing this range of messages over to another custodian. A member
+    /// that lacks the messages may never receive them.
     HandoffFailed(StreamRange),
     /// Messages may be missing, although no [`Gap`](Self::Gap) reports them.
     Incomplete {
@@ -457,16 +466,18 @@ pub enum Event {
         /// The reason why messages may be missing.
         reason: IncompleteReason,
     },
-    /// Other members know this identity with the same or a higher epoch, from an earlier join. The driver
-    /// should store an epoch above `known` and pass it to [`Node::rejoin`](crate::Node::rejoin). Otherwise
-    /// the node keeps its epoch, and members may refuse it.
+    /// Other members remember an earlier join of this node's identity, whose epoch is at least as high as the
+    /// current one.
+    ///
+    /// The driver should store an epoch above `known` and pass it to [`Node::rejoin`](crate::Node::rejoin).
+    /// Otherwise the node keeps its current epoch, and members may refuse its links.
     EpochStale {
         /// The epoch that the mesh remembers.
         known: Epoch,
     },
     /// Another running process uses this node's identity. Repeated at most once a minute.
     IdentityConflict {
-        /// The epoch of the other process.
+        /// The epoch of the other process that uses this node's identity.
         epoch: Epoch,
         /// The addresses that the other process advertises.
         addresses: Vec<SocketAddr>,

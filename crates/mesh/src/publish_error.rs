@@ -1,4 +1,4 @@
-//! The results of a publish.
+//! The success and error types of publishing a message.
 
 use peerchannel_wire::{Sequence, StreamId};
 use thiserror::Error;
@@ -6,7 +6,7 @@ use thiserror::Error;
 /// An accepted message: it is numbered, retained and queued for sending.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
-    /// Origin, epoch and channel.
+    /// The stream of the message: its publisher, epoch and channel.
     pub stream: StreamId,
     /// The sequence number in the stream, counted separately for each lane. It is zero if the propagation
     /// filter kept the message from being sent.
@@ -56,11 +56,12 @@ pub enum PublishError {
         /// The maximum hop limit.
         limit: u32,
     },
-    /// The number of channels with unacknowledged messages has reached `channels_per_origin_max`. While there
-    /// is a neighbor, a reliable message gets [`Busy`](Self::Busy) instead.
+    /// The number of channels with unacknowledged messages has reached `channels_per_origin_max`. If this
+    /// node has a neighbor, publishing a reliable message fails with [`Busy`](Self::Busy) instead.
     ///
-    /// This error also occurs if only neighbors that run release 0.1.0 can commit messages, and those cannot
-    /// track another channel. In that case no `Event::PublishReady` follows.
+    /// This error has a second cause. Neighbors that run release 0.1.0 track fewer channels. The publish
+    /// fails if they are the only neighbors that can commit messages and they cannot track another channel.
+    /// In that case no `Event::PublishReady` follows.
     #[error(
         "{0} channels are in use by this node, which is the limit: wait for acknowledgements, upgrade neighbors of release 0.1.0, or raise channels_per_origin_max at all members"
     )]

@@ -14,7 +14,8 @@ pub struct Stats {
     pub duplicates: u64,
     /// Messages forwarded, counted once per link.
     pub forwarded: u64,
-    /// Messages not sent to neighbors that do not need them, counted once per link.
+    /// Message transmissions that this node skipped because the neighbor did not need the message, counted
+    /// once per link.
     pub spared: u64,
     /// Messages accepted for publishing by this node.
     pub published: u64,
@@ -56,8 +57,8 @@ pub struct Stats {
     pub isolated_retries: u64,
     /// Inbound links refused because the neighbor limit was reached.
     pub refused_full: u64,
-    /// Inbound links refused because the remaining slots were reserved for far links that this node dials
-    /// itself.
+    /// Inbound links refused because this node reserves its remaining neighbor slots for links that it dials
+    /// to randomly chosen peers (far links).
     pub refused_by_quota: u64,
     /// Refused inbound links from peers that were only looking for a neighbor with a lower RTT.
     pub refused_trials: u64,
@@ -71,7 +72,7 @@ pub struct Stats {
     pub swaps: u64,
     /// Failed attempts to find a neighbor with a lower RTT.
     pub swaps_failed: u64,
-    /// Far links opened to replace older ones.
+    /// Links to randomly chosen peers (far links) that this node opened to replace older ones.
     pub rotations: u64,
     /// Shuffles (random walks that advertise known nodes) that this node started.
     pub shuffles_sent: u64,

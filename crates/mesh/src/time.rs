@@ -1,4 +1,4 @@
-//! Time as the core sees it: nanoseconds since a start that the driver chose.
+//! The time type of the protocol core, in nanoseconds since a starting point that the driver chooses.
 
 use std::fmt;
 use std::ops::{Add, Sub};

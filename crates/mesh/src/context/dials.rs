@@ -1,4 +1,4 @@
-//! Pending dials and their purposes.
+//! The dials that this node has requested and that are still pending, each with its purpose.
 
 use std::net::SocketAddr;
 
@@ -20,7 +20,7 @@ pub(crate) enum DialPurpose {
     Liveness,
 }
 
-/// A dial that has not been answered.
+/// A dial whose result the driver has not reported yet.
 #[derive(Debug)]
 pub(crate) struct Dial {
     /// The passive view entry that is being dialed, if the dial came from one.

@@ -1,4 +1,4 @@
-//! Local health: how far this node can trust its own failure detector.
+//! The local health score, which measures how far this node can trust its own failure detector.
 //!
 //! A node that runs late, because its machine is busy or was asleep, misses replies from healthy neighbors.
 //! Late timers and unanswered pings therefore raise a score, which decays over time. The score multiplies
@@ -17,7 +17,8 @@ pub(crate) const LATE: Duration = Duration::from_millis(500);
 /// ([`Input::Resumed`](crate::Input::Resumed), docs/protocol.md section 3.10).
 pub const STOPPED: Duration = Duration::from_secs(2);
 
-/// Maximum local health score. At this score, timeouts are 8 times as long (Lifeguard's value).
+/// Maximum local health score. At this score, failure detection timeouts are 8 times their normal length
+/// (Lifeguard's value).
 const SCORE_MAX: u32 = 7;
 
 /// Time without a late timer or an unanswered ping after which the local health score drops by one point (a

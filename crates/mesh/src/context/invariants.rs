@@ -1,6 +1,6 @@
 //! Support for the invariant checks that debug builds run after every call.
 
-/// How much of the invariants to check.
+/// The thoroughness of an invariant check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Depth {
     /// Checks that take at most one pass over the links.

@@ -44,7 +44,8 @@ impl Job {
         )
     }
 
-    /// Returns the origin whose share of the verification capacity this job uses, if any.
+    /// Returns the publisher of the message that this job verifies, if the job counts against that
+    /// publisher's share of the verification capacity.
     fn origin(&self) -> Option<NodeId> {
         match self {
             Self::VerifyBatch(flood) => Some(flood.stream.origin),
@@ -114,9 +115,10 @@ impl Jobs {
         latest.is_some_and(|job| matches!(&**job, Job::VerifyMember { member: other, .. } if other == member))
     }
 
-    /// Returns whether there is capacity to verify a message from `origin`. An origin may use at most half of
-    /// the capacity that other origins leave free. An origin that publishes too fast therefore delays only
-    /// itself.
+    /// Returns whether there is capacity to verify a message from `origin`.
+    ///
+    /// An origin may use at most half of the verification capacity that other origins leave free. If it
+    /// publishes too fast, only its own messages are therefore delayed.
     pub(crate) fn has_capacity_for_origin(&self, origin: NodeId, bytes: usize) -> bool {
         let (jobs, own) = self.shares.get(&origin).copied().unwrap_or_default();
         let fair = |own: usize, all: usize, max: usize| own * 2 + (all - own) <= max;

@@ -1,6 +1,6 @@
 //! Lifecycle phases of the local node. Components read them, and only `node` advances them.
 
-/// The progress of leaving the mesh.
+/// The stage that this node has reached in leaving the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leaving {
     No,
@@ -14,7 +14,8 @@ pub(crate) enum Leaving {
 /// The condition under which a leaving node stops trying to hand over its messages to a custodian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Handoff {
-    /// The node stops at the timeout, or earlier if no known member remains in the mesh.
+    /// The leaving node stops handing over its messages at the leave timeout, or earlier if it knows of no
+    /// other member in the mesh.
     WhileOthersStay,
     UntilTimeout,
 }

@@ -1,4 +1,5 @@
-//! The services that every component uses, passed to each call as `cx`.
+//! The `Context`, which holds the state and services that all components of a node share. Each call receives
+//! it as `cx`.
 //!
 //! Owns the configuration, the local identity, the lifecycle phase, local health, the random number
 //! generator, timers, pending signature jobs and dials, counters and the paced output queue. It makes no
@@ -60,7 +61,8 @@ pub(crate) struct Context {
     pub(crate) me: Me,
     /// When the node joined.
     pub(crate) started: Time,
-    /// Total time since joining during which the clock behind [`Time`] was stopped.
+    /// Total time since this node joined that the monotonic clock ([`Time`]) did not count, because the clock
+    /// was stopped.
     pub(crate) slept: Duration,
     pub(crate) leaving: Leaving,
     pub(crate) suspension: Suspension,
@@ -170,7 +172,8 @@ impl Context {
         self.suspension != Suspension::Active
     }
 
-    /// Reports that a peer broke the protocol. `node` closes the link once the caller has returned.
+    /// Records that the peer on `link` violated the protocol. The `node` module closes the link after the
+    /// calling component has returned.
     pub(crate) fn report_violation(&mut self, link: LinkId, what: &'static str) {
         self.violations.push_back(Violation { link, what });
     }

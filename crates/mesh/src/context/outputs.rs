@@ -21,7 +21,7 @@ impl Outputs {
         self.items.push_back(Batched::Deliver(deliveries));
     }
 
-    /// Moves all items to the end of `to`. Nothing is copied if `to` is empty.
+    /// Moves all queued outputs to the end of `to`. If `to` is empty, the move needs no copying.
     pub(crate) fn move_to(&mut self, to: &mut VecDeque<Batched>) {
         if to.is_empty() {
             std::mem::swap(to, &mut self.items);
@@ -39,7 +39,7 @@ impl Outputs {
         self.items.is_empty()
     }
 
-    /// Frees the capacity left over from a burst.
+    /// Frees the spare capacity that a burst of outputs left in the queue.
     pub(crate) fn shrink(&mut self) {
         self.items.shrink_to_fit();
     }

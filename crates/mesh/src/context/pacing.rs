@@ -1,4 +1,4 @@
-//! Paces the control frames whose volume grows with the number of streams.
+//! Pacing of the control frames whose volume grows with the number of streams.
 //!
 //! A control lane queues 256 KiB, and a link is closed if that queue overflows. Acknowledgements, digests and
 //! pulls for thousands of streams would overflow it, so this module holds them while the lane is busy. The
@@ -13,15 +13,17 @@ use super::outputs::Outputs;
 use crate::input::LinkId;
 use crate::output::Output;
 
-/// Maximum bytes to output on a link before the driver gets a chance to report congestion. The driver reports
-/// congestion when the control queue is half full. This many bytes plus one 64 KiB frame fit into the other
-/// half.
+/// Maximum bytes of paced frames to output on a link before the driver gets a chance to report congestion.
+///
+/// The driver reports congestion when the link's control queue is half full. `BURST` bytes plus one 64 KiB
+/// frame fit into the remaining half, so the queue cannot overflow before the report.
 const BURST: usize = 32 * 1024;
 
-/// Maximum bytes queued for one link. Enough for one acknowledgement in each of 16,384 busy channels.
+/// Maximum bytes of paced control frames queued for one link. This is enough for one acknowledgement in each
+/// of 16,384 busy channels.
 const LINK_MAX: usize = 4 << 20;
 
-/// Maximum bytes queued for all links together (a guess).
+/// Maximum bytes of paced control frames queued for all links together (a guess).
 const TOTAL_MAX: usize = 16 << 20;
 
 /// Divisor that lowers the queue limits for `Paced::Repeatable` frames. They may fill only a quarter of
@@ -40,14 +42,16 @@ pub(crate) enum Paced {
     /// A frame that is never dropped. If the pacing queue is full, the frame goes straight to the driver,
     /// which may then close the link.
     Essential(usize),
-    /// One frame of a multi-frame list of all streams. It stays queued as long as necessary and counts
-    /// against no queue limit. Memory is still bounded, because the sender queues at most one baseline and
-    /// one list of acknowledgements per link.
+    /// One frame of a list that covers all streams and spans several frames.
+    ///
+    /// Such a frame stays queued as long as necessary and counts against no queue limit. Memory is still
+    /// bounded, because this node queues at most two such lists per link: one baseline and one list of
+    /// acknowledgements.
     Listing(usize),
 }
 
 impl Paced {
-    /// Classifies a frame. Returns `None` for frames that are never delayed.
+    /// Returns the pacing class of a control frame, or `None` if frames of its type are never delayed.
     pub(super) fn of(frame: &ControlFrame) -> Option<Self> {
         let positions = |list: &[Position]| Self::bytes(list.iter().map(|position| &position.stream));
         let ranges = |list: &[StreamRange]| Self::bytes(list.iter().map(StreamRange::stream));
@@ -159,7 +163,8 @@ impl Pacing {
         self.queues.retain(|_, queue| !queue.frames.is_empty());
     }
 
-    /// Drops the queued frames of a link's full list of acknowledgements, because a new list replaces it.
+    /// Drops the frames of a full list of acknowledgements that are still queued for `link`. Called when a
+    /// new list replaces the queued one.
     pub(crate) fn cancel_ack_listing(&mut self, link: LinkId) {
         let Some(queue) = self.queues.get_mut(&link) else { return };
         queue.frames.retain(|waiting| !(waiting.is_listing && matches!(waiting.frame, ControlFrame::Ack(_))));
@@ -197,7 +202,8 @@ fn output_bytes_on(output_bytes: &mut Vec<(LinkId, usize)>, link: LinkId) -> &mu
 }
 
 impl Queue {
-    /// Appends a frame, or merges it into the last one. Returns the bytes that this adds.
+    /// Appends a frame to the queue, or merges it into the last queued frame. Returns the number of bytes by
+    /// which the queue grew.
     fn push(&mut self, frame: ControlFrame, bytes: usize) -> usize {
         let added = match (self.frames.back_mut(), frame) {
             (

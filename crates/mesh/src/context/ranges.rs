@@ -1,4 +1,4 @@
-//! Difference and union of inclusive sequence ranges.
+//! Set operations (difference and union) on inclusive ranges of sequence numbers.
 
 use peerchannel_wire::Sequence;
 
@@ -72,7 +72,7 @@ mod tests {
     }
 
     proptest! {
-        /// The reference model is a set of numbers.
+        /// Compares range subtraction with a reference model, a set of individual numbers.
         #[test]
         fn subtracting_ranges_gives_the_same_result_as_subtracting_sets(
             some in prop::collection::vec((1..40u64, 0..9u64), 0..6),

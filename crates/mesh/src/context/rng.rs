@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
-/// A generator forked from the node's seed for one purpose.
+/// A random number generator that is derived from the node's seed and serves a single purpose.
 #[derive(Debug)]
 pub(crate) struct Rng(ChaCha8Rng);
 

@@ -21,7 +21,8 @@ impl<T> Default for StreamList<T> {
     }
 }
 
-/// Returns the first eight bytes of the origin as a number that sorts like the id.
+/// Returns the first eight bytes of a stream's origin as an integer. Streams with different integers sort in
+/// the same order as those integers.
 fn head(id: &StreamId) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = *id.origin.as_bytes();
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
@@ -145,7 +146,8 @@ mod tests {
     }
 
     proptest! {
-        /// The reference model is a `BTreeMap`. Many ids share a prefix.
+        /// Compares `StreamList` with a `BTreeMap` as the reference model, using many stream ids that share a
+        /// prefix.
         #[test]
         fn stream_list_behaves_like_a_btree_map(
             steps in prop::collection::vec((0..3u8, 0..3u8, 0..3u8, 1..3u64, 0..3u8, 0..99u32), 0..100),

@@ -17,12 +17,15 @@ use crate::time::Time;
 /// NTP's slew limit of 500 ppm.
 const DRIFT: u32 = 1000;
 
-/// Time resolution of a timeline. Checkpoints within this interval are merged, so that `thin` need not run
-/// for every batch.
+/// Time resolution of a stream timeline. Checkpoints that are closer together than this are merged, so that
+/// `thin` need not remove a checkpoint for every batch.
 const RESOLUTION: Duration = Duration::from_millis(5);
 
-/// Duration of a fast join (a guess). Few joins are faster, so recent checkpoints need no finer precision.
-/// `thin` therefore adds this time to each checkpoint's age when it chooses one to remove.
+/// Assumed duration of a fast join (a guess).
+///
+/// A joining node looks up a timeline at the time when its join began, which is rarely more recent than this.
+/// Recent checkpoints therefore need no finer precision. `thin` adds this duration to each checkpoint's age
+/// when it chooses a checkpoint to remove.
 const JOIN_TIME: Duration = Duration::from_millis(100);
 
 /// A point on this node's clock in microseconds. Unlike [`Time`], it can precede the clock's start.
@@ -74,8 +77,10 @@ impl Timeline {
         }
     }
 
-    /// Removes the checkpoint whose loss costs the least precision. The cost is the time between its two
-    /// adjacent checkpoints, divided by the age of the later one.
+    /// Removes the checkpoint that contributes least to the timeline's precision.
+    ///
+    /// Removing a checkpoint leaves a time gap between its predecessor and its successor. The checkpoint with
+    /// the smallest gap, relative to the age of its successor, is removed.
     fn thin(&mut self) {
         let Some(&(newest, _)) = self.checkpoints.last() else { return };
         let cost = |index: &usize| {
@@ -87,7 +92,7 @@ impl Timeline {
         }
     }
 
-    /// Removes the information about messages after `position`.
+    /// Truncates the timeline so that it covers no message after `position`.
     pub(crate) fn truncate(&mut self, position: Sequence) {
         let kept = self.checkpoints.partition_point(|(_, through)| *through <= position);
         if let Some(&(at, _)) = self.checkpoints.get(kept) {

@@ -1,4 +1,4 @@
-//! The timer table. The driver sees only the earliest deadline.
+//! The table of a node's timers. The driver sees only the earliest of their deadlines.
 //!
 //! The earliest deadline is read for every frame and changes far less often, so it is cached and recomputed
 //! from small arrays. Node timers have a fixed slot, and link timers one slot per link and purpose. The
@@ -20,7 +20,8 @@ pub(crate) enum Timer {
     Prune,
     /// Starts a shuffle, which sends peers a sample of known nodes.
     Shuffle,
-    /// Looks for a neighbor with a lower RTT, or decides whether to keep the one that is being tried.
+    /// Looks for a neighbor with a lower RTT, or decides whether to keep a candidate whose RTT is being
+    /// measured.
     Swap,
     /// Replaces a far link (one to a randomly sampled node) with a new one.
     Rotate,
@@ -32,11 +33,12 @@ pub(crate) enum Timer {
     SlowNeighbors,
     /// Signs the messages that have accumulated in a channel.
     Sign(ChannelName),
-    /// Stops waiting for a baseline.
+    /// Ends a joining node's wait for its baseline (the stream positions at its join).
     Baseline,
     /// Times out the current phase of leaving the mesh.
     Leave,
-    /// Times out a link's handshake, its shutdown, or the ping that decides between two links to one peer.
+    /// Times out a link's handshake or shutdown. It also times out the ping that tests an older link after
+    /// the same peer has opened a second one.
     Link(LinkId),
     /// Compares stream positions with a neighbor.
     Digest(LinkId),
@@ -65,7 +67,8 @@ pub(crate) enum Timer {
     DelayedGossip,
     /// Checks whether a joining node has received the member table yet.
     Snapshot,
-    /// Enlarges the sample of members that this node stores, after the mesh has shrunk.
+    /// Enlarges the sample of members that this node stores, if the mesh has shrunk enough for a larger
+    /// fraction to fit into the member table.
     RefineSample,
     /// Closes the links whose peers did not answer the ping that this node sent after it was paused.
     ConfirmLinks,
@@ -135,7 +138,7 @@ const NODE_TIMERS: [Timer; 23] = [
 const LINK_TIMERS: [fn(LinkId) -> Timer; 5] =
     [Timer::Link, Timer::Digest, Timer::Announce, Timer::Serve, Timer::GossipFlush];
 
-/// The location where a timer's deadline is stored.
+/// The part of the timer table that stores a timer's deadline.
 enum Slot {
     Own(usize),
     Link(LinkId, usize),
@@ -192,7 +195,7 @@ impl Timer {
     }
 }
 
-/// The deadlines of a node. The maximum `Time` (584 years) means that a timer is not set.
+/// The deadlines of all timers of a node. A timer that is not set holds the maximum `Time` (584 years).
 #[derive(Debug)]
 pub(crate) struct Timers {
     // Invariant: the earliest of all below; `NEVER` if there is none.
@@ -301,7 +304,8 @@ impl Timers {
         }
     }
 
-    /// Updates the cached `next` after a deadline moved from `before` to `after`.
+    /// Updates `next`, the cached earliest deadline, after one timer's deadline moved from `before` to
+    /// `after`.
     fn settle(&mut self, before: Time, after: Time) {
         if after <= self.next {
             self.next = after;
@@ -316,8 +320,8 @@ impl Timers {
         own.chain(links).chain(self.ordered.next()).min().unwrap_or(NEVER)
     }
 
-    /// Returns a timer that is due at the earliest deadline. If several are, returns the first in `Timer`
-    /// order.
+    /// Returns the timer with the earliest deadline. If several timers share that deadline, returns the one
+    /// that is declared first in `Timer`.
     fn first(&self) -> Option<Timer> {
         let due = |at: &Time| *at == self.next;
         let own = NODE_TIMERS.iter().zip(&self.own).find(|(_, at)| due(at)).map(|(timer, _)| timer.clone());
@@ -342,7 +346,8 @@ impl Timers {
     }
 }
 
-/// A sorted table for the timers without a fixed slot, which can be numerous.
+/// Sorted storage for the timers that exist neither once per node nor once per link. There can be thousands
+/// of them.
 #[derive(Debug, Default)]
 struct Ordered {
     // Invariant: `at` and `order` hold the same pairs.
@@ -416,7 +421,7 @@ mod tests {
     }
 
     proptest! {
-        /// The reference model is a set of pairs, ordered by time and timer.
+        /// Compares the timer table with a reference model, an ordered set of (deadline, timer) pairs.
         #[test]
         fn timer_table_behaves_like_an_ordered_set(
             steps in prop::collection::vec((0..5u8, any_timer(), 0..20u64), 0..120),

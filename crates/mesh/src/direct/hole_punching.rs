@@ -22,7 +22,8 @@ use crate::time::Time;
 /// Lifetime of an introduction request, equal to the timeout of a direct message.
 const LIFETIME: Duration = Duration::from_secs(10);
 
-/// Retry interval for introduction requests. The target may have lost its links briefly.
+/// Interval between retries of an unanswered introduction request. A retry helps if the requested member was
+/// briefly without links.
 const REQUEST_RETRY: Duration = Duration::from_secs(3);
 
 /// Maximum number of introduction requests that this node tracks. At the limit it evicts the oldest request,
@@ -39,16 +40,18 @@ const FORWARDED_REQUESTS_MAX: usize = 256;
 /// reach every member, and keeps the traffic amplification below a factor of eight.
 const FORWARD_FANOUT: usize = 7;
 
-/// Maximum number of the caller's observed addresses that are stored per introduction request. One is not
-/// enough, because the first may belong to a private network.
+/// Maximum number of addresses stored per introduction request for the node that sent it. These are the
+/// addresses at which that node's neighbors see it. One address is not enough, because the first may belong
+/// to a private network.
 const SEEN_MAX: usize = 3;
 
-/// Maximum number of distinct replies to one introduction request. Each neighbor also has a lower limit, so
-/// that it cannot crowd out the replies of the others.
+/// Maximum number of distinct replies that this node accepts for one introduction request. A lower limit
+/// applies to the replies from any single neighbor, so that one neighbor cannot crowd out the others.
 const ANSWERS_MAX: usize = 6;
 const ANSWERS_PER_NEIGHBOR_MAX: usize = 2;
 
-/// Maximum number of hole-punching packets sent within [`WINDOW`], one small packet per caller.
+/// Maximum number of hole-punching packets that this node sends within [`WINDOW`]. It sends one small packet
+/// to each node that requests an introduction to it.
 const HOLE_PUNCHES_MAX: usize = 1024;
 
 /// Maximum number of dials within [`WINDOW`] that this node makes in response to introduction requests.
@@ -75,14 +78,16 @@ struct Request {
     since: Time,
     /// The link to which replies are forwarded, or `None` for this node's own request.
     from: Option<LinkId>,
-    /// The addresses at which the caller's neighbors see the caller.
+    /// The addresses of the node that requested the introduction, as observed by its neighbors.
     seen: Vec<Option<SocketAddr>>,
-    /// The replies so far, each as the link on which it arrived and the target's address that it reported.
+    /// The replies to this introduction request. Each is the link on which the reply arrived, and the address
+    /// that it reported for the requested member.
     answers: Vec<(LinkId, SocketAddr)>,
 }
 
 impl Request {
-    /// Records an observed address of the caller. Returns whether it is new and within the limit.
+    /// Records an address at which a neighbor sees the node that requested the introduction. Returns whether
+    /// the address is new and `SEEN_MAX` allows storing it.
     fn is_news(&mut self, seen: Option<SocketAddr>) -> bool {
         let news = self.seen.len() < SEEN_MAX && !self.seen.contains(&seen);
         if news {
@@ -91,7 +96,8 @@ impl Request {
         news
     }
 
-    /// Records a reply. Returns whether it is new and within the limits.
+    /// Records a reply to this introduction request. Returns `false` if it is a duplicate, or if the request
+    /// already has too many replies in total or from link `by`.
     fn record_reply(&mut self, by: LinkId, address: SocketAddr) -> bool {
         let told = |answers: &[(LinkId, SocketAddr)]| answers.iter().filter(|(link, _)| *link == by).count();
         let news = self.answers.len() < ANSWERS_MAX
@@ -105,7 +111,7 @@ impl Request {
 }
 
 impl Introductions {
-    /// Records a request, evicting the oldest if the table is full.
+    /// Records an introduction request. If `OPEN_MAX` requests are already tracked, evicts the oldest.
     fn add(&mut self, key: (u64, NodeId), from: Option<LinkId>, now: Time) {
         self.open.retain(|_, request| now.since(request.since) < LIFETIME);
         if self.open.len() >= OPEN_MAX
@@ -128,7 +134,8 @@ impl Introductions {
         self.open.iter().any(|((_, wanted), request)| *wanted == node && own(request))
     }
 
-    /// Returns whether `caller` may be dialed now, and if so counts the dial against the limits.
+    /// Returns whether the rate limits allow dialing `caller`, a node that requested an introduction to this
+    /// node. If so, counts the dial against those limits.
     fn may_dial(&mut self, caller: NodeId, now: Time) -> bool {
         self.dialed.retain(|_, dialed| now.since(*dialed) < REDIAL_INTERVAL);
         let may = !self.dialed.contains_key(&caller) && self.dials.take(now, DIALED_MAX, WINDOW);
@@ -232,8 +239,8 @@ impl Direct {
         }
     }
 
-    /// Handles an introduction request for this node: punches a hole towards the caller, and dials it if
-    /// possible.
+    /// Handles an introduction request whose target is this node. Sends a hole-punching packet to the
+    /// requesting node, and also dials that node if possible.
     fn accept_introduction(&mut self, env: &mut Env<'_>, now: Time, request: &Introduce) {
         let caller = request.caller;
         let is_welcome = env.cx.leaving == Leaving::No

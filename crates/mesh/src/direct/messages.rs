@@ -1,4 +1,5 @@
-//! Direct messages to one member, over an existing link or one dialed for them.
+//! Sending and receiving of direct messages. A direct message goes to one member, over an existing link or a
+//! newly dialed one.
 
 use std::time::Duration;
 
@@ -22,18 +23,19 @@ const PENDING_MAX: usize = 1024;
 /// because an overflow of that queue closes the link.
 const WINDOW_BYTES: usize = 128 * 1024;
 
-/// Overhead of a message in the control queue, in bytes.
+/// Bytes that a direct message occupies in a link's control queue in addition to its payload.
 const FRAME_BYTES: usize = 96;
 
-/// Maximum number of links on which one message is tried. Otherwise a peer that keeps closing links could
-/// cause unlimited dials.
+/// Maximum number of links on which this node tries to send one direct message. Without this limit, a peer
+/// that keeps closing links could cause unlimited dials.
 const ATTEMPTS_MAX: u8 = 3;
 
 /// Overall timeout for a direct message.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a dial to a member may stay unanswered before this node assumes NAT and requests an introduction
-/// for hole punching. Longer than a handshake across the globe.
+/// How long a dial to a member may stay unanswered before this node assumes that the member is behind NAT.
+/// This node then requests an introduction for hole punching. The value is longer than an intercontinental
+/// handshake takes.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -81,7 +83,7 @@ impl Direct {
         self.reach(env, now, to, Some(payload))
     }
 
-    /// Implements `Node::approach`.
+    /// Starts establishing a link to `member`, unless one is already up. Implements `Node::approach`.
     pub(crate) fn approach(
         &mut self,
         env: &mut Env<'_>,
@@ -150,7 +152,8 @@ impl Direct {
         token
     }
 
-    /// Implements `Node::way_for_stream`.
+    /// Returns the addresses at which to open a byte stream to `member`, and restarts the idle timeout of any
+    /// direct link to it. Implements `Node::way_for_stream`.
     pub(crate) fn way_for_stream(
         &mut self,
         env: &mut Env<'_>,
@@ -218,7 +221,8 @@ impl Direct {
         env.links.refresh_idle_timeout(env.cx, now, id);
     }
 
-    /// Sends the messages queued for `peer` after earlier ones completed, dialing a new link if necessary.
+    /// Sends the direct messages queued for `peer`, dialing a new link if necessary. Called when earlier
+    /// messages to `peer` have completed.
     fn send_next(&mut self, env: &mut Env<'_>, now: Time, peer: NodeId) {
         if !self.wants(peer) {
             return;
@@ -259,8 +263,8 @@ impl Direct {
         }
     }
 
-    /// Fails a message that timed out. This does not trigger sending the next message, because the bytes of
-    /// the failed one may still be in the send queue.
+    /// Fails a direct message that timed out. The next queued message is not sent yet, because the failed
+    /// message may still occupy the link's send queue.
     pub(crate) fn on_direct_deadline(&mut self, cx: &mut Context, token: u64) {
         if let Some(pending) = self.pending.get(&token) {
             let error = if pending.sent.is_some() { DirectError::Lost } else { DirectError::Unreachable };
@@ -268,9 +272,11 @@ impl Direct {
         }
     }
 
-    /// Sends the last frame of a closing link. If the frame is a `Disconnect` that reports no fault, it is
-    /// delayed until the peer has acknowledged the direct messages on the link. This node reads nothing after
-    /// the last frame, so it would otherwise miss the acknowledgements.
+    /// Sends the last frame of a closing link.
+    ///
+    /// A `Disconnect` that reports no fault is delayed until the peer has acknowledged the direct messages on
+    /// the link. This node stops reading the link after its last frame, so without the delay it would miss
+    /// those acknowledgements.
     pub(crate) fn finish_link(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
         let routine = matches!(&farewell, Farewell::Disconnect(disconnect) if is_routine(disconnect.reason));
         if routine && self.awaits_ack(link) {
@@ -280,10 +286,12 @@ impl Direct {
         }
     }
 
-    /// Sends `farewell` at once if it reports a fault, in place of a delayed routine `Disconnect`.
+    /// Replaces a delayed routine `Disconnect` with `farewell` and sends it at once, if `farewell` reports a
+    /// fault.
     ///
-    /// The fault may have dropped an acknowledgement. A routine `Disconnect` would then make the peer resend
-    /// a message that was already delivered.
+    /// The fault may have caused this node's acknowledgement of a direct message to be dropped. After a
+    /// routine `Disconnect`, the peer resends its unacknowledged messages. That message would then be
+    /// delivered twice.
     pub(crate) fn override_farewell(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
         let fault = matches!(&farewell, Farewell::Disconnect(disconnect) if !is_routine(disconnect.reason));
         if fault && self.farewells.get_mut(&link).and_then(Option::take).is_some() {
@@ -291,9 +299,10 @@ impl Direct {
         }
     }
 
-    /// Handles the deadline of a closing link: stops waiting for acknowledgements, and sends the link's last
-    /// frame if it is still unsent. Returns `true` if the frame was ever delayed, since the link then needs
-    /// more time to close.
+    /// Handles the timeout of a closing link whose last frame may have been delayed to await acknowledgements
+    /// of direct messages. Stops waiting, and sends the frame if it is still unsent.
+    ///
+    /// Returns `true` if the frame had been delayed. The caller must then give the link more time to close.
     pub(crate) fn end_delay(&mut self, cx: &mut Context, link: LinkId) -> bool {
         let Some(delayed) = self.farewells.remove(&link) else { return false };
         if let Some(farewell) = delayed {
@@ -371,7 +380,8 @@ impl Direct {
         self.send_next(env, now, peer);
     }
 
-    /// Handles a failed dial by requesting an introduction, since the member may be able to dial this node.
+    /// Handles a failed dial to the recipient of a direct message. Requests an introduction, because the
+    /// recipient may be able to dial this node instead.
     pub(crate) fn on_direct_dial_failed(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if self.wants(node) && env.links.up_to(node).is_none() && !self.request_introduction(env, now, node) {
             self.fail_waiting_directs(env.cx, node);
@@ -477,7 +487,8 @@ impl Direct {
         env.cx.push_output(Output::Dial { dial, candidate });
     }
 
-    /// Returns whether a pending request waits for a link to `node`, or for send capacity on that link.
+    /// Returns whether a pending direct message or link request still waits for a link to `node`, or for send
+    /// capacity on that link.
     pub(super) fn wants(&self, node: NodeId) -> bool {
         self.pending.values().any(|pending| pending.to == node && pending.sent.is_none())
     }

@@ -1,4 +1,4 @@
-//! Messages and streams to a single member.
+//! Delivery of direct messages to a single member, and the setup of links for byte streams.
 //!
 //! Owns unacknowledged direct messages and open introductions. A message uses an existing link, or one that
 //! is dialed for it. If the member is behind NAT, neighbors introduce the two for UDP hole punching (Ford et
@@ -24,14 +24,15 @@ use crate::output::Farewell;
 use crate::overlay::Overlay;
 use crate::policy::Policy;
 
-/// Direct messages in flight, and introductions.
+/// The state of direct messaging: unacknowledged direct messages, and introduction requests for hole
+/// punching.
 #[derive(Debug, Default)]
 pub(crate) struct Direct {
     next_token: u64,
     /// Messages that are not acknowledged yet, by token.
     pending: BTreeMap<u64, Pending>,
-    /// The last frame of each closing link that waits for acknowledgements of direct messages. The value
-    /// becomes `None` once the frame has been sent.
+    /// The closing links that wait for acknowledgements of direct messages, each with its delayed last frame.
+    /// An entry's value becomes `None` once that frame has been sent.
     farewells: BTreeMap<LinkId, Option<Farewell>>,
     introductions: Introductions,
     /// The rate limits on each neighbor's introduction requests. The first bucket is for requests that the

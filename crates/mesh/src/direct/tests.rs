@@ -1,4 +1,4 @@
-//! Tests of the component without a `Node`.
+//! Unit tests of the direct messaging component, which run without a `Node`.
 
 use std::num::NonZeroU32;
 
@@ -8,7 +8,7 @@ use super::*;
 use crate::output::{DirectError, Event, Output};
 use crate::time::Time;
 
-/// The dependencies of the component under test.
+/// The components on which `Direct` depends, set up for its tests.
 struct Lower {
     cx: Context,
     links: Links,

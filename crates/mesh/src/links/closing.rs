@@ -17,7 +17,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for sending a link's last frame (Disconnect or Refuse).
 pub(crate) const FINISH_TIMEOUT: Duration = DRAIN_TIMEOUT.saturating_mul(2);
 
-/// The state of a link at the time when it closed.
+/// The final state of a link that has closed.
 pub(crate) struct Closed {
     pub(crate) peer: NodeId,
     pub(crate) epoch: Option<Epoch>,
@@ -26,7 +26,7 @@ pub(crate) struct Closed {
     pub(crate) was_present: bool,
     /// Whether the link was carrying broadcasts and broke without a Disconnect.
     pub(crate) broke: bool,
-    /// The dial that opened the link, if the peer never answered this node's Connect.
+    /// The dial that opened the link. It is set only if the peer never answered this node's Connect frame.
     pub(crate) unanswered: Option<DialId>,
 }
 
@@ -77,8 +77,10 @@ impl Links {
     }
 
     /// Marks a link as closed and returns its final state. The link stays in the link table until
-    /// [`discard`](Self::discard). Returns `None` if the link is unknown, or if it is a duplicate that must
-    /// remain until its replacement is up.
+    /// [`discard`](Self::discard).
+    ///
+    /// Returns `None` if the link is unknown. Also returns `None` if the link was closed in favor of a second
+    /// link to the same peer, and that second link is not up yet.
     pub(crate) fn close(
         &mut self,
         cx: &mut Context,
@@ -123,9 +125,8 @@ impl Links {
         of_peer().find(|link| link.replaced).map(|link| link.id)
     }
 
-    /// Returns whether the peer closed this link as a duplicate, and the other link to that peer is still in
-    /// its handshake. The other link's Welcome may still be in flight, so the peer remains a neighbor
-    /// meanwhile.
+    /// Returns whether the peer closed link `id` in favor of a second link that is still in its handshake.
+    /// The Welcome frame of the second link may still be in flight, so the peer remains a neighbor meanwhile.
     fn awaits_replacement(&self, id: LinkId) -> bool {
         let Some(link) = self.get(id) else { return false };
         link.state == LinkState::Draining(DisconnectReason::DuplicateNeighbor)

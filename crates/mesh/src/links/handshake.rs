@@ -1,4 +1,4 @@
-//! Link state transitions from the first frame until the link is up.
+//! The state transitions of a link during its handshake, from its first frame until it is up.
 //!
 //! If two nodes have two links to each other, both apply the same rules to choose one (docs/protocol.md
 //! section 3). The link with the higher epoch wins. If both nodes dialed at once, the link dialed by the node
@@ -17,8 +17,9 @@ use crate::context::{Context, Dial, DialPurpose, Timer};
 use crate::input::{LinkId, LinkOpened};
 use crate::time::Time;
 
-/// Maximum number of links per mesh, including handshakes and direct links: three times the neighbor limit,
-/// plus capacity for direct messages. Further links are closed without a reply.
+/// Maximum number of links per mesh, including direct links and links in their handshake. The value is three
+/// times the highest neighbor limit, plus capacity for direct links. Further links are closed without a
+/// reply.
 pub(crate) const LINKS_MAX: usize = 256;
 
 /// Time for which a link that heals a partition is protected from pruning.
@@ -35,9 +36,10 @@ pub(crate) enum DuplicateVerdict {
     Stale,
 }
 
-/// Maximum time between two links to one peer that still counts as a simultaneous dial by both ends.
+/// Maximum time between the opening of two links to one peer for them to count as a simultaneous dial by both
+/// ends.
 ///
-/// A later second link suggests that the peer has lost the first one, so this node tests the first with a
+/// If the second link opens later, the peer has probably lost the first, so this node tests the first with a
 /// ping. The value is longer than any frame's transit time, and shorter than the transport takes to detect a
 /// dead peer.
 const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(5);
@@ -92,11 +94,12 @@ impl Links {
         cx.timers.set(Timer::Link(opened.link), now + cx.config.connect_timeout);
     }
 
-    /// Returns whether this node has opened a neighbor link to `peer` and still awaits the Welcome.
+    /// Returns whether this node has opened a neighbor link to `peer` and still awaits the peer's Welcome
+    /// frame.
     ///
-    /// This node must not open a second link meanwhile. The peer would keep the link that it welcomed last,
-    /// but its two Welcomes can arrive in either order. Each end could then close the link that the other
-    /// keeps.
+    /// This node must not open a second link to `peer` meanwhile. The peer would send a Welcome on both links
+    /// and keep the link that it accepted last. The two Welcome frames can arrive in either order, so this
+    /// node might keep the other link. Both links would then be closed.
     pub(crate) fn awaits_welcome(&self, peer: NodeId) -> bool {
         self.iter().any(|link| link.peer == peer && link.opened_by_us() && link.counts() && !link.is_up())
     }
@@ -129,7 +132,7 @@ impl Links {
         }
     }
 
-    /// Ends the handshake: the link may carry every frame from here on.
+    /// Marks the handshake of link `id` as complete, after which the link may carry all frame types.
     pub(crate) fn set_up(&mut self, cx: &mut Context, now: Time, id: LinkId, status: NeighborStatus) {
         let Some(link) = self.get_mut(id) else { return };
         debug_assert!(link.peer != cx.me.node, "nobody is its own neighbor");

@@ -1,4 +1,4 @@
-//! One link: the state of an admitted control stream, from its first frame to its last.
+//! The state of one link, from the first frame on its control stream to the last.
 //!
 //! ```text
 //!                LinkOpened
@@ -76,8 +76,8 @@ pub(crate) struct Link {
     pub(crate) state: LinkState,
     pub(crate) peer: NodeId,
     pub(crate) purpose: LinkPurpose,
-    /// The kind of link that the dialing node requested. A trial link, which is opened to measure the RTT,
-    /// becomes a near link if the RTT proves low enough.
+    /// The kind of link that the dialing node requested. A trial link is opened to measure the RTT, and
+    /// becomes a near (low-latency) link if the RTT proves low enough.
     pub(crate) kind: LinkKind,
     pub(crate) level: Level,
     /// When the interactive lane's send queue last became more than half full.
@@ -102,7 +102,8 @@ pub(crate) struct Link {
     pub(crate) since: Time,
     pub(crate) address: SocketAddr,
     pub(crate) number: LinkNumber,
-    /// The optional protocol features that both ends support. The first release has none.
+    /// The optional protocol features that both ends support. Empty if the peer runs the first release of
+    /// this library.
     pub(crate) features: Features,
     /// The reason that `Event::NeighborDown` will report, if it was determined before the link closed.
     pub(crate) verdict: Option<NeighborLoss>,
@@ -124,8 +125,8 @@ pub(crate) struct Link {
     pub(crate) confirming: Option<u64>,
     /// The time until which the link is protected from pruning, if it was opened to heal a partition.
     pub(crate) heals_until: Option<Time>,
-    /// Whether the neighbor opened the link with a claim to heal a partition. This node honors that claim
-    /// only from a peer that it does not list as alive.
+    /// Whether the neighbor claimed, when it opened the link, that the link heals a partition. This node
+    /// accepts the claim only if its member table does not list that neighbor as alive.
     pub(crate) opened_to_heal: bool,
 }
 
@@ -159,7 +160,7 @@ impl Link {
             )
     }
 
-    /// Returns whether the link is still protected because it is healing a partition.
+    /// Returns whether the link was opened to heal a partition and is still protected from pruning.
     pub(crate) fn is_healing(&self, now: Time) -> bool {
         self.heals_until.is_some_and(|until| now < until)
     }

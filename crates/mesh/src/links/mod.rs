@@ -32,8 +32,8 @@ use crate::input::LinkId;
 
 /// All links of a node in one mesh.
 ///
-/// A node has about ten, so a sorted vector is faster than a tree. Each link is boxed, so a scan touches only
-/// its first cache lines.
+/// A node has about ten links, so a sorted vector is faster than a tree. Each link is boxed, and a scan
+/// touches only the first cache lines of each link.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     // Invariant: ascending by id, and each key equals its link's id.

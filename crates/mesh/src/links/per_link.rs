@@ -1,4 +1,4 @@
-//! Per-link state of a component other than `links`.
+//! A container in which components other than `links` store their per-link state.
 
 use super::Links;
 use super::link::Link;

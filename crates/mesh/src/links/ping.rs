@@ -1,5 +1,5 @@
-//! Pings and pongs. They measure the RTT and confirm that a link is alive. A pong also carries the peer's
-//! network coordinate and its *balance*, the number of links that it can spare.
+//! Sending and handling of pings and pongs, which measure a link's RTT and confirm that the link is alive. A
+//! pong also carries the peer's network coordinate and its *balance*, the number of links that it can spare.
 //!
 //! An RTT ping shares a packet with a digest. It is sent every few seconds on a new link, and every minute or
 //! two from each end of an old one. The link's RTT is the minimum of the recent samples.
@@ -16,8 +16,10 @@ use crate::time::Time;
 /// Timeout for an RTT ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Minimum interval between RTT pings on a link that has enough samples. It applies even if digests, which
-/// the pings accompany, are sent more often. At 10 s, pings would be a seventh of an idle mesh's traffic.
+/// Minimum interval between RTT pings on a link that already has enough RTT samples.
+///
+/// Pings are sent together with digests, but this interval holds even if digests are more frequent. With an
+/// interval of 10 s, pings would make up a seventh of an idle mesh's traffic.
 const STEADY_PING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Links {

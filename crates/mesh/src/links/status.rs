@@ -7,17 +7,17 @@ use peerchannel_wire::PeerStatus;
 use crate::context::Moment;
 use crate::time::Time;
 
-/// Maximum transit time assumed for a status frame, equal to the default connect timeout.
+/// Maximum transit time assumed for a neighbor's status frame, equal to the default connect timeout.
 ///
-/// This node computes a neighbor's join time from the uptime in that frame. Transit makes the join look more
-/// recent, so this margin is subtracted. At worst, the neighbor is then sent message publish times
-/// (timelines) that it does not need.
+/// This node computes the neighbor's join time from the uptime in that frame. The frame's transit time makes
+/// the result too late, so this node subtracts this margin. The result may then be too early. That is
+/// harmless: the neighbor is merely sent publish times of messages (timelines) that it does not need.
 const TRANSIT_MAX: Duration = Duration::from_secs(10);
 
-/// The situation of a new neighbor when its link came up.
+/// Whether a new neighbor was joining, returning or already connected to the mesh when its link came up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Arrival {
-    /// The neighbor has no baseline yet.
+    /// The neighbor is joining, and has no baseline (the stream positions at its join) yet.
     Joining,
     /// The neighbor or this node is reconnecting after having been unreachable.
     Returning,
@@ -26,8 +26,8 @@ pub(crate) enum Arrival {
     Connected,
 }
 
-/// The status that a neighbor has reported. A neighbor without the custody feature reports none and counts as
-/// a custodian.
+/// The role and uptime that a neighbor has reported in its status frames. A neighbor that lacks the custody
+/// feature sends no such frames, and is treated as a custodian.
 #[derive(Debug, Default)]
 pub(crate) struct NeighborStatus {
     arrival: Arrival,
@@ -52,8 +52,8 @@ impl NeighborStatus {
         first && (status.was_offline || self.arrival != Arrival::Connected)
     }
 
-    /// Returns whether the neighbor has already discarded messages that this node may have missed during a
-    /// partition between the two. Returns `true` at most once.
+    /// Returns whether the neighbor's `status` shows that it has discarded messages from a period in which it
+    /// was partitioned from this node. This node may have missed those messages. Returns `true` at most once.
     pub(super) fn expired_while_partitioned(&mut self, now: Time, status: PeerStatus) -> bool {
         let forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
         self.partitioned_since.take().is_some_and(|since| forgotten >= Some(since))

@@ -1,4 +1,4 @@
-//! Tests of the link table, and a helper with which other components' tests add neighbors.
+//! Unit tests of the link table, and a helper that adds neighbors in the tests of other components.
 
 use std::time::Duration;
 

@@ -21,8 +21,8 @@ pub(crate) struct StatusChange {
     /// Whether the neighbor may have missed messages. If so, this node must send it the publish times
     /// (timelines) of its streams.
     pub(crate) missed: bool,
-    /// The age of the messages that the neighbor has already discarded. It is set only if they were published
-    /// while the neighbor was partitioned from this node.
+    /// The age of the newest messages that the neighbor has already discarded. It is set only if those
+    /// messages were published while the neighbor was partitioned from this node.
     pub(crate) forgotten: Option<Duration>,
 }
 
@@ -56,8 +56,8 @@ impl Links {
         })
     }
 
-    /// Records the level of the data lane, and notifies the neighbor when congestion begins or ends. Returns
-    /// whether the lane has drained and accepts messages again.
+    /// Records the fill level of a link's interactive send queue, and notifies the neighbor when congestion
+    /// begins or ends. Returns whether the queue has drained and accepts messages again.
     pub(crate) fn set_data_level(&mut self, cx: &mut Context, now: Time, id: LinkId, level: Level) -> bool {
         let Some(link) = self.get_mut(id) else { return false };
         if link.level == Level::Low {
@@ -73,7 +73,8 @@ impl Links {
         level == Level::Low && up
     }
 
-    /// Records the level of the bulk lane. Returns whether it has drained and takes messages again.
+    /// Records the fill level of a link's bulk send queue. Returns whether the queue has drained and accepts
+    /// messages again.
     pub(crate) fn set_bulk_level(&mut self, now: Time, id: LinkId, level: Level) -> bool {
         let Some(link) = self.get_mut(id) else { return false };
         if link.bulk == Level::Low {

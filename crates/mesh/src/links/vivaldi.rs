@@ -14,30 +14,38 @@ use peerchannel_wire::limits::COORDINATE_MAX_US;
 
 use crate::context::Rng;
 
-/// Maximum gain with which one RTT sample moves the coordinate. Vivaldi (section 3.4) uses 0.25 for raw
-/// samples. Each of our samples is the minimum of several, so a higher gain is safe. In simulation, it halves
-/// the number of pings until predictions are useful.
+/// Maximum gain with which one RTT sample moves this node's network coordinate.
+///
+/// The Vivaldi paper (section 3.4) uses 0.25 for raw samples. Each sample here is the minimum of several
+/// measurements and is less noisy, so a higher gain is safe. In simulation, the higher gain halves the number
+/// of pings needed for useful predictions.
 const GAIN: f64 = 0.5;
 
-/// Maximum gain with which one sample changes the error estimate (Vivaldi section 3.4).
+/// Maximum gain with which one RTT sample changes the estimated error of this node's network coordinate
+/// (Vivaldi section 3.4).
 const ERROR_GAIN: f64 = 0.25;
 
-/// Number of times that the coordinate is adjusted against all neighbors after each ping. Each round reuses
-/// the neighbors' last RTT samples. With 3 rounds, predictions find the nearest of 40 candidates after about
-/// 24 pings instead of more than 100 (simulated, 8 neighbors, 8 regions).
+/// Number of adjustment rounds applied to this node's network coordinate after each ping. Each round reuses
+/// the last RTT sample of every neighbor.
+///
+/// With 3 rounds, the coordinates identify the nearest of 40 candidates after about 24 pings instead of more
+/// than 100 (simulated, 8 neighbors, 8 regions).
 const ROUNDS: usize = 3;
 
-/// Scale in µs of a force that pulls the coordinate towards (0, 0), so that the coordinates of the whole mesh
-/// do not drift. The force grows with the square of the distance, divided by this value (Serf's rho: 150 ms).
+/// Distance scale in µs of the force that pulls this node's network coordinate towards (0, 0). The force
+/// stops the coordinates of the whole mesh from drifting. It equals `(distance / GRAVITY_US)²` (Serf's rho:
+/// 150 ms).
 const GRAVITY_US: f64 = 150_000.0;
 
-/// Minimum height, so that the distance between two nodes is never zero (Serf: 10 µs).
+/// Minimum height of a network coordinate, in µs. The height models a node's last-mile delay. The minimum
+/// ensures that the distance between two nodes is never zero (Serf: 10 µs).
 const HEIGHT_MIN_US: f64 = 10.0;
 
-/// Maximum error, in thousandths, at which a coordinate is used for predictions (a guess).
+/// Maximum estimated error, in thousandths, that a network coordinate may have if it is to be used for
+/// predicting RTTs (a guess).
 const TRUSTED_ERROR: u32 = 500;
 
-/// This node's coordinate, moved by each measurement.
+/// This node's Vivaldi network coordinate, which each RTT measurement adjusts.
 #[derive(Debug)]
 pub(crate) struct Vivaldi {
     // Microseconds; always finite and within the limits of the wire.
@@ -121,7 +129,8 @@ impl Vivaldi {
     }
 }
 
-/// Rounds towards zero. The cast saturates, but all values are in range.
+/// Converts a component of a network coordinate to an integer, rounding towards zero. The cast would
+/// saturate, but all components are within range.
 #[allow(clippy::cast_possible_truncation, reason = "a float to int cast saturates")]
 fn whole(value: f64) -> i32 {
     value as i32
@@ -148,8 +157,11 @@ pub(crate) struct RoundTrips {
     count: u32,
 }
 
-/// Number of RTT samples retained per link. That is enough to filter out a few late pongs. With pings at
-/// least a minute apart, an increased RTT still shows within about ten minutes.
+/// Number of RTT samples retained per link.
+///
+/// The link's RTT is the minimum of these samples, and eight are enough to filter out a few late pongs. A
+/// real increase shows only when all older samples are replaced. With pings at least a minute apart, that
+/// takes about ten minutes.
 const RECENT: usize = 8;
 
 impl RoundTrips {

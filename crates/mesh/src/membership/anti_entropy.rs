@@ -1,4 +1,5 @@
-//! Anti-entropy for the member table, which also merges the tables after a partition.
+//! Anti-entropy for the member table: neighbors compare their tables and repair the differences. The same
+//! process merges the tables after a partition.
 //!
 //! A member's *mark* is its id, epoch, incarnation and status. Two neighbors compare the hash sums of the
 //! marks in a range of ids, as they do for streams (`broadcast::repair::digest`). If the sums differ, they
@@ -31,20 +32,22 @@ use crate::links::{Link, Links};
 use crate::output::Event;
 use crate::time::Time;
 
-/// Interval between member table comparisons with a neighbor whose table matched last time. A comparison is
-/// piggybacked on a stream digest, so this interval is shorter than the longest interval between stream
-/// digests.
+/// Interval between member table comparisons with a neighbor whose table matched last time.
+///
+/// A comparison that is due waits for the next stream digest and is sent with it. This interval is therefore
+/// set below the longest interval between stream digests.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(22);
 
 /// Interval between member table comparisons with a neighbor whose table differed last time.
 const COMPARE_RETRY: Duration = Duration::from_secs(5);
 
-/// Member count up to which a neighbor's range of ids counts as nearly empty. If this node has many members
-/// in such a range, it sends all their records without waiting for a request.
+/// Threshold for treating a range of node ids as nearly empty in a neighbor's member table. If the neighbor
+/// has at most this number of members in the range and this node has many, this node sends all of their
+/// records without waiting for a request.
 const NEARLY_EMPTY: u32 = 4;
 
-/// Maximum number of changed members that one frame announces. Slightly below the per-frame limit of
-/// `pack_into_frames`.
+/// Maximum number of changed members that one frame announces. The value is slightly below the 256 members
+/// that `pack_into_frames` allows per frame.
 const HINTS_MAX: usize = 200;
 
 /// Sentinel for the member count in a digest. It means that the sender is joining, and its member table is
@@ -99,8 +102,10 @@ impl Membership {
         }
     }
 
-    /// Records that this node has its baseline (the stream positions at its join). If all neighbors are
-    /// joining too, requests the member table again, because a matching table now counts as complete.
+    /// Records that this joining node has received its baseline (the stream positions at its join).
+    ///
+    /// If all neighbors are still joining too, requests their member table again. Now that the baseline is
+    /// known, a table that matches a neighbor's counts as complete.
     pub(crate) fn on_baseline_known(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>) {
         self.knows_baseline = true;
         if let Some(link) = from.and_then(|id| env.links.get(id)) {
@@ -112,8 +117,8 @@ impl Membership {
         }
     }
 
-    /// Starts a table comparison with each neighbor that still waits for a complete member table. Called once
-    /// this node has one.
+    /// Starts a member table comparison with each neighbor that still waits for a complete table. Called when
+    /// this node's own table has become complete.
     pub(crate) fn offer_table(&mut self, env: &mut Env<'_>, now: Time) {
         for id in env.links.flooding_ids() {
             if self.peers.by_id(id).has_partial_table {
@@ -228,8 +233,8 @@ impl Membership {
 
     /// Sends a member digest of `ranges`, which were computed at the sampling level `level`.
     ///
-    /// When replying to a neighbor that samples fewer members, the caller must pass the neighbor's level.
-    /// Otherwise the comparison would restart with every frame.
+    /// If the digest replies to a neighbor whose member table holds a smaller sample, `level` must be that
+    /// neighbor's level. Otherwise the two nodes would restart their table comparison with every frame.
     fn send_member_ranges(&mut self, cx: &mut Context, id: LinkId, level: u32, ranges: Vec<MemberRange>) {
         let members = if self.is_authoritative() { self.table_size().members } else { PARTIAL };
         for ranges in pack_into_frames(ranges) {
@@ -263,8 +268,8 @@ impl Membership {
         marks
     }
 
-    /// Returns this node's own mark (version and status), if its id is in the range and in the sample at
-    /// `level`.
+    /// Returns this node's own mark (version and status). Returns `None` if this node's id is outside the
+    /// given id range, or outside the sample of members at sampling level `level`.
     fn own_mark(&self, cx: &Context, level: u32, (from, until): Range) -> Option<MemberMark> {
         let me = cx.me.node;
         let inside = from.is_none_or(|f| f <= me) && until.is_none_or(|u| me < u);
@@ -358,8 +363,9 @@ impl Membership {
         self.send_member_ranges(env.cx, from, level, answer);
     }
 
-    /// Adopts the median sampling level of the neighbors if they see a far larger mesh. The median prevents a
-    /// single lying neighbor from making this node drop its members.
+    /// Raises the member table's sampling level to the median of the neighbors' levels, if their levels
+    /// indicate a far larger mesh. A higher level makes this node drop members from its table, so the median
+    /// is used to stop a single lying neighbor from causing that.
     fn adopt_neighbor_level(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
         let whole =
             |range: &MemberRange| range.until.is_none() && matches!(range.content, MemberContent::Sum(_));
@@ -380,8 +386,8 @@ impl Membership {
         }
     }
 
-    /// Returns the lower median of the sampling levels that neighbors advertise. If `full_only` is set, a
-    /// neighbor's level counts as 0 unless its member table is at least a quarter full.
+    /// Returns the lower median of the sampling levels that neighbors advertise for their member tables. If
+    /// `full_only` is set, a neighbor whose table is less than a quarter full counts as advertising level 0.
     pub(super) fn claimed_level(&self, links: &Links, full_only: bool) -> Option<u32> {
         let claims = links.flooding().filter_map(|link| self.peers.of(link).claims);
         let mut levels: Vec<u32> =
@@ -450,10 +456,10 @@ impl Membership {
     /// Compares the member marks (version and status) that a neighbor sent with the local ones, and exchanges
     /// the records that differ.
     ///
-    /// Returns whether all marks match, and the marks of members that this node lists as failed but the
-    /// neighbor lists as alive.
+    /// If the neighbor wants a reply, `whole` holds the range of node ids that its marks (`theirs`) cover.
     ///
-    /// `whole` is set if the neighbor wants a reply, and holds the range of ids that `theirs` covers.
+    /// Returns two values. The first is whether all marks match. The second holds the marks of the members
+    /// that this node lists as failed but the neighbor lists as alive.
     fn reconcile_marks(
         &mut self,
         env: &mut Env<'_>,

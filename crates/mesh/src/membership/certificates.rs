@@ -1,4 +1,5 @@
-//! Member certificates: a publisher's messages are accepted only while its certificate is known and valid.
+//! Tracking of members' certificates. This node accepts a publisher's messages only while it knows the
+//! publisher's certificate to be valid.
 //!
 //! Certificates are part of member records, which the driver validates on request ([`Output::VerifyMember`]).
 //! This module requests missing records, tracks expelled members, and finds peers that never sent a record.
@@ -30,8 +31,8 @@ pub(crate) enum Certification {
     Expelled,
 }
 
-/// Maximum number of expelled nodes that are remembered. If a node is evicted from this set, its next record
-/// is verified again.
+/// Maximum number of expelled nodes that this node remembers. Once an expelled node has been forgotten, its
+/// next member record is verified again.
 const EXPELLED_MAX: usize = 4096;
 
 /// State that only meshes with certificates use.
@@ -144,8 +145,8 @@ impl Membership {
         self.clear_suspicion(env, node);
     }
 
-    /// Returns the links whose peer presented a certificate at admission but has sent no member record.
-    /// Revocation checks run on records, so they would never catch such a peer.
+    /// Returns the links whose peer presented a certificate at admission but has sent no member record. Only
+    /// the certificates in member records are checked for revocation, so such a peer would escape that check.
     pub(crate) fn unproven_links(&self, links: &Links, now: Time) -> Vec<LinkId> {
         if self.certificates.own.is_none() {
             return Vec::new();

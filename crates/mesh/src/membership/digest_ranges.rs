@@ -1,4 +1,4 @@
-//! The ranges of a member digest: how they are validated, split, and packed into frames.
+//! Validation, splitting and framing of the node id ranges in a member table digest.
 
 use peerchannel_wire::limits::POSITIONS_MAX;
 use peerchannel_wire::{MemberContent, MemberDigest, MemberMark, MemberRange, MemberSum};
@@ -8,7 +8,7 @@ use super::range_sums::Range;
 /// Maximum number of members in a range that a digest lists individually. Larger ranges are split.
 pub(super) const LISTED: usize = 64;
 
-/// Number of subranges into which a range is split.
+/// Number of subranges into which a member digest splits a range of node ids that is too large to list.
 const PARTS: usize = 16;
 
 /// Member marks (version and status), each with its hash, in id order.
@@ -27,8 +27,8 @@ pub(super) fn compares_large_table(digest: &MemberDigest) -> bool {
     })
 }
 
-/// Returns whether the ranges are ascending and disjoint. If so, handling the digest takes at most one pass
-/// over the table.
+/// Returns whether the node id ranges of a member digest are ascending and disjoint. If so, handling the
+/// digest takes at most one pass over the member table.
 pub(super) fn are_in_order(ranges: &[MemberRange]) -> bool {
     ranges.windows(2).all(|pair| match pair {
         [a, b] => a.until.is_some() && b.from.is_some() && a.until <= b.from,
@@ -36,8 +36,8 @@ pub(super) fn are_in_order(ranges: &[MemberRange]) -> bool {
     })
 }
 
-/// Builds the reply for a range whose hash sums differ. It lists the members if they are few, and otherwise
-/// gives the sums of subranges.
+/// Builds the reply for a range of node ids whose hash sum differs between two member tables. The reply lists
+/// the range's members if they are few. Otherwise it holds the hash sums of subranges.
 pub(super) fn split_range(marks: &[(MemberMark, MemberSum)], (from, until): Range) -> Vec<MemberRange> {
     let list = marks.len() <= LISTED;
     let size = if list { LISTED } else { marks.len().div_ceil(PARTS) };

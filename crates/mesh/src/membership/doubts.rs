@@ -1,5 +1,7 @@
-//! Doubts: when one node lists a member as failed and another as alive, a flooded *doubt* asks the member to
-//! prove that it is alive (docs/protocol.md section 5.3).
+//! Sending and handling of *doubts*, which are flooded requests that a member prove that it is alive.
+//!
+//! A doubt is raised when one node lists a member as failed and another lists it as alive (docs/protocol.md
+//! section 5.3).
 
 use std::time::Duration;
 
@@ -11,29 +13,36 @@ use crate::context::{Context, Leaving};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Minimum interval between forwarding two doubts about the same member. It gives the member time to reply.
+/// Minimum interval between forwarding two doubts (requests to prove liveness) about the same member. The
+/// interval gives the member time to answer the first doubt.
 const DOUBT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long this node waits for a doubted member to prove that it is alive, before suspecting it. The maximum
-/// jitter of the member's reply is added to this timeout.
+/// How long this node waits for a member to answer a doubt (a request to prove liveness) before it suspects
+/// the member of having failed. The member delays its answer randomly, so the maximum of that delay is added
+/// to this timeout.
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Constant part of the burst limit on doubts from one neighbor. The full limit adds one doubt per member,
-/// because two partitions that declared each other failed may merge over a single link.
+/// Base size of the token bucket that limits the doubts (requests to prove liveness) from one neighbor.
+///
+/// The bucket holds one more token per member. When two partitions that declared each other failed merge, a
+/// single link may have to carry a doubt about every member.
 const DOUBTS_BURST: usize = 64;
 
 /// Time in which a neighbor's token bucket for doubts refills completely.
 const DOUBTS_WINDOW: Duration = Duration::from_secs(300);
 
-/// Maximum random delay before a member answers a doubt about itself. Below this cap, the delay is
-/// proportional to the mesh size: with a thousand members, it is at most two seconds.
+/// Upper limit of the random delay with which a member answers a doubt (a request to prove liveness). Below
+/// this limit, the delay grows in proportion to the mesh size. With a thousand members, it is at most two
+/// seconds.
 const REPLY_JITTER_MAX: Duration = Duration::from_secs(5);
 const REPLY_JITTER_PER_MEMBER: Duration = Duration::from_millis(2);
 
 impl Membership {
     /// Handles a neighbor's digest entry for a member that this node excludes from table comparisons, such as
-    /// one that failed long ago. Pulls the neighbor's record if it is newer. Replies with a doubt if this
-    /// node knows of a later failure.
+    /// a member that failed long ago.
+    ///
+    /// If the neighbor's record is newer, pulls it. If this node knows that the member failed later, replies
+    /// with a doubt, which asks the member to prove that it is alive.
     pub(super) fn reconcile_tombstone(
         &mut self,
         env: &mut Env<'_>,
@@ -49,7 +58,8 @@ impl Membership {
         }
     }
 
-    /// Handles a failure report about a member that this node lists as alive, by asking the member itself.
+    /// Handles a report that a member has failed although this node lists it as alive. Asks the member to
+    /// prove that it is alive.
     pub(super) fn doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, mark: MemberMark) {
         if mark.node == env.cx.me.node {
             return self.answer_doubt(env.cx, now, &mark);

@@ -16,8 +16,11 @@ use crate::context::{Context, Timer};
 use crate::output::Event;
 use crate::time::Time;
 
-/// Minimum delay between reporting a member's failure and reporting its return. The last neighbor notices a
-/// crash up to 3.5 s after the first, and then takes 3 s to declare the failure. The delay exceeds their sum.
+/// Minimum delay between reporting a member's failure to the application and reporting its return.
+///
+/// The last neighbor of a crashed member notices the crash up to 3.5 s after the first, and then takes 3 s to
+/// declare the failure. Until then, the member can wrongly appear alive again. The delay is longer than these
+/// 6.5 s.
 const DAMPING_PERIOD: Duration = Duration::from_secs(10);
 
 /// The members recently reported to the application as failed, with their epochs. The size is bounded,
@@ -25,8 +28,8 @@ const DAMPING_PERIOD: Duration = Duration::from_secs(10);
 pub(crate) type JustFailed = BTreeMap<NodeId, Epoch>;
 
 impl Membership {
-    /// Returns whether to report a member's change to the application now. Reporting a failure starts the
-    /// member's damping period.
+    /// Returns whether to report a member's change to the application now. A reported failure starts a
+    /// `DAMPING_PERIOD`, during which the member's return is not reported.
     pub(super) fn should_report(
         &mut self,
         cx: &mut Context,
@@ -51,7 +54,8 @@ impl Membership {
         }
     }
 
-    /// Ends the damping period of a failed member, and reports its return if it is alive again.
+    /// Handles the end of the `DAMPING_PERIOD` that follows a member's reported failure. If the member is
+    /// alive again, reports its return to the application.
     pub(crate) fn on_damping_expired(&mut self, cx: &mut Context, node: NodeId) {
         if self.just_failed.remove(&node).is_some()
             && let Some(member) = self.members.get(node).filter(|member| member.status == MemberStatus::Alive)

@@ -24,8 +24,9 @@ use crate::time::Time;
 
 /// Base interval between gossip frames on one link.
 ///
-/// It applies while a backlog drains, and after the link was idle. Full frames at this interval amount to 640
-/// KB/s, which is slow enough not to fill the link's control queue (256 KiB).
+/// This interval is used after the link was idle, and while a backlog of member records is being sent. Full
+/// frames at this interval amount to 640 KB/s. That rate is too low to fill the link's control queue (256
+/// KiB).
 const PACE: Duration = Duration::from_millis(25);
 
 /// Maximum interval between gossip frames on one link.
@@ -49,7 +50,7 @@ pub(crate) struct GossipQueue {
     sent: Time,
     /// The current interval between gossip frames on this link. Changes are coalesced in the meantime.
     pause: Duration,
-    /// Whether to compare tables again once the queue is empty.
+    /// Whether to compare member tables with the neighbor again once this gossip queue is empty.
     pub(super) compare_after: bool,
 }
 
@@ -119,7 +120,8 @@ impl Membership {
         self.schedule_hints(env.cx, now);
     }
 
-    /// Returns a member's mark (version and status), if the member is alive and in the sample.
+    /// Returns a member's mark (version and status), if the member is alive and belongs to the sample of
+    /// members that the member table stores.
     fn mark_alive(&self, cx: &Context, node: NodeId) -> Option<MemberMark> {
         if node == cx.me.node {
             let record = self.record.clone()?;

@@ -44,14 +44,16 @@ const FACTS_BURST: u32 = 5;
 /// Minimum interval between forwarding two changes of one member's record, once `FACTS_BURST` is used up.
 pub(super) const FACTS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long this node remembers that it forwarded a doubt about a member. This must exceed the minimum
-/// interval between such doubts, which is enforced from that memory.
+/// How long this node remembers that it forwarded a doubt (a request to prove liveness) about a member. The
+/// remembered time is used to enforce a minimum interval between doubts, so this value must exceed that
+/// interval.
 const DOUBT_RETENTION: Duration = Duration::from_secs(60);
 
-/// How long join events are suppressed for members that enter the member table only because its sample grew.
+/// How long join events are suppressed after the member table has started to store a larger sample of the
+/// members.
 ///
-/// These members are not new to the mesh. The period is longer than the neighbors take to reach the same
-/// sampling level (a guess).
+/// Only members in the added part of the sample are affected: they are new to the table, but not to the mesh.
+/// The period is longer than the neighbors take to enlarge their samples equally (a guess).
 const WIDENING_GRACE: Duration = Duration::from_secs(300);
 
 /// A member as the application sees it.
@@ -89,7 +91,7 @@ impl MemberView {
     }
 }
 
-/// The rate-limiting state of one member.
+/// The rate limits on forwarding one member's record changes and the doubts about that member.
 #[derive(Debug)]
 struct RateLimits {
     /// When a doubt about the member was last forwarded, and the epoch and incarnation that it concerned.
@@ -109,13 +111,14 @@ pub(crate) enum Change {
     Back,
     /// The member's name, addresses, metadata or suspension changed.
     Facts,
-    /// Only the incarnation changed.
+    /// The member's record has a higher incarnation, but its contents are unchanged.
     Restated,
     /// The member left or failed.
     Down,
     /// A member that was listed as failed has in fact left.
     Left,
-    /// The member is outside this node's sample.
+    /// The member is not stored, because the member table holds only a sample of a large mesh and the member
+    /// is outside that sample.
     Outside,
     /// The statement lists the member as alive, but this node has a newer report that it left or failed. This
     /// node must correct the sender.
@@ -129,19 +132,22 @@ pub(crate) struct Members {
     rate_limits: BTreeMap<NodeId, RateLimits>,
     mesh: MeshId,
     alive: usize,
-    /// Number of members in the sample that are alive and not suspended. Invariant: matches the table.
+    /// Number of members that are alive, not suspended, and within the sample that the member table stores.
+    /// Invariant: equals the count of such rows in `table`.
     sampled: usize,
     pub(crate) level: u32,
-    /// Members whose sampling hash is below this bound are in the sample. Invariant: equals `share(level)`.
+    /// The threshold that selects the sample of members to store: a member is in the sample if its sampling
+    /// hash is below this value. Invariant: equals `share(level)`.
     pub(crate) bound: u64,
     /// The running hash sum of the member table, which neighbors compare to detect differences. Invariant: it
     /// covers the rows whose `counted` flag is set.
     pub(crate) sum: MemberSum,
-    /// When the oldest departed member that `sum` still includes left or failed. Departed members are removed
-    /// from the sum after a limited time.
+    /// The earliest departure time among the left or failed members that the table's hash `sum` still
+    /// includes. Such members are removed from the sum after a limited time.
     pub(super) oldest_tombstone: Option<Time>,
-    /// Set when the sample grows. Holds the previous `bound`, and the time until which join events are
-    /// suppressed for members above that bound.
+    /// The state of a recent enlargement of the stored sample of members. Holds the sampling threshold
+    /// (`bound`) before the enlargement, and a deadline. Until the deadline, join events are suppressed for
+    /// members that the old threshold excluded.
     widened: Option<(u64, Time)>,
     max: usize,
 }
@@ -193,34 +199,40 @@ impl Members {
         self.level == 0
     }
 
-    /// Returns whether a node is in the sample at the current level, regardless of links.
+    /// Returns whether `node` belongs to the sample of members that the table stores at its current sampling
+    /// level. Being a neighbor does not affect the result.
     pub(crate) fn is_inside(&self, node: NodeId) -> bool {
         self.is_inside_at(node, self.level)
     }
 
-    /// Returns whether a node is in the sample at `level`.
+    /// Returns whether `node` belongs to the sample of members that the table would store at sampling level
+    /// `level`.
     pub(super) fn is_inside_at(&self, node: NodeId, level: u32) -> bool {
         let place =
             || self.table.get(node).map_or_else(|| MemberMark::place(&self.mesh, &node), |row| row.place);
         level == 0 || place() < if level == self.level { self.bound } else { share(level) }
     }
 
-    /// Records that the sample has grown beyond the previous bound `from`.
+    /// Records that the table now stores a larger sample of the members. `from` is the previous threshold on
+    /// the sampling hash.
     pub(super) fn note_widened(&mut self, from: u64, now: Time) {
         let before = self.widened.filter(|(_, until)| now < *until);
         let from = before.map_or(from, |(before, _)| before.min(from));
         self.widened = Some((from, now + WIDENING_GRACE));
     }
 
-    /// Returns whether a previously unknown member probably appeared because the sample grew, rather than
-    /// because it just joined.
+    /// Returns whether `node` is new to the member table probably only because the table recently began to
+    /// store a larger fraction of the mesh's members. Such a member is not reported as having joined.
     pub(super) fn is_added(&self, node: NodeId, now: Time) -> bool {
         let place = || MemberMark::place(&self.mesh, &node);
         self.widened.is_some_and(|(from, until)| now < until && place() >= from)
     }
 
-    /// Estimates the mesh size from the sample, counting `me` if it is in the sample. With a sample of 192 to
-    /// 256 members, the estimate has a standard deviation of 6 to 7 %. So 19 of 20 estimates are within 15 %.
+    /// Estimates the number of members in the mesh, including this node (`me`).
+    ///
+    /// In a large mesh the table stores only a random sample of the members, and the estimate is extrapolated
+    /// from its size. With a sample of 192 to 256 members, the standard deviation is 6 to 7 %. So 19 of 20
+    /// estimates are within 15 % of the true size.
     pub(crate) fn estimate(&self, me: NodeId) -> usize {
         if self.level == 0 {
             return self.alive + 1;
@@ -307,7 +319,8 @@ impl Members {
         }
     }
 
-    /// Records whether a node is a neighbor. A former neighbor outside the sample is removed.
+    /// Records whether a node is a neighbor. If the table stores only a sample of the members, a node outside
+    /// that sample is removed when it stops being a neighbor.
     pub(super) fn set_linked(&mut self, node: NodeId, linked: bool) {
         let Some(row) = self.table.get_mut(node) else { return };
         row.linked = linked;
@@ -316,10 +329,11 @@ impl Members {
         }
     }
 
-    /// Returns whether a doubt about `node` may be forwarded now, and if so records the time.
+    /// Returns whether a doubt (a request to prove liveness) about `node` may be forwarded now, and if so
+    /// records the time.
     ///
-    /// Doubts about the same incarnation must be at least `pause` apart. After a doubt about an older
-    /// incarnation, a tenth of `pause` is enough.
+    /// Two doubts about the same incarnation of `node` must be at least `pause` apart. If the previous doubt
+    /// was about an older incarnation, a tenth of `pause` is enough.
     pub(super) fn may_doubt(&mut self, node: NodeId, pause: Duration, now: Time) -> bool {
         let Some(known) = self.table.get(node).map(|row| MemberMark::of(&row.member)) else { return false };
         let state = (known.epoch, known.incarnation);
@@ -349,14 +363,15 @@ impl Members {
         )
     }
 
-    /// Raises the sampling level by one, which shrinks the sample.
+    /// Raises the sampling level by one, so that the table stores a smaller fraction of the members.
     pub(super) fn raise_level(&mut self) {
         if self.level < LEVELS_MAX {
             self.set_level(self.level + 1);
         }
     }
 
-    /// Sets the sampling level, and removes the members outside the new sample unless they are neighbors.
+    /// Sets the sampling level, which determines the fraction of members that the table stores. Removes the
+    /// members that are no longer sampled, except neighbors.
     pub(super) fn set_level(&mut self, level: u32) {
         let level = level.min(LEVELS_MAX);
         (self.level, self.bound) = (level, share(level));
@@ -378,7 +393,8 @@ impl Members {
         self.recompute_sum();
     }
 
-    /// Lowers the sampling level by one if the larger sample would fit. Returns whether the level changed.
+    /// Lowers the sampling level by one, if the table has capacity for the larger fraction of members that it
+    /// would then store. Returns whether the level changed.
     pub(super) fn lower_level(&mut self) -> bool {
         let before = self.level;
         if self.has_room() {
@@ -387,7 +403,8 @@ impl Members {
         self.level < before
     }
 
-    /// Returns whether the table could hold the larger sample of the next lower level.
+    /// Returns whether the table has capacity for the larger fraction of members that it would store at the
+    /// next lower sampling level.
     pub(crate) const fn has_room(&self) -> bool {
         self.level > 0 && self.sampled * 4 < self.max * 3
     }
@@ -465,7 +482,8 @@ pub(crate) fn is_present(member: &Member) -> bool {
     member.status == MemberStatus::Alive && !member.record.facts().suspended
 }
 
-/// Returns the sampling hash below which a member is in the sample at `level`: (7/8)^level of the hash space.
+/// Returns the sampling threshold for `level`, which is (7/8)^level of the hash space. The member table
+/// stores the members whose sampling hash is below the threshold.
 pub(super) fn share(level: u32) -> u64 {
     (0..level.min(LEVELS_MAX)).fold(u64::MAX, |bound, _| bound - bound / 8)
 }

@@ -202,15 +202,16 @@ pub(crate) enum MembershipEvent {
     Failed { node: NodeId, alive: usize },
     /// The member table has become complete for the first time since this node joined.
     Synced,
-    /// Another member reported a link to a suspect, so the suspect may be worth dialing.
+    /// Another member reported that it has a link to a member that this node suspects of having failed. The
+    /// suspected member may therefore be worth dialing.
     SuspectVouched,
     /// The certificate in a member's record was accepted.
     Certified(NodeId),
     /// A neighbor sent a record with the latest known epoch of the member `node`. `joined` is set if the
     /// record shows that the member has just joined or returned.
     EpochSeen { link: LinkId, node: NodeId, epoch: Epoch, joined: bool },
-    /// A neighbor sent a record with the same node id and epoch as `known`, but signed by a different
-    /// process.
+    /// A neighbor sent a member record that has the same node id and epoch as the stored record `known`, but
+    /// was signed by a different process.
     InstanceConflict { link: LinkId, known: Member },
     /// A neighbor sent a record of this node's own identity.
     OwnRecordSeen { link: LinkId, member: Member },

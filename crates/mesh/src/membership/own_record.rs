@@ -1,4 +1,5 @@
-//! This node's own member record: its contents, its incarnation, and refutations of false failure reports.
+//! Maintenance of this node's own member record, including its incarnation and the refutation of false
+//! failure reports.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -20,11 +21,11 @@ use crate::time::Time;
 /// Minimum interval between changes of this node's record. Faster changes are coalesced.
 const RECORD_CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum delay before this node updates its record to advertise that it accepts inbound connections.
+/// Maximum delay before this node updates its member record to advertise that it accepts inbound connections.
 ///
-/// If all members of a mesh of a thousand did so at once, it would cost as much as all of them rejoining. The
-/// flag is not urgent, so it usually waits for the record's next change. Until then, only nodes that have
-/// dialed this node know that it is dialable.
+/// Each record update is gossiped to the whole mesh. If a thousand members updated their records at once,
+/// that would cost as much as all of them rejoining. The update is not urgent, so it usually waits for the
+/// next change of the record. Until then, only nodes that have dialed this node know that it is dialable.
 const DIALABLE_WITHIN: Duration = Duration::from_secs(12 * 3600);
 
 /// Burst limit on this node's refutations of false failure reports. It matches the burst limit that other
@@ -34,7 +35,7 @@ const REFUTATIONS_BURST: usize = 5;
 /// Time in which the token bucket for refutations refills completely. The sustained rate is one per second.
 const REFUTATIONS_WINDOW: Duration = Duration::from_secs(5);
 
-/// Delay of a refutation that exceeds the burst limit.
+/// Delay before this node refutes a false failure report, once it has used up `REFUTATIONS_BURST`.
 const REFUTATION_DELAY: Duration = Duration::from_secs(1);
 
 /// The metadata exceeds the size limit. The member record is unchanged.
@@ -145,8 +146,8 @@ impl Membership {
         self.sign_own_record(cx);
     }
 
-    /// Records that a peer dialed this node. Schedules a record change that advertises this, so that other
-    /// members can check its liveness by dialing.
+    /// Records that a peer has dialed this node. Schedules an update of this node's member record to
+    /// advertise that it is dialable, so that other members can check its liveness by dialing it.
     pub(crate) fn found_dialable(&mut self, cx: &mut Context, now: Time) {
         if !std::mem::replace(&mut self.dialable, true) {
             let within = cx.rng.within(DIALABLE_WITHIN);
@@ -154,9 +155,12 @@ impl Membership {
         }
     }
 
-    /// Refutes a report that this node left or failed, if the report names its current epoch and incarnation.
-    /// A report about an older version is already superseded. One about a newer version proves nothing,
-    /// because this node never signed that version.
+    /// Refutes a report that this node left or failed, if the report names this node's current epoch and
+    /// incarnation.
+    ///
+    /// Other reports are not refuted. A report about an older version of this node's record is already
+    /// superseded. A report about a newer version proves nothing, because this node never signed that
+    /// version.
     pub(super) fn refute(
         &mut self,
         cx: &mut Context,
@@ -171,8 +175,9 @@ impl Membership {
         }
     }
 
-    /// Schedules a refutation (a record with a new incarnation) after the delay `within`. Waits longer if
-    /// other nodes would rate-limit the record anyway.
+    /// Schedules the refutation of a failure report about this node, which is a new member record with a
+    /// higher incarnation. The record is signed after the delay `within`, or later if other nodes would
+    /// rate-limit it.
     pub(super) fn refute_within(&mut self, cx: &mut Context, now: Time, within: Duration) {
         cx.stats.refutations += 1;
         if self.refuting.incarnation != Some(self.incarnation) {

@@ -1,4 +1,4 @@
-//! Per-neighbor membership state, apart from the gossip queue.
+//! The membership state that this node holds for each neighbor, except for the gossip queue.
 
 use peerchannel_wire::NodeId;
 
@@ -13,10 +13,10 @@ use crate::time::Time;
 pub(crate) struct Peer {
     /// Time of the next table comparison.
     pub(super) compare_at: Time,
-    /// Whether the last comparison found no difference.
+    /// Whether the last comparison of member tables with this neighbor found no difference.
     pub(super) agreed: bool,
-    /// Whether the last comparison found a difference. If so, the comparison is repeated soon, even on an
-    /// idle link.
+    /// Whether the last comparison of member tables with this neighbor found a difference. If so, the
+    /// comparison is repeated soon, even on an idle link.
     pub(super) differs: bool,
     /// Whether the neighbor was notified that the tables agree.
     pub(super) agreement_sent: bool,
@@ -27,26 +27,30 @@ pub(crate) struct Peer {
     pub(super) newcomer: bool,
     /// Whether the neighbor's last digest showed that it still waits for a complete table.
     pub(super) has_partial_table: bool,
-    /// Whether this node got its baseline from the neighbor. If so, the neighbor is closer to the established
-    /// members, and can supply their member table even if it is still joining.
+    /// Whether this node received its baseline (the stream positions at its join) from this neighbor.
+    ///
+    /// Such a neighbor is fewer hops away from the established members than this node. It can therefore
+    /// supply a complete member table later, even if it is still joining now.
     pub(super) sent_baseline: bool,
     /// Rate limit on the neighbor's reports of departed members.
     pub(super) ends: TokenBucket,
     /// Rate limit on the neighbor's doubts, which ask members to prove that they are alive.
     pub(super) doubt_limit: TokenBucket,
-    /// Rate limit on the neighbor's probes of suspects.
+    /// Rate limit on the neighbor's probes, which ask whether any node has a link to a member that may have
+    /// failed.
     pub(super) asks: TokenBucket,
 }
 
 impl Peer {
-    /// Records whether the neighbor's table is partial. Returns whether it has just become complete.
+    /// Records whether the neighbor's member table is still incomplete. Returns whether that table has just
+    /// become complete.
     pub(super) const fn note_table(&mut self, is_partial: bool) -> bool {
         let completed = std::mem::replace(&mut self.has_partial_table, is_partial) && !is_partial;
         self.newcomer &= !completed;
         completed
     }
 
-    /// Returns whether the neighbor's table is complete.
+    /// Returns whether the neighbor's member table is complete.
     pub(super) const fn is_established(&self) -> bool {
         !self.newcomer && !self.has_partial_table
     }
@@ -58,7 +62,8 @@ impl Peer {
 }
 
 impl Membership {
-    /// Returns whether the last comparison with this neighbor found a difference.
+    /// Returns whether the last comparison of member tables with the neighbor on link `id` found a
+    /// difference.
     pub(crate) fn differs_from(&self, id: LinkId) -> bool {
         self.peers.by_id(id).differs
     }

@@ -1,5 +1,5 @@
-//! Verifies and applies received statements (member records with their status), and reports the changes to
-//! the application.
+//! Handling of received statements (member records with their status). This module verifies them, applies
+//! them to the member table, and reports the changes to the application.
 //!
 //! `gossip` spreads statements, `anti_entropy` compares whole tables, `suspicion` detects failures, and
 //! `own_record` holds this node's own statement (docs/protocol.md sections 3.10 and 5).
@@ -19,19 +19,22 @@ use crate::links::Links;
 use crate::output::{Event, MemberLoss};
 use crate::time::Time;
 
-/// Interval between checks whether the member table has capacity for a larger sample.
+/// Interval between checks whether the member table has capacity to store a larger fraction of the members.
+/// It applies only while the table stores a sample.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Constant part of the burst limit on one neighbor's reports that members left or failed. The full limit
-/// adds one report per member.
+/// Base size of the token bucket that limits one neighbor's reports that members left or failed. The bucket
+/// holds one more token per member.
 const DEPARTURES_BURST: usize = 64;
 
 /// Time in which a neighbor's token bucket for departure reports refills completely. A full bucket is enough
 /// to report the failure of all members.
 const DEPARTURES_WINDOW: Duration = Duration::from_secs(60);
 
-/// Maximum random delay before this node publishes a new record, once the member table's sample has grown to
-/// include this node.
+/// Maximum random delay before this node announces itself with a new member record.
+///
+/// In a large mesh, member tables store only a sample of the members. This node announces itself when that
+/// sample grows to include it.
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(3);
 
 impl Membership {
@@ -199,9 +202,11 @@ impl Membership {
         self.spread(env, now, node, from);
     }
 
-    /// Corrects a neighbor that lists a departed member as alive, by sending it the member's record and
-    /// status. For a failed member, sends a doubt instead: this node may be wrong, and the member can refute
-    /// a doubt.
+    /// Corrects a neighbor that lists a member as alive although this node lists it as left or failed.
+    ///
+    /// If the member left, sends the neighbor the member's record and status. If the member failed, this node
+    /// may be the one that is wrong. It therefore sends a doubt instead, which asks the member to prove that
+    /// it is alive.
     fn contradict(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>, node: NodeId) {
         let Some(known) = self.members.get(node) else { return };
         let mark = MemberMark::of(known);
@@ -226,8 +231,8 @@ impl Membership {
         }
     }
 
-    /// Samples a larger fraction of the members if the mesh has shrunk. The members that enter the sample
-    /// announce themselves.
+    /// Makes the member table store a larger fraction of the members, if the mesh has shrunk enough. The
+    /// newly sampled members then announce themselves.
     pub(crate) fn refine_sample(&mut self, env: &mut Env<'_>, now: Time) {
         if self.members.is_complete() {
             return;
@@ -259,7 +264,7 @@ impl Membership {
         env.cx.timers.set(Timer::RefineSample, now + pause);
     }
 
-    /// Declares members failed that have been suspended for too long.
+    /// Declares the failure of every member that has been suspended for too long.
     pub(crate) fn expire_suspended(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_suspended() || env.cx.leaving != Leaving::No {
             return; // no neighbor would receive the report
@@ -303,8 +308,9 @@ impl Membership {
         !self.is_small(cx) && self.members.alive() + 1 >= LARGE
     }
 
-    /// Compares a gossiped record's epoch with the one in the table. Corrects the sender if the record is
-    /// outdated, and otherwise emits `EpochSeen`.
+    /// Compares the epoch of a gossiped member record with that member's epoch in the member table. If the
+    /// record lists the member as alive in an older epoch, sends the newer record back. If the epochs are
+    /// equal, emits `EpochSeen`.
     fn check_member_epoch(
         &mut self,
         env: &mut Env<'_>,

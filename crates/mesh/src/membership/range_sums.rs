@@ -1,4 +1,4 @@
-//! Hash sums of the members in ranges of node ids, which neighbors compare in anti-entropy.
+//! The hash sums over ranges of node ids by which neighbors compare their member tables.
 //!
 //! The sum of the whole table at this node's sampling level is maintained incrementally, so comparing equal
 //! tables takes constant time. Other sums add up the hashes cached in the rows, so only changed rows are
@@ -12,15 +12,17 @@ use super::members::{Members, share};
 use super::table::Row;
 use crate::time::Time;
 
-/// How long a member that left or failed is still included in member table comparisons. Nodes delete such
-/// entries at different times, so comparing older ones would show false differences.
+/// How long a member that left or failed is still included in member table comparisons.
+///
+/// Nodes delete the entries of departed members at different times. If old entries were compared, tables
+/// would appear to differ only because one node has already deleted an entry.
 const TOMBSTONE_COMPARED_FOR: Duration = Duration::from_secs(60);
 
 /// A half-open range of node ids. `None` is unbounded.
 pub(crate) type Range = (Option<NodeId>, Option<NodeId>);
 
 impl Members {
-    /// Adds a new or changed row to the running sum.
+    /// Adds the new or changed row of `node` to the member table's running hash sum.
     pub(super) fn add_to_sum(&mut self, node: NodeId) {
         let Some(row) = self.table.get_mut(node) else { return };
         if self.level > 0 && row.place >= self.bound {
@@ -33,8 +35,8 @@ impl Members {
         }
     }
 
-    /// Recomputes the running hash sum after the sampling level changed. The result includes members that
-    /// departed long ago, until the next comparison removes them.
+    /// Recomputes the member table's running hash sum after its sampling level changed. The new sum also
+    /// includes members that departed long ago; the next table comparison removes them from it.
     pub(super) fn recompute_sum(&mut self) {
         (self.sum, self.oldest_tombstone) = (MemberSum::default(), None);
         let (level, bound) = (self.level, self.bound);

@@ -29,26 +29,29 @@ use crate::time::Time;
 /// three, the push reaches 94 % of a large mesh.
 pub(super) const EAGER_FANOUT: usize = 3;
 
-/// Burst limit on the member changes that are pushed to all neighbors. Further changes go to only a few
-/// neighbors. The limit is enough for a join, or for the formation of a small mesh.
+/// Size of the token bucket that limits how many member record changes are pushed to all neighbors. When the
+/// bucket is empty, a change is pushed to only a few neighbors. The size is enough for a join, or for the
+/// formation of a small mesh.
 const FULL_PUSH_BURST: usize = 16;
 
 /// Time in which the token bucket of `FULL_PUSH_BURST` refills completely. The sustained rate is one change
 /// per 200 ms, which costs a node with eight neighbors about 8 KB/s.
 const FULL_PUSH_WINDOW: Duration = Duration::from_millis(3200);
 
-/// Delay before a changed record's version is announced to the neighbors that were not sent the record. In
-/// the meantime, the pushed record can cross a few links.
+/// Delay before this node announces the version of a changed member record to the neighbors to which it did
+/// not push the record. During the delay, the pushed copies can travel a few hops and may reach those
+/// neighbors anyway.
 const HINT_DELAY: Duration = Duration::from_millis(500);
 
-/// Minimum interval between announcement frames, so that several changes share a frame.
+/// Minimum interval between frames that announce changed member records. The interval lets several changes
+/// share one frame.
 pub(super) const HINT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of member changes that wait to be announced. A change waits for one second, so this allows
 /// 4096 changes per second. At the limit the oldest change is dropped, and left to anti-entropy.
 const RUMORS_MAX: usize = 4096;
 
-/// Minimum interval between pulls of the same record.
+/// Minimum interval between two requests to neighbors for the same member's record.
 const PULL_RETRY: Duration = Duration::from_secs(2);
 
 /// Maximum number of pending record pulls that are tracked to avoid duplicates. Beyond the limit, a record is
@@ -63,7 +66,8 @@ struct Rumor {
     knowing: Vec<LinkId>,
 }
 
-/// The member changes of the last second that wait to be announced, and the neighbors that already have each.
+/// The member record changes of the last second that wait to be announced. Each change lists the neighbors
+/// that already have the new record.
 #[derive(Debug, Default)]
 pub(crate) struct Rumors {
     // Oldest first. Rumors are numbered consecutively from `first`.
@@ -78,7 +82,8 @@ pub(crate) struct Rumors {
 }
 
 impl Rumors {
-    /// Counts a change, and returns whether the rate is low enough to push it to all neighbors.
+    /// Takes a token for pushing a member record change to all neighbors. Returns `false` if changes are too
+    /// frequent for that.
     pub(super) fn take_full_push_token(&mut self, now: Time) -> bool {
         self.calm.take(now, FULL_PUSH_BURST, FULL_PUSH_WINDOW)
     }
@@ -92,7 +97,8 @@ impl Rumors {
         self.queue.push_back(Rumor { node, at: now, knowing });
     }
 
-    /// Cancels the rumor about a member whose record was sent to all neighbors.
+    /// Cancels the pending announcement of a member's changed record. Called when the record itself was sent
+    /// to all neighbors.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.latest.remove(&node);
     }
@@ -107,8 +113,8 @@ impl Rumors {
         }
     }
 
-    /// Returns, for each link, the changed members that are due to be announced on it. In `links`, the flag
-    /// is set for the links that this node opened.
+    /// Returns, for each link, the members whose record changes are due to be announced on that link. `links`
+    /// pairs each link with whether this node opened it.
     pub(super) fn due(&mut self, now: Time, links: &[(LinkId, bool)]) -> BTreeMap<LinkId, Vec<NodeId>> {
         let mut hints: BTreeMap<LinkId, Vec<NodeId>> = BTreeMap::new();
         let mut tell = |latest: &BTreeMap<NodeId, u64>, number: u64, rumor: &Rumor, ours: bool| {
@@ -134,7 +140,7 @@ impl Rumors {
         hints
     }
 
-    /// Returns the time of the next announcement.
+    /// Returns when the next announcement of changed member records is due.
     pub(super) fn next(&self) -> Option<Time> {
         let half =
             self.index(self.announced_outbound.max(self.first)).and_then(|index| self.queue.get(index));

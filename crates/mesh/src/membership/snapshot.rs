@@ -1,4 +1,5 @@
-//! Tracks a joining node's download of its first complete member table (docs/protocol.md section 5.3).
+//! Progress tracking for a joining node's download of its first complete member table (docs/protocol.md
+//! section 5.3).
 //!
 //! The node has one request outstanding at a time, on an inbound or outbound link. It repeats the request if
 //! that link closes, if a better source appears, or if its incomplete table stops growing. The requests and
@@ -12,23 +13,24 @@ use peerchannel_wire::{MemberSum, NodeId};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Timeout for downloading the initial member table, counted from the first link. After the timeout, the node
-/// treats its table as complete even if no neighbor confirmed that.
+/// Timeout for a joining node's download of the member table, counted from when its first link came up. After
+/// the timeout, the node treats its table as complete even without confirmation from a neighbor.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// How long a joining node waits for a reply to its member table request before it also asks new neighbors.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval between progress checks of the member table download. If the table has not grown since the last
-/// check, the request is repeated. Longer than most round trips.
+/// Interval between progress checks of a joining node's member table download. If its table has not grown
+/// since the last check, the node requests the table again. The interval is longer than most round trips.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Maximum number of missing member records that a joining node tracks. This is ample, because a neighbor
 /// lists at most 64 members at once and a joining node has few neighbors.
 const MISSING_MAX: usize = 1024;
 
-/// Maximum number of departed members that a joining node accepts in its initial member table without rate
-/// limiting. The table includes the departures of the last minute, so this allows for 16 per second.
+/// Maximum number of left or failed members that a joining node accepts in its initial member table without
+/// rate limiting. A neighbor's table includes the departures of the last minute, so the limit allows for 16
+/// departures per second.
 const DEPARTED_MAX: usize = 1024;
 
 /// The state of a joining node's download of its first complete member table.
@@ -36,7 +38,7 @@ const DEPARTED_MAX: usize = 1024;
 pub(super) struct Snapshot {
     deadline: Time,
     request: Option<Request>,
-    /// The size of the local table at the previous check.
+    /// The size of this node's member table at the previous progress check of the download.
     size: TableSize,
     /// The table size last reported by a neighbor whose table is complete.
     reported: Option<TableSize>,
@@ -55,11 +57,12 @@ pub(super) struct TableSize {
     pub(super) members: u32,
 }
 
-/// A neighbor that can be asked for the table.
+/// A neighbor from which a joining node can request the member table.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Source {
     pub(super) link: LinkId,
-    /// Whether the neighbor was joining when the link came up, so that its table may be incomplete too.
+    /// Whether the neighbor was itself joining when the link came up. If so, its member table may be
+    /// incomplete.
     pub(super) is_joining: bool,
 }
 
@@ -68,7 +71,8 @@ pub(super) struct Source {
 pub(super) enum Progress {
     Advancing,
     Stalled,
-    /// The table has as many live members as a neighbor's table, or the wait has timed out.
+    /// The download is over: this node's member table has as many live members as a neighbor's, or the
+    /// download timed out.
     Done,
 }
 
@@ -79,7 +83,7 @@ struct Request {
 }
 
 impl Snapshot {
-    /// Starts the wait for the table. Called when the first link comes up.
+    /// Starts tracking the download of the member table. Called when a joining node's first link comes up.
     pub(super) fn new(now: Time, size: TableSize) -> Self {
         Self {
             deadline: now + LIMIT,
@@ -92,15 +96,15 @@ impl Snapshot {
         }
     }
 
-    /// Returns whether to request the table from a new neighbor.
+    /// Returns whether to request the member table from `source`, a new neighbor.
     pub(super) fn should_request(&self, now: Time, source: Source) -> bool {
         self.request.as_ref().is_none_or(|request| {
             now.since(request.sent) >= REQUEST_TIMEOUT || (request.source.is_joining && !source.is_joining)
         })
     }
 
-    /// Chooses the neighbor for a repeated request. Prefers one that is not joining, and then one that was
-    /// not asked last.
+    /// Chooses the neighbor from which to request the member table again. Prefers a neighbor that has
+    /// finished joining. Among equals, prefers one other than the neighbor that was asked last.
     pub(super) fn choose(&self, sources: impl Iterator<Item = Source>) -> Option<Source> {
         sources.min_by_key(|source| (source.is_joining, self.awaits(source.link)))
     }
@@ -109,7 +113,8 @@ impl Snapshot {
         self.request = Some(Request { source, sent: now });
     }
 
-    /// Cancels a request on a closed link. Returns whether there was one.
+    /// Cancels the pending member table request if it was sent on `link`, which has closed. Returns whether a
+    /// request was canceled.
     pub(super) fn on_link_closed(&mut self, link: LinkId) -> bool {
         self.request.take_if(|request| request.source.link == link).is_some()
     }
@@ -149,11 +154,14 @@ impl Snapshot {
         admitted
     }
 
-    /// Checks the download's progress by comparing the size of the local member table with a neighbor's. Hash
-    /// sums may never match under churn, because nodes stop counting a departed member at different times.
+    /// Checks the progress of the member table download, by comparing the size of the local table with the
+    /// size that a neighbor reported.
     ///
-    /// The local table must reach the neighbor's size at two consecutive checks. One check is not enough:
-    /// newly joined nodes could fill the count while the records of older members are still in flight.
+    /// Sizes are compared because hash sums may never match under churn: nodes stop counting a departed
+    /// member at different times.
+    ///
+    /// The local table must reach the neighbor's size at two consecutive checks. At a single check, newly
+    /// joined nodes could make up the count while the records of older members are still in flight.
     pub(super) fn check(&mut self, now: Time, size: TableSize) -> Progress {
         let previous = std::mem::replace(&mut self.size, size);
         let is_reached = |reported: TableSize| {

@@ -38,24 +38,28 @@ use crate::input::LinkId;
 use crate::links::Link;
 use crate::time::Time;
 
-/// Minimum probe timeout when every member is a neighbor.
+/// Minimum time to wait for replies to a probe of a suspected member, in a mesh where every member is a
+/// neighbor.
 const PROBE_TIMEOUT_FULL_MESH: Duration = Duration::from_millis(300);
 
-/// Minimum probe timeout when the probe and its reply must cross the mesh.
+/// Minimum time to wait for replies to a probe of a suspected member, if the probe and its replies must
+/// travel several hops.
 const PROBE_TIMEOUT_FLOODED: Duration = Duration::from_secs(1);
 
-/// Maximum probe timeout, before scaling for poor local health. With this cap, all members learn of a crash
-/// within 15 s, even if the link took 9.5 s to time out.
+/// Maximum time to wait for replies to a probe of a suspected member, before scaling by the local health
+/// factor. With this cap, all members learn of a crash within 15 s, even if the link to the crashed member
+/// took 9.5 s to time out.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 /// How long a node that has lost all its links waits before it declares its former neighbors failed.
 ///
-/// The node's own network may be down, so it probes them if it gains a neighbor in this time. The time is
-/// multiplied by the local health factor, which grows when this node is overloaded.
+/// The cause may be an outage of the node's own network. If the node gains a new neighbor during the wait, it
+/// probes the former neighbors through that one. The wait is multiplied by the local health factor, which
+/// grows when this node is overloaded.
 const ISOLATED_SUSPICION: Duration = Duration::from_secs(3);
 
-/// Delay before a suspect is probed again after another member reported a link to it. Longer than the slowest
-/// link timeout (9.5 s).
+/// Delay before a suspected member is probed again after another member reported a link to it. The delay
+/// exceeds the slowest link timeout (9.5 s), so the reported link has timed out by then if it was dead.
 const VOUCHED_AGAIN: Duration = Duration::from_secs(12);
 
 /// Delay before the third and last probe of a suspect. It applies when other members answered both earlier
@@ -70,20 +74,24 @@ const VOUCHES_MAX: u8 = 3;
 /// limit, one member's count is dropped.
 const VOUCHES_KEPT_MAX: usize = 1024;
 
-/// How long a suspect has to prove that it is alive, once other members' vouches are no longer accepted.
+/// How long a suspected member has to prove that it is alive. The timeout starts once this node stops
+/// accepting other members' reports of a link to it.
 ///
-/// The time covers a round trip across the mesh, plus a process pause that is too short to break a link (6
-/// s). The jitter of the suspect's reply is added to it.
+/// The value covers a round trip across the mesh, plus a process pause that is too short to break a link (6
+/// s). The member delays its reply randomly, and that jitter is added to the timeout.
 const SUMMONS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a probe is retained for routing its replies back.
+/// How long this node remembers a probe of a suspected member, in order to route replies back to the probe's
+/// sender.
 const PROBE_LIFETIME: Duration = Duration::from_secs(5);
 
-/// Maximum number of other nodes' probes that this node tracks.
+/// Maximum number of other nodes' probes of suspected members that this node tracks.
 ///
-/// This is enough if a third of a thousand members crash together. At the limit, new probes are not
-/// forwarded. At worst, a live member is then declared failed and has to refute that. For fairness, a
-/// neighbor with few tracked probes may still evict a probe of the neighbor with the most.
+/// The limit suffices if a third of a thousand members crash together. At the limit, new probes are not
+/// forwarded. At worst, a live member is then declared failed and has to refute the report.
+///
+/// One exception ensures fairness. A new probe from a neighbor with few tracked probes evicts a probe from
+/// the neighbor that has the most.
 const PROBES_MAX: usize = 1024;
 
 /// Time in which a neighbor's token bucket for probes refills completely. The bucket holds `PROBES_MAX`
@@ -100,17 +108,19 @@ type ProbeKey = (u64, NodeId);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The suspect is probed at the deadline.
+    /// The suspected member has not been probed yet. It is probed when its suspicion timer fires.
     Doubted,
-    /// The link was lost while this node was paused or changed networks, which is no evidence of failure. The
-    /// suspect is probed at the deadline only if this node has no neighbors.
+    /// The link to the suspected member was lost while this node was paused or changed networks, so the loss
+    /// is no evidence of failure. When the suspicion timer fires, the member is probed only if this node has
+    /// no neighbors.
     Excused,
-    /// A probe is outstanding. The suspect is declared failed at the deadline.
+    /// A probe for the suspected member is outstanding. Without a reply before the suspicion timer fires, the
+    /// member is declared failed.
     Asking,
     /// Another member has a link to the suspect.
     Vouched,
-    /// Other members vouched for the suspect too often. It is declared failed at the deadline unless it
-    /// refutes the suspicion itself.
+    /// Other members have reported a link to the suspected member too often for such reports to be trusted.
+    /// The member is declared failed when the suspicion timer fires, unless it refutes the suspicion itself.
     Summoned,
 }
 
@@ -119,10 +129,10 @@ enum Stage {
 enum Asked {
     /// No vouch yet: the link to the suspect was just lost.
     First,
-    /// One vouch.
+    /// Other members have reported a link to the suspected member once.
     Again,
-    /// Two vouches so far. A probe of a member that was not a neighbor also starts here. One more vouch
-    /// clears the suspicion.
+    /// The final probe: one more report of a link to the suspected member clears the suspicion. This state
+    /// follows two such reports. The probe of a member that was not a neighbor starts in this state.
     Last,
 }
 
@@ -140,7 +150,7 @@ struct PendingProbe {
     /// The link on which the probe first arrived, or `None` for this node's own probe.
     first: Option<LinkId>,
     since: Time,
-    /// Whether a member has replied that it has a link to the target.
+    /// Whether a member has replied that it has a link to the probed member.
     answered: bool,
 }
 
@@ -149,8 +159,8 @@ struct PendingProbe {
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
     table: BTreeMap<NodeId, Suspect>,
-    /// The number of vouches for each member, with the epoch and incarnation to which the count applies.
-    /// Bounded by `VOUCHES_KEPT_MAX`.
+    /// For each member, how often other members have reported a link to it while it was suspected. Each count
+    /// is stored with the epoch and incarnation to which it applies. Bounded by `VOUCHES_KEPT_MAX`.
     vouches: BTreeMap<NodeId, ((Epoch, u32), u8)>,
     probes: BTreeMap<ProbeKey, PendingProbe>,
     // Invariant: the number of probes that first arrived on each link; no entry is zero.
@@ -175,7 +185,8 @@ impl Suspects {
         }
     }
 
-    /// Returns whether there is capacity for another probe from `link`, and the probe to evict first, if any.
+    /// Returns whether another probe from `link` can be tracked. If another probe must be evicted to make
+    /// space, also returns the key of that probe.
     fn room_for(&self, link: LinkId) -> (bool, Option<ProbeKey>) {
         if self.shares.values().sum::<usize>() < PROBES_MAX {
             return (true, None);
@@ -190,7 +201,8 @@ impl Suspects {
         (oldest.is_some(), oldest.map(|(key, _)| *key))
     }
 
-    /// Counts a vouch for a member's epoch and incarnation. Returns whether `VOUCHES_MAX` is reached.
+    /// Counts a report that another member has a link to the suspect `node`, whose epoch and incarnation are
+    /// `statement`. Returns whether the count has reached `VOUCHES_MAX`.
     fn count_vouch(&mut self, node: NodeId, statement: (Epoch, u32)) -> bool {
         if self.vouches.len() >= VOUCHES_KEPT_MAX && !self.vouches.contains_key(&node) {
             self.vouches.pop_first();
@@ -257,9 +269,10 @@ impl Membership {
         self.start_probe(env, now, node, Asked::First)
     }
 
-    /// Probes the liveness of a member that was not this node's neighbor. A single reply from a node with a
-    /// link to the member clears the suspicion. If that link turns out to be dead, that node sends its own
-    /// probe.
+    /// Probes the liveness of a member that was not this node's neighbor.
+    ///
+    /// The suspicion is cleared as soon as any other node replies that it has a link to the member. One reply
+    /// is enough: if that link turns out to be dead, the replying node sends a probe of its own.
     pub(crate) fn probe_member(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if self.may_be_suspected(env, node)
             && self.suspects.is_unsuspected(node)
@@ -325,7 +338,8 @@ impl Membership {
         (base.min(PROBE_TIMEOUT_MAX) * env.cx.health.factor(now)).min(PROBE_LIFETIME)
     }
 
-    /// Sends a probe on `links`, for this node or on behalf of `asker`.
+    /// Sends a probe on `links` that asks whether any node has a link to `node`. For a forwarded probe,
+    /// `asker` holds the link on which it arrived and its nonce.
     fn ask(
         &mut self,
         env: &mut Env<'_>,
@@ -380,8 +394,9 @@ impl Membership {
         cx.timers.cancel(&Timer::Probe(nonce, node));
     }
 
-    /// Repeats the outstanding probes on a new link and extends their timeouts. The neighbors asked so far
-    /// may have been on this node's side of a partition.
+    /// Repeats the outstanding probes of suspected members on a new link, and extends their timeouts. During
+    /// a partition, the neighbors asked so far may have been unable to reach those members, while the new
+    /// neighbor can.
     pub(crate) fn resume_suspicions(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         let asking = |suspect: &Suspect| suspect.stage == Stage::Asking;
         let suspects: Vec<NodeId> =
@@ -525,8 +540,10 @@ impl Membership {
         }
     }
 
-    /// Stops suspecting members that are outside the member table's sample after a change of the sampling
-    /// level. The table held them only as former neighbors, and this node does not report their failure.
+    /// Stops suspecting members that the member table no longer samples after a change of its sampling level.
+    ///
+    /// In a large mesh, this node reports failures only for the sample of members that it stores. The other
+    /// suspects were in the table only as former neighbors.
     pub(super) fn level_changed(&mut self, env: &mut Env<'_>) {
         let suspects = self.suspects.table.keys().copied();
         let outside: Vec<NodeId> = suspects.filter(|node| !self.members.is_inside(*node)).collect();
@@ -539,8 +556,9 @@ impl Membership {
         }
     }
 
-    /// Handles a neighbor's probe. Vouches for the target if this node is the target or has a link to it.
-    /// Otherwise forwards the probe if `spread` is set.
+    /// Handles a neighbor's probe, which asks whether any node has a link to a suspected member. Replies
+    /// positively if this node is that member or has a link to it. Otherwise forwards the probe if `spread`
+    /// is set.
     pub(crate) fn on_probe(
         &mut self,
         env: &mut Env<'_>,

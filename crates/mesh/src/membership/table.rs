@@ -22,12 +22,13 @@ pub(crate) struct Row {
     pub(crate) member: Member,
     /// When the member entered its current state.
     pub(crate) since: Time,
-    /// The hash that decides whether the member is in the sample. See
-    /// [`MemberMark::place`](peerchannel_wire::MemberMark::place).
+    /// The hash that decides whether the member is stored when the table holds only a sample of a large mesh.
+    /// See [`MemberMark::place`](peerchannel_wire::MemberMark::place).
     pub(crate) place: u64,
     /// The cached hash of the member's id, version and status.
     pub(crate) sum: MemberSum,
-    /// Whether the member is a neighbor, and so is retained even outside the sample.
+    /// Whether the member is a neighbor. A neighbor's row is retained even if the table holds only a sample
+    /// of the members that excludes it.
     pub(crate) linked: bool,
     /// Whether the member table's running hash sum includes this row.
     pub(crate) counted: bool,
@@ -111,9 +112,10 @@ impl Table {
         self.rows.get(range).unwrap_or_default()
     }
 
-    /// Finds a node's index by interpolation followed by a galloping search. Ids are uniformly distributed,
-    /// so this reads a few adjacent rows instead of a dozen scattered ones. With adversarial ids, it costs
-    /// twice as much as a binary search.
+    /// Finds the index of a node's row by interpolation followed by a galloping search.
+    ///
+    /// Node ids are uniformly distributed, so the search reads a few adjacent rows, where a binary search
+    /// would read a dozen scattered ones. With adversarial ids, it costs twice as much as a binary search.
     fn find(&self, node: NodeId) -> Result<usize, usize> {
         let head = head(&node);
         let order = |row: &Row| row.head.cmp(&head).then_with(|| row.node().cmp(&node));

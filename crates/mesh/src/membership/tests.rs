@@ -1,10 +1,10 @@
-//! Tests of the component without a `Node`.
+//! Unit tests of the membership component, which run without a `Node`.
 
 use peerchannel_wire::{MemberFacts, MemberName, MemberStatus, Signature};
 
 use super::*;
 
-/// The dependencies of the component under test.
+/// The components on which `Membership` depends, set up for its tests.
 struct Lower {
     cx: Context,
     links: Links,
@@ -40,7 +40,8 @@ fn suspect_is_reported_as_failed_if_no_member_links_to_it() {
     assert!(!membership.members().is_alive(node));
 }
 
-/// The member is outside the sample, so the member table held it only because it was a neighbor.
+/// The member table stores only a sample of the members. The suspected member is not in that sample, and was
+/// stored only because it was a neighbor.
 #[test]
 fn member_outside_the_sample_is_removed_when_its_suspicion_ends() {
     let mut lower = lower();

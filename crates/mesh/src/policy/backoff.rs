@@ -15,17 +15,19 @@ use crate::input::DialId;
 use crate::links::Links;
 use crate::time::Time;
 
-/// Backoff after a first offense.
+/// How long a peer is avoided after its first offense (a protocol violation or unresponsiveness).
 const BACKOFF_FIRST: Duration = Duration::from_secs(600);
 
-/// Maximum number of doublings, which gives a backoff of about eleven hours.
+/// Maximum number of times that a peer's backoff doubles for repeated offenses. The longest backoff is about
+/// eleven hours.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// Time after which one offense is forgiven (a guess).
+/// Time without a new offense after which a peer's offense count drops by one (a guess).
 const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 
-/// Maximum number of peers in backoff. The same limit applies to peers whose backoff has ended but whose
-/// offenses are still counted. At the limit, the entry with the earliest deadline is evicted.
+/// Maximum number of entries in each of the two backoff tables. One table holds the peers in backoff. The
+/// other holds the peers whose backoff has ended but whose offenses are still counted. A full table evicts
+/// the entry that expires first.
 const BACKOFFS_MAX: usize = 1024;
 
 /// Maps a node to a deadline and its number of offenses. During a backoff, the deadline is the end of the

@@ -1,4 +1,4 @@
-//! Revoked ticket grants, flooded to all members.
+//! Storage and flooding of the revocations of ticket grants.
 //!
 //! Each member forwards revocations that are new to it, and both ends of a new link exchange their full
 //! lists. A partitioned member honors the ticket until it reconnects (docs/protocol.md section 2.9).
@@ -21,8 +21,8 @@ use crate::time::Time;
 /// are revoked). At the limit, the one that expires first is evicted.
 const REVOKED_MAX: usize = 1024;
 
-/// Maximum number of revocations that a neighbor may send within [`RECEIVED_WINDOW`]. This is twice the
-/// number that a node stores.
+/// Maximum number of ticket revocations that a neighbor may send within [`RECEIVED_WINDOW`]. The limit is
+/// twice `REVOKED_MAX`, the number of revocations that a node stores.
 const RECEIVED_MAX: usize = 2 * REVOKED_MAX;
 const RECEIVED_WINDOW: Duration = Duration::from_secs(60);
 

@@ -1,4 +1,4 @@
-//! Peer scores, which track whether each neighbor delivers messages or only announces them.
+//! Scoring of neighbors by whether they deliver messages or only announce them.
 //!
 //! `broadcast` reports the messages that each neighbor sent and the pulls that it left unanswered. If
 //! neighbors withhold messages, this node responds in three ways. It falls back to eager push in addition to
@@ -24,28 +24,31 @@ const UNANSWERED_FOR: Duration = Duration::from_secs(2);
 
 /// Minimum interval between evictions of unresponsive neighbors.
 ///
-/// It applies while no neighbor delivers messages, because the fault may then be this node's. It must be
-/// short, because a node surrounded by withholding peers tries about a dozen neighbors before one delivers.
+/// The interval applies only while no neighbor delivers messages, since this node itself may then be at
+/// fault. It must be short: a node surrounded by peers that withhold messages tries about a dozen neighbors
+/// before one delivers.
 ///
 /// The value comes from simulated meshes of 300 nodes, half of which withhold messages. With an interval of 1
 /// s, half of the runs initially lost messages. With 250 ms, one run in eight did.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the eager-push fallback lasts after a neighbor withheld a message (a guess).
+/// How long this node uses eager push in addition to the broadcast tree after a neighbor withheld a message
+/// (a guess).
 const FALLBACK_FOR: Duration = Duration::from_secs(60);
 
-/// How long a neighbor counts as delivering after it last sent a message.
+/// How long a neighbor is considered to deliver messages after it last sent one.
 ///
-/// The age is measured up to the mesh's latest traffic, so scores do not decay in an idle mesh. During
-/// score-based neighbor selection, this node sends the neighbor a test pull after half of this time.
+/// The time is counted only up to the latest traffic in the mesh, so neighbors do not lose this status while
+/// the mesh is idle. While this node selects its neighbors by score, it tests a neighbor with a pull once
+/// half of this time has passed.
 pub(crate) const DELIVERS_FOR: Duration = Duration::from_secs(120);
 
-/// How long this node selects neighbors by their delivery scores after a neighbor withheld a message. Equal
-/// to the backoff after a first offense.
+/// How long this node selects neighbors by their delivery scores after a neighbor withheld a message. The
+/// value equals the time for which a misbehaving peer is avoided after its first offense.
 pub(crate) const SELECTING_FOR: Duration = Duration::from_secs(600);
 
-/// Minimum number of neighbors that should have sent this node a message. With fewer, the node sends test
-/// pulls to its other neighbors, so that it does not rely on a single one.
+/// Minimum number of neighbors from which this node wants to have received a message. Below this number, it
+/// tests its other neighbors by pulling a message from them, so that it does not depend on a single neighbor.
 const DELIVERERS_MIN: usize = 3;
 
 /// The delivery statistics of one neighbor.
@@ -71,7 +74,8 @@ pub(crate) struct UnansweredPulls {
 }
 
 impl UnansweredPulls {
-    /// Counts an unanswered pull. Returns whether the limit for eviction is reached.
+    /// Counts a pull that the neighbor left unanswered. Returns whether the neighbor has now ignored enough
+    /// pulls, for long enough, to be evicted.
     fn add(&mut self, now: Time) -> bool {
         if self.count == 0 {
             self.since = now;
@@ -91,11 +95,11 @@ pub(crate) struct PeerScores {
     peers: PerLink<PeerScore>,
     /// When any stream last advanced. Scores do not age while the mesh is silent.
     last_activity: Time,
-    /// When a pull last went unanswered. Only neighbors that have never sent a message count.
+    /// When a pull was last left unanswered by a neighbor that has never sent this node a message.
     last_unanswered: Option<Time>,
     /// When a neighbor was last proven to withhold a message.
     last_withheld: Option<Time>,
-    /// When score-based selection last began.
+    /// When this node last began to select its neighbors by their delivery scores.
     selecting_since: Option<Time>,
 }
 
@@ -162,7 +166,8 @@ impl Policy {
         self.scores.peers.of_mut(link).unanswered = UnansweredPulls::default();
     }
 
-    /// Records proof that a neighbor withholds messages. Returns whether score-based selection began.
+    /// Records proof that a neighbor withholds messages. Returns whether this made the node start selecting
+    /// its neighbors by their delivery scores.
     pub(crate) fn note_withheld(
         &mut self,
         cx: &Context,
@@ -237,8 +242,9 @@ impl Policy {
             && links.flooding().filter(|link| self.scores.of(link).sent.is_some()).count() < DELIVERERS_MIN
     }
 
-    /// Returns whether the eager-push fallback is needed because neighbors withhold messages. Returns `false`
-    /// while local health is degraded, since a CPU-starved node would suspect every neighbor.
+    /// Returns whether this node should use eager push in addition to the broadcast tree, because neighbors
+    /// withhold messages. Returns `false` while this node's local health is degraded, since a CPU-starved
+    /// node would suspect every neighbor.
     pub(crate) fn needs_fallback(&self, cx: &Context, links: &Links, now: Time) -> bool {
         let lately = |at: Option<Time>| at.is_some_and(|at| now.since(at) < FALLBACK_FOR);
         // If no neighbor delivers, no message arrives that could prove withholding.

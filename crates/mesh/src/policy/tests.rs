@@ -1,4 +1,4 @@
-//! Tests of the component without a `Node`.
+//! Unit tests of the policy component, which run without a `Node`.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::*;
 use crate::context::Context;
 use crate::membership::Membership;
 
-/// The dependencies of the component under test.
+/// The components on which `Policy` depends, set up for its tests.
 struct Lower {
     cx: Context,
     links: Links,

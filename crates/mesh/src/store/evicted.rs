@@ -1,19 +1,19 @@
-//! Tracks the keys whose latest value was evicted from the last-value cache and has not been set again.
+//! Tracking of the keys whose latest value was evicted from the last-value cache and has not been set again.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use peerchannel_wire::{ChannelName, Channels};
 
-/// Maximum number of evicted keys that are tracked (a guess). For further keys, only the channel is recorded.
-/// The same limit applies to the number of such channels.
+/// Maximum number of keys evicted from the last-value cache that are tracked individually (a guess). For
+/// further evicted keys, only their channel is recorded. The number of recorded channels has the same limit.
 const REMEMBERED_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct EvictedKeys {
     keys: BTreeSet<(ChannelName, Bytes)>,
-    /// The channels of evicted keys that did not fit into `keys`. Once this set is full too, every channel is
-    /// assumed to have evicted keys.
+    /// The channels of the evicted keys that could not be recorded because `keys` was full. Once this set is
+    /// full too, every channel is assumed to have evicted keys.
     overflowed: BTreeSet<ChannelName>,
 }
 

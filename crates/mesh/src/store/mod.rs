@@ -33,8 +33,9 @@ const ENTRY_OVERHEAD: usize = 160;
 
 /// Maximum share of the retention budget that the last-value cache may use, in eighths.
 ///
-/// A small value takes 3 KB if it arrived in a full batch. The default budget therefore holds 12,500 such
-/// values, and still has space for `publish_window_bytes` of small batches.
+/// A small value takes 3 KB if it arrived in a full batch, because it is stored with the hashes of the
+/// batch's other messages. With the default budget, the cache holds 12,500 such values. The remaining share
+/// still has space for `publish_window_bytes` of small batches.
 const VALUES_EIGHTHS: usize = 5;
 
 /// Maximum number of streams listed in reply to a history request (a guess). The streams with the newest
@@ -52,7 +53,7 @@ pub(crate) struct Retained {
 }
 
 impl Retained {
-    /// Returns the bytes that the batch counts against retention.
+    /// Returns the number of bytes that this batch uses of the retention budget.
     pub(crate) fn cost(&self) -> usize {
         self.batch.memory_bytes() + ENTRY_OVERHEAD
     }
@@ -61,8 +62,8 @@ impl Retained {
 /// The batches of one stream.
 #[derive(Debug, Default)]
 struct Ring {
-    /// The batches, keyed by their first sequence number. Each has a counter value that gives its insertion
-    /// order in the store.
+    /// The stream's batches, keyed by their first sequence number. Each batch is paired with a number that
+    /// gives the order in which it was inserted into the store.
     batches: BTreeMap<Sequence, (u64, Retained)>,
     /// The publish time of the last batch. Cached, because a history request ranks all streams by it.
     newest_ms: u64,
@@ -80,7 +81,7 @@ impl Ring {
         Some(retained)
     }
 
-    /// Returns the insertion number of the first batch.
+    /// Returns the position of this stream's first batch in the store's insertion order.
     fn first_age(&self) -> Option<u64> {
         self.batches.first_key_value().map(|(_, (age, _))| *age)
     }
@@ -294,7 +295,8 @@ impl Store {
         (ranges, others.into_iter().take(LISTED_MAX).map(|(_, position)| position).collect())
     }
 
-    /// Returns whether a limit may have truncated this reply to a history request.
+    /// Returns whether `listed`, this node's reply to a history request, may be incomplete because of a size
+    /// limit.
     pub(crate) fn is_truncated(
         &self,
         channel: &ChannelName,
@@ -365,15 +367,15 @@ impl Store {
         }
     }
 
-    /// Returns the batch of `origin` to evict next. Among the first batches of its streams, this is the one
-    /// that was stored earliest.
+    /// Returns the batch of `origin` to evict next. The candidates are the first batch of each of the
+    /// origin's streams, and the one that was stored earliest is chosen.
     fn oldest(&self, origin: NodeId) -> Option<(StreamId, Sequence)> {
         let (_, stream) = self.fronts.range((origin, 0)..=(origin, u64::MAX)).next()?;
         let (first, _) = self.rings.get(stream)?.batches.first_key_value()?;
         Some((stream.clone(), *first))
     }
 
-    /// Updates `fronts` after a ring's first batch changed.
+    /// Updates `fronts`, the index of each stream's first batch, after the first batch of `stream` changed.
     fn move_front(&mut self, stream: &StreamId, before: Option<u64>, after: Option<u64>) {
         if before != after {
             let id = before.and_then(|age| self.fronts.remove(&(stream.origin, age)));
@@ -409,11 +411,11 @@ impl Store {
     }
 }
 
-/// Drops the streams that are too old to appear in a history reply, which lists at most [`LISTED_MAX`]
-/// streams. The order of the streams is preserved.
+/// Selects the streams with the newest messages for a history reply, which lists at most [`LISTED_MAX`]
+/// streams. The selected streams stay in their original order.
 ///
-/// Adjacent streams form a chain if `continues` returns `true` for them. A chain is ranked by its newest
-/// message, and is retained or dropped as a whole.
+/// Two adjacent streams belong to one chain if `continues` returns `true` for them. A chain is ranked by its
+/// newest message, and is selected or dropped as a whole.
 fn newest_chains<'a>(
     streams: &[(&'a StreamId, &'a Ring)],
     continues: impl Fn(&StreamId, &StreamId) -> bool,

@@ -1,4 +1,4 @@
-//! Merges several streams into one history, newest message first.
+//! A merge of several streams into one history, ordered from the newest message to the oldest.
 //!
 //! The sort key is (publish time, origin, epoch, sequence). Each message's time is capped at the time of the
 //! next message in its stream. This preserves the stream's order even if the publisher's clock went
@@ -21,8 +21,8 @@ pub(crate) struct Newest<T, I> {
 }
 
 impl<T, I: Iterator<Item = (u64, T)>> Newest<T, I> {
-    /// Creates the merge. For each pair of adjacent streams, `continues` returns whether the second is
-    /// entirely newer than the first.
+    /// Creates a merge of several streams. `continues` is called for each pair of adjacent streams, and
+    /// returns whether all messages of the second are newer than those of the first.
     pub(crate) fn chained(
         streams: impl IntoIterator<Item = I>,
         continues: impl Fn(usize, usize) -> bool,
@@ -55,7 +55,8 @@ impl<T, I: Iterator<Item = (u64, T)>> Newest<T, I> {
 }
 
 impl<T, I: Iterator<Item = (u64, T)>> Iterator for Newest<T, I> {
-    /// The stream's index, the effective publish time, and the item.
+    /// The index of the stream that yielded the item, the publish time by which the item was sorted, and the
+    /// item itself.
     type Item = (usize, u64, T);
 
     fn next(&mut self) -> Option<Self::Item> {

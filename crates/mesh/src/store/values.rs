@@ -18,9 +18,11 @@ use crate::context::lower_bound;
 /// Memory overhead of a value: three map entries and reference counts.
 const VALUE_OVERHEAD: usize = 384;
 
-/// Maximum number of values listed in reply to a history request (a guess). The most recently updated values
-/// are chosen. Listing more would gain little: an 8 MiB history holds only slightly more values, even of
-/// minimum size.
+/// Maximum number of latest values listed in reply to a history request (a guess). The most recently updated
+/// values are chosen.
+///
+/// A higher limit would gain little. Even if all values have the minimum size, only slightly more of them fit
+/// into a history of 8 MiB.
 const LISTED_MAX: usize = 8192;
 
 /// Maximum number of keys for which the cache holds only a publish time and no value. At the limit, these
@@ -32,8 +34,8 @@ const UNSTORED_MAX: usize = 16_384;
 struct Value {
     stream: StreamId,
     sequence: Sequence,
-    /// The message, with the hashes of the other messages in its batch, which are needed to verify the
-    /// batch's signature.
+    /// The batch that carries the value. Its other messages are reduced to their hashes, which are needed to
+    /// verify the batch's signature.
     retained: Retained,
     turn: u64,
 }
@@ -43,8 +45,8 @@ impl Value {
         self.retained.batch.memory_bytes() + key.len() + VALUE_OVERHEAD
     }
 
-    /// Returns whether a message supersedes this value. Values are totally ordered, in the same way as in the
-    /// message store.
+    /// Returns whether the given message supersedes this value. Within one stream, the higher sequence number
+    /// wins. Across streams, values are ordered by publish time, origin and epoch, as in the message store.
     fn is_before(&self, stream: &StreamId, sequence: Sequence, batch: &Batch) -> bool {
         if self.stream == *stream {
             return self.sequence < sequence;
@@ -128,8 +130,9 @@ impl Values {
         }
     }
 
-    /// Returns the publish time for a new value: the wall clock, or later if needed to supersede the known
-    /// value. This is a hybrid logical clock per key (Kulkarni et al., 2014).
+    /// Returns the publish time to assign to a new value of `key`. The result is `wall_ms`, or a later time
+    /// if that is needed to supersede the key's latest known value. This makes it a hybrid logical clock per
+    /// key (Kulkarni et al., 2014).
     pub(super) fn stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> u64 {
         let after_known = self.value_of(&stream.channel, key).map(|known| {
             // The sequence number breaks a tie with the publisher's own value, so a fast writer does not
@@ -143,11 +146,12 @@ impl Values {
         wall_ms.max(after_known.max(after_unkept).unwrap_or_default())
     }
 
-    /// Returns the publish time of this publisher's previous value of `key`, as a lower bound for its next
-    /// value.
+    /// Returns the publish time of this publisher's previous value of `key`, as a lower bound for the publish
+    /// time of its next value.
     ///
-    /// A previous value from an earlier epoch is ignored unless its time is after `wall_ms`. The next value
-    /// may carry an older timestamp of its own, and the previous value may then really be the later write.
+    /// Returns `None` if the previous value is from an earlier epoch and its time is not after `wall_ms`. In
+    /// that case the next value may carry its own, older timestamp. The previous value would then really be
+    /// the later write, and must not be superseded.
     pub(super) fn own_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> Option<u64> {
         let known =
             self.value_of(&stream.channel, key).filter(|known| known.stream.origin == stream.origin)?;

@@ -1,4 +1,5 @@
-//! A read-only view of retention, from which a driver serves replay sessions.
+//! A read-only view of the messages that a node retains. A driver uses it to serve past messages to other
+//! nodes.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -30,14 +31,16 @@ impl<'a> Retention<'a> {
         })
     }
 
-    /// Returns the batch that holds a message, or else the next one.
+    /// Returns the retained batch that holds message `sequence` of `stream`. If there is none, returns the
+    /// stream's next retained batch.
     #[must_use]
     pub fn at_or_after(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
         let next = || self.store.find(stream, self.store.next_after(stream, sequence)?);
         Some(&self.store.find(stream, sequence).or_else(next)?.batch)
     }
 
-    /// Returns the batch that holds a message, or else the previous one.
+    /// Returns the retained batch that holds message `sequence` of `stream`. If there is none, returns the
+    /// stream's previous retained batch.
     #[must_use]
     pub fn at_or_before(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
         let (_, (_, retained)) = self.store.rings.get(stream)?.batches.range(..=sequence).next_back()?;
