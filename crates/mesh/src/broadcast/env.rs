@@ -1,4 +1,5 @@
-//! The lower components that broadcast uses, and the events that it reports to `node`.
+//! The interface between broadcast and the rest of the node: the lower-layer components that broadcast uses,
+//! and the events that it reports to the `node` module.
 
 use peerchannel_wire::{Flood, NodeId, Position, StreamId};
 
@@ -38,19 +39,19 @@ pub(crate) use broadcast_env;
 pub(crate) enum BroadcastEvent {
     /// Messages of a stream were delivered or reported as lost, and must be acknowledged.
     Advanced(StreamId),
-    /// A stream's position advanced although no message was delivered. This may complete a pending roll call,
-    /// which is a publisher's request for aggregated acknowledgements.
+    /// A stream's position advanced although no message was delivered. This node may now be able to answer a
+    /// pending roll call (a publisher's request for acknowledgements).
     PositionMoved(StreamId),
     /// A neighbor's digest lists these positions in this node's own streams.
     Acknowledged { link: LinkId, positions: Vec<Position> },
-    /// A digest is due on a link. A ping can share its packet.
+    /// This node is sending a digest on the link, so a ping sent now can share the same packet.
     DigestSent(LinkId),
     /// All neighbors so far are joining too, so the baseline is still unknown.
     BaselineWanted,
     /// The wait for a baseline is over. `from` is the link that delivered it, or `None` if the wait timed
     /// out.
     BaselineComplete { from: Option<LinkId> },
-    /// A neighbor forwarded messages of an epoch that is over.
+    /// A neighbor forwarded messages that their publisher sent in an epoch that has since ended.
     StaleStream { link: LinkId, stream: StreamId },
     /// A neighbor forwarded messages of a publisher whose certificate is not known.
     UnknownPublisher { link: LinkId, origin: NodeId },
@@ -62,7 +63,7 @@ pub(crate) enum BroadcastEvent {
     HistoryBatch { link: LinkId, flood: Flood },
 }
 
-/// Test fixtures shared by all broadcast subcomponents.
+/// Test fixtures that all broadcast subcomponents share.
 #[cfg(test)]
 pub(crate) mod tests {
     use std::num::NonZeroU32;

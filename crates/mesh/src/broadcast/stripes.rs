@@ -1,9 +1,13 @@
-//! Striped batches: the publisher sends each to one neighbor, which forwards it to all others.
+//! Striping of batches. A publisher sends each striped batch to only one neighbor, which forwards it to the
+//! others.
 //!
-//! With n members, each member then uploads less than one copy of the stream. Without striping, the publisher
-//! would upload n - 1 copies. This is SplitStream (Castro et al., SOSP 2003) with trees of depth two. A
-//! notice to all neighbors names the forwarder of each batch, so that they do not pull it while it is in
-//! flight. `publish::striping` decides when to stripe (docs/protocol.md section 4.17).
+//! Without striping, the publisher in a mesh of n members would upload n - 1 copies of the stream. With
+//! striping, each of the other members uploads less than one copy. This is SplitStream (Castro et al., SOSP
+//! 2003) with trees of depth two.
+//!
+//! The publisher sends all neighbors a notice that names the forwarder of each batch, so that they do not
+//! pull the batch while it is in flight. `publish::striping` decides when to stripe (docs/protocol.md section
+//! 4.17).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,11 +26,12 @@ use crate::input::LinkId;
 use crate::links::{Link, Links, PerLink};
 use crate::time::Time;
 
-/// Timeout for a batch from a forwarder: twice the time that a batch takes at the minimum rate.
+/// Time for which this node waits for a striped batch from the neighbor that should forward it. The value is
+/// twice the time that a batch takes at the minimum rate.
 pub(crate) const STRIPE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time for which a forwarder is distrusted after it has timed out (a guess). In this time, this node pulls
-/// the batches assigned to that forwarder instead of waiting for them.
+/// Time for which this node distrusts a neighbor that failed to forward a striped batch in time (a guess).
+/// During this time, the node pulls the batches assigned to that neighbor instead of waiting for them.
 const DISTRUST: Duration = Duration::from_secs(60);
 
 /// Maximum number of stored stripe notices per publisher: four seconds' worth at the highest batch rate.
@@ -35,9 +40,10 @@ const NOTICES_MAX: usize = 4096;
 /// The striped batches that one neighbor has announced.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    /// The stripes, by channel and last message.
+    /// The publisher's notices of striped batches, keyed by each batch's channel and last sequence.
     stripes: BTreeMap<(ChannelName, Sequence), Stripe>,
-    /// When forwarders timed out. Entries expire after [`DISTRUST`].
+    /// The neighbors that failed to forward a striped batch in time, each with the time of the failure.
+    /// Entries expire after [`DISTRUST`].
     timed_out: BTreeMap<LinkId, Time>,
 }
 
@@ -52,12 +58,12 @@ struct Stripe {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// This node is the forwarder.
+    /// This node must forward the striped batch to the publisher's other neighbors.
     Forward,
-    /// Another node is the forwarder.
+    /// Another neighbor of the publisher forwards the striped batch to this node.
     Receive,
-    /// The publisher sends the batches directly, without a forwarder. They are still in its queue, and the
-    /// notice of a later stripe has overtaken them.
+    /// The publisher sends the batches to this node directly, without a forwarder. They are still in the
+    /// publisher's send queue, and the notice of a later striped batch has overtaken them.
     Direct,
 }
 
@@ -231,8 +237,8 @@ impl Striping {
         role != Role::Direct
     }
 
-    /// Pulls the striped batches that this node expects from a neighbor, after that neighbor has announced
-    /// them instead of pushing because it is congested.
+    /// Pulls striped batches from the neighbor that should forward them. Called when that neighbor is
+    /// congested, and has therefore announced the batches instead of pushing them.
     pub(crate) fn pull_announced_stripes(
         &self,
         env: &mut Env<'_>,
@@ -321,8 +327,10 @@ pub(crate) fn send_striped(
     }
 }
 
-/// Pushes a striped batch to a neighbor. If the batch is announced instead, flushes the announcement at once,
-/// because a pending announcement holds only one range per stream.
+/// Pushes a striped batch to a neighbor.
+///
+/// If the batch has to be announced instead, the announcement is sent at once. A pending announcement holds
+/// only one range per stream, so a later batch could replace this one in it.
 fn push_stripe(env: &mut Env<'_>, parts: &mut StripingParts<'_>, now: Time, id: LinkId, flood: &Flood) {
     parts.tree.eager_push(env, parts.chunks, now, id, flood);
     parts.tree.flush_ihave(env, parts.streams, id);

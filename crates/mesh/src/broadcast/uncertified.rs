@@ -14,7 +14,8 @@ use crate::time::Time;
 /// members that join and publish at the same time.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum time for which a batch waits. Digests recover a batch that expires.
+/// Maximum time for which a batch is buffered while it waits for its publisher's certificate. After that the
+/// batch is dropped, and a later digest exchange recovers it.
 const WAITING_MAX: Duration = Duration::from_secs(10);
 
 /// The batches that wait for their publishers' certificates.

@@ -1,8 +1,9 @@
 //! Detection of restored and cloned identities, and the move to a higher epoch.
 //!
-//! Owns this process's claim to its identity and the routing of epoch notices, which inform a node of another
-//! join with its identity. Epochs act as fencing tokens: of two joins of one identity, members accept only
-//! the higher. `recovery` has the state diagram. See docs/protocol.md section 3.12.
+//! This component decides whether this process may use its identity. It also routes epoch notices, which
+//! inform a node that its identity has joined the mesh another time. Epochs act as fencing tokens: of two
+//! joins of one identity, members accept only the one with the higher epoch. The module `recovery` has the
+//! state diagram. See docs/protocol.md section 3.12.
 //!
 //! # Invariants
 //! - An unsigned notice can raise the epoch only at a bounded rate, and to a bounded value.
@@ -25,14 +26,15 @@ use crate::links::{Links, PerLink};
 use crate::membership::Membership;
 use crate::store::Store;
 
-/// This node's claim to its identity, and the epoch notices that it forwards. A notice informs a node of
-/// another join with its identity.
+/// The component that handles conflicts between processes that use the same identity. It tracks whether this
+/// process may use its identity. It also forwards epoch notices, which inform a node that its identity has
+/// joined the mesh another time.
 #[derive(Debug)]
 pub(crate) struct Epochs {
     recovery: Recovery,
     notices: NoticeFilter,
-    /// The per-link rate limit on epoch notices. It counts those that the neighbor sends, and those that this
-    /// node sends because of the neighbor's frames.
+    /// The per-link rate limit on epoch notices. The limit counts both the notices that the neighbor sends,
+    /// and the notices that this node sends in reaction to the neighbor's frames.
     notice_limits: PerLink<TokenBucket>,
     events: VecDeque<EpochsEvent>,
 }
@@ -87,8 +89,8 @@ impl Epochs {
 /// Events that `node` routes from this component to others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EpochsEvent {
-    /// Another join of this identity exists. This node will move to a higher epoch than that join, once its
-    /// own messages in flight are acknowledged.
+    /// This node's identity has also joined the mesh in another run or process. This node will move to a
+    /// higher epoch than that join, once its own messages in flight are acknowledged.
     Overtaking,
     /// Another process holds this identity from now on.
     Displaced,

@@ -1,8 +1,8 @@
-//! Detects restored and cloned peers, and sends them epoch notices, which report another join with their
-//! identity.
+//! Detection of peers that were restored from a backup or cloned, and the epoch notices sent to them. A
+//! notice informs a peer that its identity has joined the mesh another time.
 //!
-//! A notice goes straight to the affected node if there is a link to it, and is flooded otherwise. `recovery`
-//! decides what that node does (docs/protocol.md section 3.12).
+//! A notice goes straight to the affected peer if there is a link to it, and is flooded otherwise. The module
+//! `recovery` decides how that peer reacts (docs/protocol.md section 3.12).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,14 +19,16 @@ use crate::links::{Link, LinkState, Links};
 use crate::membership::{TOMBSTONE_LIFETIME, share_epoch};
 use crate::time::Time;
 
-/// Time for which a forwarded notice is remembered, to suppress duplicates. It is longer than a flood takes.
+/// Time for which this node remembers an epoch notice that it has forwarded, in order to suppress duplicates.
+/// The value is longer than a flood takes to cross the mesh.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// Maximum number of notices forwarded per [`WINDOW`]. Each holds at most one record of 4 KiB (a guess).
+/// Maximum number of epoch notices that this node forwards per [`WINDOW`] (a guess). Each notice holds at
+/// most one member record of 4 KiB.
 const FORWARDED_MAX: usize = 256;
 
-/// Maximum number of notices that one link may send or cause per [`WINDOW`], so that it cannot exhaust
-/// `FORWARDED_MAX`.
+/// Maximum number of epoch notices that one neighbor may send or trigger per [`WINDOW`]. It keeps a single
+/// neighbor from using up `FORWARDED_MAX`, the limit for all neighbors together.
 const PER_LINK_MAX: usize = 32;
 
 /// The notices that were forwarded recently, oldest first.
@@ -34,8 +36,8 @@ const PER_LINK_MAX: usize = 32;
 pub(crate) struct NoticeFilter(VecDeque<(Time, EpochNotice)>);
 
 impl NoticeFilter {
-    /// Returns whether to forward a notice, and records it if so. Entries are never evicted before they
-    /// expire, so a flooded notice cannot loop.
+    /// Returns whether to forward an epoch notice, and remembers the notice if so. A remembered notice is
+    /// never evicted before it expires, so a flooded notice cannot loop.
     fn admit(&mut self, now: Time, notice: &EpochNotice) -> bool {
         self.0.retain(|(at, _)| now.since(*at) < WINDOW);
         let admitted = self.0.len() < FORWARDED_MAX && self.0.iter().all(|(_, seen)| seen != notice);
@@ -105,8 +107,8 @@ impl Epochs {
         }
     }
 
-    /// Handles two processes that use the same identity and epoch, which gossip cannot order. Sends an epoch
-    /// notice to the process that this node saw second.
+    /// Handles two processes that use the same identity and epoch. Gossip cannot decide which of their
+    /// records is newer, so this node sends an epoch notice to the process that it saw second.
     pub(crate) fn on_instance_conflict(
         &mut self,
         env: &mut Env<'_>,
@@ -182,8 +184,8 @@ impl Epochs {
         }
     }
 
-    /// Returns a node's highest epoch in the stream table or in retention. Returns `None` if that epoch is
-    /// too high for an unsigned notice.
+    /// Returns the highest epoch of a node that appears in this node's stream table or retention. Returns
+    /// `None` if that epoch exceeds the maximum that an unsigned epoch notice may claim.
     fn remembered_epoch(&self, env: &Env<'_>, node: NodeId) -> Option<Epoch> {
         let highest =
             env.broadcast.streams().highest_epoch(node, |_| true).max(env.store.highest_epoch(node));

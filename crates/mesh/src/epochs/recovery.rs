@@ -1,9 +1,11 @@
-//! How a restored or cloned node moves to a higher epoch (docs/protocol.md section 3.12).
+//! The procedure by which a restored or cloned node moves to a higher epoch (docs/protocol.md section 3.12).
 //!
 //! To *overtake* another join of the same identity is to rejoin in a higher epoch than that join. A node
-//! always overtakes a join that has ended. If members list the other join as alive, the node overtakes it
-//! only once, just after starting, because the other process has then usually crashed. Otherwise the node
-//! waits, so clones cannot outbid each other indefinitely.
+//! always overtakes a join that has ended.
+//!
+//! If members list the other join as alive, the node overtakes it only once, just after starting. At that
+//! point, the other process has usually crashed. At any other time the node waits, so that clones cannot
+//! outbid each other indefinitely.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -22,18 +24,22 @@ use crate::time::Time;
 /// when the identity is free again.
 pub(crate) const REDIAL_DISPLACED: Duration = Duration::from_secs(3);
 
-/// The highest epoch that an unsigned notice may claim. As a timestamp in ms, it lies in the year 10889. Even
-/// after a forged notice, 31/32 of all epochs remain available.
+/// The highest epoch that an unsigned epoch notice may claim. Read as a timestamp in ms, the value lies in
+/// the year 10889, so no real epoch reaches it. Even if a forged notice raises a node's epoch this far, 31/32
+/// of all epochs remain available.
 pub(super) const UNSIGNED_EPOCH_MAX: u64 = 1 << 48;
 
-/// Maximum number of rejoins that unsigned notices may cause per [`UNSIGNED_WINDOW`]. More than one may be
-/// needed, because members may remember different epochs.
+/// Maximum number of times per [`UNSIGNED_WINDOW`] that unsigned epoch notices may make this node rejoin in a
+/// higher epoch. More than one rejoin may be needed, because members may remember different epochs of this
+/// node.
 const UNSIGNED_BURST: usize = 4;
 const UNSIGNED_WINDOW: Duration = Duration::from_secs(240);
 
-/// Length of the startup phase, counted from the first link. It is long enough for this node and its
-/// neighbors to compare member tables. During this phase, the node may take its identity over from another
-/// join.
+/// Length of the startup phase, during which this node may take its identity over from another process that
+/// members list as alive.
+///
+/// The phase begins with the node's first link. It is long enough for this node and its neighbors to compare
+/// member tables.
 const STARTUP: Duration = Duration::from_secs(30);
 
 /// Maximum wait for messages in flight to be acknowledged before this node moves to a higher epoch. The node
@@ -45,16 +51,19 @@ const DRAIN_POLL: Duration = Duration::from_millis(10);
 /// custodian. It allows several rounds of discovery to find a custodian.
 const DRAIN_MAX_TRANSIENT: Duration = Duration::from_secs(5);
 
-/// How long publishing waits for the driver to store an epoch (a guess: two slow fsyncs).
+/// Maximum time for which publishing is paused while the driver stores a new epoch on disk (a guess: two slow
+/// fsyncs).
 const STORE_MAX: Duration = Duration::from_secs(10);
 
-/// Time after which a node reclaims its identity from another process that held it, if it has had no further
-/// news of that process.
+/// Time after which a node reclaims its identity from another process, counted from the last evidence that
+/// the other process is still running.
 const DISPLACED_MAX: Duration = Duration::from_secs(30);
 
 /// Interval between reports of an ongoing identity conflict.
 const CONFLICT_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The stage of this node's move to a higher epoch, after it learns of another join of its identity.
+///
 /// ```text
 ///  Current ── overtake ──> Draining ── acknowledged ──> Storing ── rejoin() ──> Current
 ///     │                       ^
@@ -68,7 +77,7 @@ enum Phase {
     Storing,
 }
 
-/// What to do about another join of this identity.
+/// This node's reaction when it learns that its identity has joined the mesh another time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reaction {
     Ignore,
@@ -78,7 +87,8 @@ enum Reaction {
     Overtake,
 }
 
-/// This process's claim to its identity.
+/// The state that decides whether this process may use its identity, and that tracks its move to a higher
+/// epoch.
 #[derive(Debug)]
 pub(crate) struct Recovery {
     instance: NonZeroU32,
@@ -103,7 +113,8 @@ impl Recovery {
         }
     }
 
-    /// Records that a peer accepted this node. Only the first link is stored.
+    /// Records the time, peer and link of the first handshake in which a peer accepted this node. Later calls
+    /// have no effect.
     pub(super) fn note_link(&mut self, now: Time, peer: NodeId, link: LinkId) {
         self.first_link.get_or_insert((now, peer, link));
     }
@@ -157,7 +168,8 @@ impl Recovery {
 }
 
 impl Epochs {
-    /// Acts on a notice about this identity, once the signature of its record is verified.
+    /// Requests verification of the member record in an epoch notice about this node's own identity. The node
+    /// acts on the notice once the record's signature is verified, or at once if the notice has no record.
     pub(super) fn verify_notice(&mut self, env: &mut Env<'_>, now: Time, notice: EpochNotice) {
         let Some(record) = notice.record() else { return self.on_other_join(env, now, &notice) };
         let own = record.instance() == Some(self.recovery.instance) && notice.epoch() <= env.cx.me.epoch;
@@ -219,12 +231,11 @@ impl Epochs {
             && links.get(id).is_some_and(|link| !link.features.contains(Features::EPOCH_RECOVERY))
     }
 
-    /// Waits for messages in flight to be acknowledged, then asks the driver for a higher epoch. Called when
-    /// the rejoin timer expires.
+    /// Handles the rejoin timer while this node waits for its messages in flight to be acknowledged (the
+    /// `Draining` phase). Once the wait is over, asks the driver for a higher epoch.
     ///
-    /// Returns `false` if the node is not in the `Draining` phase. The timer then has another meaning: either
-    /// the process that held this identity has gone silent, or the driver has not stored the new epoch in
-    /// time.
+    /// Returns `false` if the node is in another phase. The timer then has another meaning: either the
+    /// process that held this identity has gone silent, or the driver has not stored the new epoch in time.
     pub(crate) fn drain_epoch(&mut self, env: &mut Env<'_>, now: Time, in_flight: bool) -> bool {
         let Phase::Draining { known, until } = self.recovery.phase else { return false };
         // A message that a neighbor has accepted would be delivered again in the new epoch.

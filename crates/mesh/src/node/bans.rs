@@ -1,4 +1,4 @@
-//! Routes bans and expulsions to every component that has state for the affected node.
+//! Handling of bans and expulsions, which are passed to every component that has state for the affected node.
 
 use std::time::Duration;
 
@@ -51,8 +51,8 @@ impl Node {
         self.overlay.maintain_if_below_target(&mut overlay_env!(self), now);
     }
 
-    /// Closes the links and removes the state of a node whose certificate is no longer accepted. `epoch`
-    /// limits this to the links of one join.
+    /// Closes the links and removes the state of a node whose certificate is no longer accepted. If `epoch`
+    /// is set, only that node's links in the given epoch are closed.
     pub(super) fn expel(&mut self, now: Time, node: NodeId, epoch: Option<Epoch>) {
         self.broadcast.discard_uncertified(node);
         self.end_links(now, node, epoch, DisconnectReason::Expelled);

@@ -1,4 +1,4 @@
-//! Routes the events of each component to the components that react to them.
+//! Routing of each component's events to the components that react to them.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ use crate::overlay::{OverlayEvent, overlay_env};
 use crate::publish::{PublishEvent, publish_env};
 use crate::time::Time;
 
-/// Interval between bursts of paced control frames. The pause gives the driver time to report a congested
-/// lane.
+/// Interval between two bursts of control frames, when many are waiting to be sent. The pause gives the
+/// driver time to report that the control lane is congested.
 const PACING_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Node {

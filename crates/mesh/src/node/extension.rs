@@ -1,4 +1,4 @@
-//! Routing of extension frames.
+//! Routing of received extension frames to the components that handle them.
 
 use bytes::Bytes;
 use peerchannel_wire::{Extension, PeerStatus};

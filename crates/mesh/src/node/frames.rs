@@ -1,4 +1,4 @@
-//! Routes each received frame to the component that owns it.
+//! Routing of each received frame to the component that handles it.
 
 use peerchannel_wire::{
     ControlFrame, DataFrame, Disconnect, DisconnectReason, Extension, Features, LinkPurpose, RefuseReason,
@@ -177,8 +177,9 @@ impl Node {
 
     /// Handles a frame that is meant for neighbors but arrived on a direct link.
     ///
-    /// Earlier releases forward a membership report to the member that it concerns over any link, including a
-    /// direct one. Those releases never send broadcast messages on a direct link.
+    /// Earlier releases send one kind of such frames. When they forward a membership report to the member
+    /// that the report is about, they use any link, including a direct one. They never send broadcast
+    /// messages on a direct link.
     fn on_neighbor_frame_on_direct_link(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
         match frame {
             ControlFrame::Members(mut members) => {

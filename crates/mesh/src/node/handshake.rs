@@ -1,4 +1,4 @@
-//! Routes a link handshake (Connect, Welcome, Refuse) through the components involved.
+//! The link handshake (Connect, Welcome, Refuse), and the calls that it makes into each component.
 
 use std::net::SocketAddr;
 
@@ -78,8 +78,8 @@ impl Node {
         }
     }
 
-    /// Adopts this node's newly signed member record. Continues any handshakes and any suspend that were
-    /// waiting for the signature.
+    /// Adopts this node's newly signed member record. Continues any handshakes that were waiting for the
+    /// signature, and any pending suspension.
     pub(super) fn on_record_signed(&mut self, now: Time, record: MemberRecord) {
         let suspended = record.facts().suspended;
         if !self.membership.adopt_record(&mut membership_env!(self), now, record) {
@@ -161,8 +161,9 @@ impl Node {
         }
     }
 
-    /// Handles the timeout of the ping that tests the older of two links to the same peer. The newer link
-    /// replaces the older one, unless a third link has come up meanwhile and takes precedence.
+    /// Handles the case of two links to the same peer when the older link has not answered a liveness ping in
+    /// time. The newer link replaces the older one, unless a third link has come up meanwhile and takes
+    /// precedence.
     pub(super) fn on_duplicate_test_timeout(
         &mut self,
         now: Time,

@@ -1,4 +1,4 @@
-//! Routes each input of the driver to the component that owns it.
+//! Routing of each input from the driver to the component that handles it.
 
 use super::Node;
 use crate::best_effort::best_effort_env;

@@ -1,9 +1,9 @@
-//! Checks the invariants that hold between any two calls, whatever peers send.
+//! Checks of the invariants that hold between any two calls into a `Node`, whatever peers send.
 //!
-//! Debug builds check them after every call that changes the node, so every test and simulation exercises
-//! them. Release builds omit them. Checks that cost more than one pass over the links run on every 64th
-//! call. The rules are those of docs/protocol.md section 3 and the named limits. A failed check is a bug in
-//! this crate, never a peer's fault.
+//! Debug builds run the checks after every call that changes the node, so every test and simulation exercises
+//! them. Release builds omit them. Checks that cost more than one pass over the links run on every 64th call.
+//! The invariants are the rules of docs/protocol.md section 3, and the limits on the node's tables and
+//! queues. A failed check is a bug in this crate, never a peer's fault.
 
 use super::Node;
 use crate::broadcast::broadcast_env;

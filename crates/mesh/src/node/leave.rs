@@ -1,4 +1,5 @@
-//! Graceful leave: commit pending messages, send farewells with referrals, and close the links.
+//! The procedure for leaving a mesh gracefully. The node waits for pending messages to be committed, sends
+//! each neighbor a disconnect with referrals to other peers, and closes the links.
 
 use std::time::Duration;
 
@@ -15,8 +16,9 @@ use crate::time::Time;
 impl Node {
     /// Leaves the mesh gracefully.
     ///
-    /// Before disconnecting, the node waits up to `leave_timeout` for a custodian to take its own messages
-    /// and the messages in its custody. If no known member is staying, it does not wait for the latter.
+    /// Before disconnecting, the node waits up to `leave_timeout` for a custodian to take over two kinds of
+    /// messages: its own, and those of other publishers that are in its custody. If no known member is
+    /// staying in the mesh, it waits only for its own messages.
     ///
     /// [`Event::Left`] follows within twice `leave_timeout`. Any messages that no custodian took are reported
     /// first, by [`Event::Uncommitted`] and [`Event::HandoffFailed`].

@@ -48,7 +48,8 @@ use crate::publish::Publisher;
 use crate::store::Store;
 use crate::time::Time;
 
-/// The state machine of one node in one mesh. See the crate's front page for the contract.
+/// The state machine of one node in one mesh. The crate-level documentation describes how a driver must call
+/// it.
 #[derive(Debug)]
 pub struct Node {
     cx: Context,
@@ -113,14 +114,16 @@ impl Node {
         Ok(node)
     }
 
-    /// Returns the earliest deadline, at which to call [`handle`](Self::handle) with `Input::Timeout`. Poll
-    /// again after every other call.
+    /// Returns the earliest time at which a timer expires. At that time, call [`handle`](Self::handle) with
+    /// `Input::Timeout`. Any other call into the node may change the deadline, so poll it again after each
+    /// one.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Time> {
         self.cx.timers.next()
     }
 
-    /// Returns the next output, in FIFO order. After any other call, poll until it returns `None`.
+    /// Returns the next output, in FIFO order. After each call to another method of the node, call this
+    /// method until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         let output = self.cx.outputs.next();
         if self.cx.outputs.is_empty() {

@@ -1,4 +1,4 @@
-//! Rejoining under a higher epoch: updates the link, publishing and membership components.
+//! Rejoining of a mesh in a higher epoch, which updates the link, publishing and membership components.
 
 use std::sync::Arc;
 
@@ -12,14 +12,16 @@ use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
-    /// Moves to a higher epoch, in response to [`Event::EpochStale`](crate::Event::EpochStale). A mesh with
-    /// certificates needs a certificate delegated for the new epoch. Execute all earlier outputs first.
+    /// Moves this node to a higher epoch, in response to [`Event::EpochStale`](crate::Event::EpochStale).
+    /// Execute all earlier outputs before calling this method. In a mesh with certificates, `certificate`
+    /// must be delegated for the new epoch.
     ///
-    /// Links are reopened. Uncommitted messages move to the new epoch and are renumbered from 1. To get a
-    /// message's new sequence, subtract the sequence of its channel's last
-    /// [`Event::Committed`](crate::Event::Committed).
+    /// The node closes and reopens its links. Uncommitted messages move to the new epoch and are renumbered
+    /// from 1. A message's new sequence is its old sequence minus the sequence in the last
+    /// [`Event::Committed`](crate::Event::Committed) of its channel.
     ///
-    /// Returns `false`, and changes nothing, if the epoch is not higher or the node has left.
+    /// Returns `false`, and changes nothing, if `epoch` is not higher than the current epoch or the node has
+    /// left.
     pub fn rejoin(&mut self, now: Time, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {
         if epoch <= self.cx.me.epoch || self.cx.is_closing() {
             return false;

@@ -1,4 +1,4 @@
-//! Suspend and resume: closing all links without leaving the mesh.
+//! Suspension and resumption of a node. A suspended node has closed all links without leaving the mesh.
 //!
 //! ```text
 //!            suspend()            signed, spread
@@ -6,8 +6,8 @@
 //!     ^                     │ resume()                 │ resume(), leave()
 //!     └─────────────────────┴──────────────────────────┘
 //! ```
-//! A suspended node keeps its epoch, streams and retained messages. Other members list it as suspended, not
-//! failed, and neither dial nor probe it. It does not dial, query resolvers or send anything.
+//! A suspended node keeps its epoch, streams and retained messages. It does not dial, query resolvers or send
+//! anything. Other members list it as suspended, not failed, and neither dial nor probe it.
 
 use std::time::Duration;
 
@@ -82,9 +82,11 @@ impl Node {
             }
         }
     }
-    /// Returns whether the node must finish its outgoing handshakes before it suspends. That is the case if a
-    /// handshake is in progress, and every current neighbor also has an unanswered Connect from this node.
-    /// The wait ends when the new links fail, or come up and can announce the suspension.
+    /// Returns whether this node must finish its outgoing handshakes before it suspends.
+    ///
+    /// It must wait if a handshake is in progress, and every current neighbor is also the peer of such a
+    /// handshake. The wait ends when the new links fail, or when they come up and can carry the announcement
+    /// of the suspension.
     fn awaits_resume_handshakes(&self) -> bool {
         let asked = |link: &Link| link.counts() && link.state == LinkState::Connecting;
         let asks = |peer: NodeId| self.links.iter().any(|link| link.peer == peer && asked(link));

@@ -1,4 +1,5 @@
-//! Routes the end of a link (farewell, drain, violation or loss) to every component, in a fixed order.
+//! Teardown of a link after a graceful disconnect, a drain, a protocol violation or a lost connection. Every
+//! component is notified, in a fixed order.
 
 use peerchannel_wire::{Disconnect, DisconnectReason, Epoch, LinkPurpose, NodeId, Refuse, RefuseReason};
 
@@ -36,7 +37,8 @@ impl Node {
         self.farewell(now, id, Farewell::Disconnect(Disconnect { reason, referrals }));
     }
 
-    /// Closes every link to a node, in any state. `epoch` limits this to the links of one join.
+    /// Closes every link to a node, whatever state the link is in. If `epoch` is set, only that node's links
+    /// in the given epoch are closed.
     pub(super) fn end_links(
         &mut self,
         now: Time,
@@ -183,7 +185,7 @@ impl Node {
         }
     }
 
-    /// Closes a link that a newer link to the same peer is replacing, once the newer link is up or has
+    /// Closes the older of two links to `peer`, once the newer link that replaces it has come up or has
     /// failed.
     pub(super) fn sweep_replaced(&mut self, now: Time, peer: NodeId) {
         if let Some(id) = self.links.replaced_link(peer) {

@@ -1,4 +1,4 @@
-//! Routes each expired timer to the component that set it.
+//! Routing of each expired timer to the component that set it.
 
 use std::time::Duration;
 
@@ -89,7 +89,7 @@ impl Node {
         }
     }
 
-    /// Drops neighbors above the limit, then dials for the missing ones.
+    /// Drops neighbors if this node has more than its limit, then dials new ones if it has too few.
     pub(super) fn maintain(&mut self, now: Time) {
         if self.cx.is_closing() || self.cx.is_suspended() {
             return;

@@ -13,19 +13,20 @@ use crate::stats::Stats;
 /// A neighbor as the application sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NeighborView {
-    /// The node.
+    /// The neighbor's node id.
     pub node: NodeId,
-    /// Its remote address.
+    /// The neighbor's socket address.
     pub address: SocketAddr,
     /// The round-trip time: the minimum of recent pings, or the connection's estimate until a ping is
     /// answered.
     pub rtt: Duration,
-    /// Whether this node dialed it.
+    /// Whether this node dialed the neighbor, rather than accepting the link.
     pub opened_by_us: bool,
     /// Whether this is a far link. For a far link, the dialing node picks the peer uniformly at random from
     /// all known nodes, or picks a past member to heal a partition.
     pub far: bool,
-    /// The protocol features that both ends support, in addition to those of the first release.
+    /// The optional protocol features that both this node and the neighbor support. The base protocol of the
+    /// first release is implied.
     pub features: Features,
     /// Number of messages first received from this neighbor.
     pub useful: u64,
@@ -47,8 +48,9 @@ impl Node {
         }
     }
 
-    /// Returns the known live members and those that recently left or failed, starting with this node. Above
-    /// `members_max`, this is a uniform sample: see [`members_complete`](Self::members_complete).
+    /// Returns this node, followed by the known live members and the members that recently left or failed. If
+    /// the mesh has more than `members_max` members, the result is a uniform sample of them: see
+    /// [`members_complete`](Self::members_complete).
     pub fn members(&self) -> impl Iterator<Item = MemberView> {
         let me = MemberView {
             node: self.cx.me.node,
@@ -97,8 +99,10 @@ impl Node {
         self.membership.members().get(node).map(|member| &member.record.facts().name)
     }
 
-    /// Returns the records of all other members, for re-verification. This includes departed members: their
-    /// messages may still arrive, and a neighbor could falsely report itself as departed.
+    /// Returns the records of all other members, so that the caller can verify them again.
+    ///
+    /// Members that have left or failed are included, for two reasons. Their messages may still arrive, and a
+    /// neighbor could falsely report that it has left.
     pub fn records(&self) -> impl Iterator<Item = &MemberRecord> {
         self.membership.members().iter().map(|member| &member.record)
     }

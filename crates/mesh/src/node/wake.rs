@@ -1,8 +1,9 @@
 //! Recovery after a process pause, system sleep or network change.
 //!
-//! Links may be dead at either end, neighbors may have reported this node as failed, and its view of others
-//! is stale. So it pings every neighbor at once, drops those that do not answer, and dials replacements. It
-//! suspects no member until it knows which of its links still work.
+//! After such an event, a node's links may be dead at either end. Its neighbors may have reported it as
+//! failed, and its view of the other members is stale. So the node pings every neighbor at once, drops those
+//! that do not answer, and dials replacements. It suspects no member until it knows which of its links still
+//! work.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ const CONFIRM_MAX: Duration = Duration::from_secs(2);
 /// Minimum length of a process pause after which this node pings all neighbors to check its links.
 ///
 /// After a shorter pause, the connections are still open at both ends, because their idle timeout is 6.3 s.
-/// That timeout then detects dead links more reliably than a ping, since the peer may be paused too.
+/// The node then leaves the detection of dead links to the idle timeout. A ping would be less reliable,
+/// because a live peer that is paused too would not answer it in time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(6);
 
 /// How long this node refrains from suspecting members after it has checked its links following a pause. The
@@ -48,8 +50,10 @@ impl Node {
         }
     }
 
-    /// Reports that the clock behind [`Time`] was stopped for `lasted`, as happens on most systems during
-    /// sleep. Call it before `Input::Resumed`, and not for a wall clock step.
+    /// Reports that the monotonic clock from which the driver derives [`Time`] was stopped for the duration
+    /// `lasted`. On most systems this happens during sleep.
+    ///
+    /// Call this method before passing `Input::Resumed`. Do not call it when the wall clock is adjusted.
     pub fn clock_stood_still(&mut self, lasted: Duration) {
         self.cx.slept = self.cx.slept.saturating_add(lasted);
         self.broadcast.age_timelines(lasted);

@@ -1,5 +1,5 @@
-//! Tracks what this node may have missed: when it joined, when it had no neighbors, and which streams it has
-//! expired.
+//! The record of periods in which this node may have missed messages. It holds when the node joined, when it
+//! had no neighbors, and how recent the streams were that it has expired.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,7 +19,8 @@ const FAILURE_DETECTION: Duration = Duration::from_secs(15);
 /// heal a partition.
 const FAILURES_MAX: usize = 256;
 
-/// Time within which a returning node finds its neighbors and a partition heals.
+/// Assumed maximum time that a node needs to find neighbors again after it was offline, or that a partition
+/// needs to heal.
 const HEALING_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -37,8 +38,8 @@ pub(crate) struct Absence {
     /// The members that were declared failed, each with the time of its last contact (an estimate), oldest
     /// first. They may still be running in another partition.
     failures: VecDeque<(NodeId, Moment)>,
-    /// The time of the last failure that was evicted from `failures`. Any member missing from that list is
-    /// assumed to have failed at this time.
+    /// The time of last contact with the failed member that was most recently evicted from `failures`. A
+    /// member that is missing from `failures` is assumed to have been unreachable since this time.
     evicted_failure: Option<Moment>,
     reports: TokenBucket,
 }
@@ -59,8 +60,8 @@ impl Absence {
         }
     }
 
-    /// Moves the recorded times back by `time`, to account for a period in which this node's clock was
-    /// stopped.
+    /// Moves the recorded times of this node's join and absences back by `time`. This accounts for a period
+    /// in which this node's clock was stopped.
     pub(crate) fn age_by(&mut self, time: Duration) {
         let failures = self.failures.iter_mut().map(|(_, at)| at).chain(&mut self.evicted_failure);
         for at in
@@ -109,12 +110,14 @@ impl Absence {
         self.failures.iter().find(|(other, _)| *other == node).map(|(_, at)| *at).or(self.evicted_failure)
     }
 
-    /// Returns whether the rate limit allows reporting a long absence now.
+    /// Returns whether this node may now report that it lost messages during a long absence. One such report
+    /// is allowed per `HEALING_TIME`.
     pub(super) fn admit_report(&mut self, now: Time) -> bool {
         self.reports.take(now, 1, HEALING_TIME)
     }
 
-    /// Returns the time of the join. Messages published before it are history to this node.
+    /// Returns the time at which this node joined the mesh. Messages published earlier are history to this
+    /// node.
     pub(crate) const fn joined(&self) -> Moment {
         self.joined
     }
@@ -134,7 +137,8 @@ impl Absence {
         recent.then_some(self.absent_since).or(pause.map(|(began, _)| began.max(self.joined)))
     }
 
-    /// Returns the status that this node reports to its neighbors. The role is not filled in.
+    /// Returns the status that this node reports to its neighbors: its uptime, whether it was offline
+    /// recently, and the age of its newest expired message. The status's role field is left at its default.
     pub(crate) fn status(&self, now: Time) -> PeerStatus {
         let mut status = PeerStatus::default();
         status.was_offline = self.absent_since(now).is_some();

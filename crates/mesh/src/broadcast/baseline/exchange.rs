@@ -1,4 +1,5 @@
-//! The exchange of baselines between a joining node and its neighbors, and the wait for a complete one.
+//! The exchange of baselines between a joining node and its neighbors, and the joining node's wait for a
+//! complete baseline.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::time::Time;
 /// Timeout for a neighbor's baseline. A neighbor that sends none by then is assumed to have none.
 const BASELINE_LIMIT: Duration = Duration::from_secs(5);
 
-/// Timeout for a long baseline that keeps arriving: enough for 65,536 streams at 100 KB/s.
+/// Timeout for a neighbor's baseline while its frames keep arriving. The value is enough to transfer the
+/// baseline of 65,536 streams at 100 KB/s.
 const LONG_BASELINE_LIMIT: Duration = Duration::from_secs(60);
 
 /// Poll interval while this node waits for a baseline and all of its neighbors are joining too. Each poll
@@ -26,8 +28,10 @@ const BASELINE_POLL: Duration = Duration::from_millis(20);
 /// Maximum wait for a baseline while a resolver query is outstanding (a guess).
 const BASELINE_GRACE_RESOLVING: Duration = Duration::from_millis(250);
 
-/// Maximum wait for a baseline while dials are pending. It allows a few round trips, and is well below the
-/// time for which a leaving neighbor waits for acknowledgements.
+/// Maximum time for which a joining node waits for a baseline while its dials are pending.
+///
+/// The value allows a few round trips. It is well below the time for which a leaving neighbor waits for
+/// acknowledgements.
 const BASELINE_GRACE_DIALING: Duration = Duration::from_millis(500);
 
 /// Maximum wait for a baseline if the resolver returns its answer in parts, one from each node.
@@ -37,16 +41,18 @@ const BASELINE_GRACE_DIALING: Duration = Duration::from_millis(500);
 /// mesh's earlier messages as new.
 const BASELINE_GRACE_IN_PARTS: Duration = Duration::from_secs(2);
 
-/// Age in ms, relative to this node's join, beyond which a message counts as history even if no baseline
-/// covers it. This is a guess: no message is in flight that long, and wall clocks rarely differ by more.
+/// Threshold in ms for treating a message as history when no baseline lists its stream. A message is history
+/// if it was published more than this long before this node joined.
+///
+/// The value is a guess: no message is in flight that long, and wall clocks rarely differ by more.
 const HISTORY_AFTER_MS: u64 = 60_000;
 
 /// The progress of resolver queries. A pending answer may still name a node that can send a baseline.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Discovery {
-    /// Whether a query is outstanding.
+    /// Whether a resolver query is outstanding.
     pub(crate) asking: bool,
-    /// Whether answers arrive in parts, so that a later one may name further nodes.
+    /// Whether the resolver returns its answer in several parts, so that a later part may name further nodes.
     pub(crate) in_parts: bool,
 }
 
@@ -150,8 +156,8 @@ impl JoinBaseline {
         }
     }
 
-    /// Records that a frame with `count` stream timelines (positions and message ages) arrived. A full frame
-    /// suggests that more frames will follow.
+    /// Records the arrival of a baseline frame that holds `count` stream timelines (positions and message
+    /// ages). If the frame is full, this node expects more frames and waits longer for the baseline.
     pub(crate) fn record_timeline_frame(&mut self, now: Time, count: usize) {
         if count == EXTENSION_STREAMS_MAX {
             self.last_full_frame = Some(now);
@@ -207,7 +213,8 @@ impl JoinBaseline {
         Some(BroadcastEvent::BaselineComplete { from })
     }
 
-    /// Returns whether the wait for a baseline has expired on a link that has been up since `since`.
+    /// Returns whether this node has waited too long for a neighbor's baseline. `since` is the time at which
+    /// the link to that neighbor came up.
     pub(crate) fn has_timed_out(&self, now: Time, since: Time) -> bool {
         let is_arriving = self.last_full_frame.is_some_and(|at| now.since(at) < BASELINE_LIMIT);
         now.since(since) >= if is_arriving { LONG_BASELINE_LIMIT } else { BASELINE_LIMIT }
@@ -230,8 +237,9 @@ impl JoinBaseline {
 /// Returns whether a batch is history (published before this node joined) although the baseline omitted its
 /// stream. If so, also skips the earlier messages of that stream.
 ///
-/// A baseline can omit a stream when member tables hold only a sample of the mesh. A neighbor that knows that
-/// the publisher is gone expires the stream early, while other neighbors still list it in their digests.
+/// A baseline can omit a stream when member tables hold only a sample of the mesh. The neighbor that sent the
+/// baseline may know that the publisher is gone, and so may have expired the stream early. Other neighbors
+/// may not know this, and still list the stream in their digests.
 pub(crate) fn skip_if_history(
     env: &Env<'_>,
     streams: &mut StreamTable,

@@ -1,8 +1,9 @@
-//! Where each stream starts for this node: messages published before its join are history, never a gap.
+//! The starting position of each stream for a node that joins a mesh. Messages published before the join are
+//! history, and are never reported as a gap.
 //!
-//! A joining node first learns this boundary from a neighbor's baseline. For streams that it discovers later,
-//! it uses a neighbor's *timeline*: a record of how old the stream's messages are. Nothing is delivered
-//! before the baseline is known (docs/protocol.md section 4.16).
+//! A joining node first learns the starting positions from a neighbor's baseline. For streams that it
+//! discovers later, it uses a neighbor's *timeline*: a record of how old the stream's messages are. Nothing
+//! is delivered before the baseline is known (docs/protocol.md section 4.16).
 
 mod absence;
 mod exchange;
@@ -29,7 +30,8 @@ use crate::time::Time;
 pub(crate) struct JoinBaseline {
     /// Whether the baseline is final. Until then, nothing is delivered.
     known: bool,
-    /// When this node began to wait for a better baseline than its current neighbors could send.
+    /// When this node began to wait for a baseline from a further neighbor, because its current neighbors
+    /// were joining too or had sent only a provisional baseline.
     waiting_since: Option<Time>,
     /// When a neighbor last sent a frame with the maximum number of stream timelines (positions and message
     /// ages). A full frame suggests that more of the baseline will follow.
@@ -44,8 +46,8 @@ pub(crate) struct JoinBaseline {
 /// The state of the baseline exchange with one neighbor.
 #[derive(Debug, Default)]
 struct Neighbor {
-    /// This node's positions in its own streams at the time the link came up. Set only while the neighbor is
-    /// joining and still waits for a baseline from this node.
+    /// The baseline that this node still has to send to a joining neighbor, or `None` if it owes none. It
+    /// holds the positions that this node had in its own streams when the link came up.
     deferred_baseline: Option<Vec<Position>>,
     /// Whether the neighbor's baseline is only provisional, because the neighbor was not a custodian when it
     /// sent it. The message ages in such a baseline may be outdated.

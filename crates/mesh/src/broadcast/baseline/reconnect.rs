@@ -1,4 +1,5 @@
-//! Classifies new neighbors as joining or returning, and reports losses from absences and partitions.
+//! Classification of new neighbors as joining or returning, and reporting of messages that were lost during
+//! an absence or a partition.
 
 use std::time::Duration;
 
@@ -20,9 +21,11 @@ use crate::time::Time;
 const RETURN_WINDOW: Duration = Duration::from_secs(60);
 
 impl JoinBaseline {
-    /// Infers a new neighbor's status, for use until the neighbor sends its own. `apart` is set if the
-    /// neighbor returns from an absence or a partition. Call this before merging the neighbor's member
-    /// record.
+    /// Infers whether a new neighbor is joining, returning or was connected all along. The result is used
+    /// until the neighbor reports its own status.
+    ///
+    /// `apart` is set if the neighbor returns from an absence or a partition. Call this method before merging
+    /// the neighbor's record into the member table.
     pub(crate) fn status_on_arrival(
         &self,
         membership: &Membership,
@@ -45,11 +48,11 @@ impl JoinBaseline {
         NeighborStatus::new(arrival, self.absence.absent_since(now).into_iter().chain(partitioned).min())
     }
 
-    /// Reports a possible loss after this node was unreachable. In that time, other nodes published messages
-    /// and have since expired them. Those messages are now at least `age` old.
+    /// Reports that this node may have lost messages while it was unreachable. Other nodes published those
+    /// messages in that period, and have since expired them. The messages are now at least `age` old.
     ///
-    /// If the cause was a partition, also notifies the neighbors on this node's side of it, since they missed
-    /// the same messages.
+    /// If the cause was a partition, also notifies the neighbors that were in the same partition as this
+    /// node, since they missed the same messages.
     pub(crate) fn report_absence(
         &mut self,
         env: &mut Env<'_>,
@@ -74,8 +77,8 @@ impl JoinBaseline {
     }
 }
 
-/// Returns whether a new neighbor may have missed messages, because it was absent or it joined in another
-/// partition. Call this before merging its new member record.
+/// Returns whether a new neighbor may have missed messages, either during an absence or after joining in
+/// another partition. Call this function before merging the neighbor's new record into the member table.
 pub(crate) fn is_returning(env: &Env<'_>, now: Time, id: LinkId, peer: NodeId, joining: bool) -> bool {
     if joining {
         return false;

@@ -1,5 +1,5 @@
-//! A per-link queue that paces the sending of stream timelines (positions and message ages), so that they
-//! never overflow the control lane.
+//! A per-link queue of the stream timelines (positions and message ages) that are waiting to be sent. The
+//! queue paces them, so that they never overflow the control lane.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ pub(crate) struct TimelineQueue {
 }
 
 impl TimelineQueue {
-    /// Queues streams, up to `limit` in all.
+    /// Queues `streams` so that their timelines will be sent. Once the queue holds `limit` streams, the rest
+    /// are ignored.
     pub(super) fn extend(&mut self, streams: Vec<StreamId>, limit: usize) {
         for stream in streams {
             if self.streams.len() < limit {
@@ -33,12 +34,13 @@ impl TimelineQueue {
         self.congested = congested;
     }
 
-    /// Returns whether a frame can be sent now.
+    /// Returns whether the next frame of queued timelines can be sent now.
     pub(super) fn is_ready(&self) -> bool {
         !self.congested && (self.ends_baseline || !self.streams.is_empty())
     }
 
-    /// Removes the streams of the next frame. Also returns whether that frame ends the baseline.
+    /// Removes and returns the streams whose timelines go into the next frame. Also returns whether that
+    /// frame is the last one of the neighbor's baseline.
     pub(super) fn next_frame(&mut self) -> (Vec<StreamId>, bool) {
         let streams = std::iter::from_fn(|| self.streams.pop_first()).take(EXTENSION_STREAMS_MAX).collect();
         if !self.streams.is_empty() {

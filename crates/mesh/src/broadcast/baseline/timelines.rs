@@ -18,18 +18,21 @@ use crate::input::LinkId;
 use crate::links::{Level, Link};
 use crate::time::Time;
 
-/// Interval between two timeline frames on a link. It gives the driver time to report that the control lane
-/// is congested.
+/// Interval between two frames of stream timelines on a link. The pause gives the driver time to report that
+/// the control lane is congested.
 const FRAME_PAUSE: Duration = Duration::from_millis(1);
 
-/// Timeout for a requested timeline. At 5 % packet loss, retransmissions can exceed a second.
+/// Timeout for a neighbor's answer to a request for a stream's timeline. It allows for retransmissions, which
+/// can take more than a second at 5 % packet loss.
 const TIMELINE_WAIT: Duration = Duration::from_secs(3);
 
-/// Time after its join for which this node expects to discover more old streams (a guess).
+/// Time after joining during which this node expects to discover streams that began before it joined (a
+/// guess).
 ///
-/// If the member table is only a sample, digests may reveal old streams of publishers that are not in it.
-/// During this time, the node waits for the timeline of such a stream before it pulls. Afterwards it neither
-/// waits nor repeats the request, since the delay would help neighbors that withhold messages.
+/// If the member table is only a sample, digests may reveal old streams of publishers that the table lacks.
+/// During this time, the node requests the timeline of such a stream, and waits for the answer before it
+/// pulls the stream's messages. Afterwards the node neither waits nor repeats the request, because the delay
+/// would help neighbors that withhold messages.
 const NEWCOMER_FOR: Duration = Duration::from_secs(10);
 
 /// Time after which this node assumes that it knows all existing streams of a member, counted from when it
@@ -43,9 +46,9 @@ const IN_FLIGHT_MS: u64 = 2000;
 /// The effect on a stream of a timeline (its position and message ages) that a neighbor sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TimelineOutcome {
-    /// The stream is not followed, or the timeline adds nothing.
+    /// This node does not follow the stream, or the received timeline holds no new information.
     Ignored,
-    /// The timeline was recorded, and the position is unchanged.
+    /// The neighbor's timeline was recorded, and this node's position in the stream is unchanged.
     Recorded,
     /// Messages were skipped as history, so held messages may be deliverable now.
     Skipped,
@@ -70,9 +73,10 @@ impl JoinBaseline {
         self.send_timelines(env, streams, now, id, ids);
     }
 
-    /// Sends timelines to a neighbor that was unreachable, so that it learns of messages that it may have
-    /// missed. This covers each stream that has advanced since the neighbor joined and that digests may no
-    /// longer list.
+    /// Sends stream timelines to a neighbor that was unreachable, so that the neighbor learns of messages
+    /// that it may have missed.
+    ///
+    /// A stream is included if it has advanced since the neighbor joined, unless digests still list it.
     pub(crate) fn send_missed_timelines(
         &mut self,
         env: &mut Env<'_>,
@@ -94,8 +98,10 @@ impl JoinBaseline {
         self.send_timelines(env, streams, now, id, ids);
     }
 
-    /// Forwards the timeline of a stream in which this node skipped messages as history. This node will never
-    /// forward those messages, so the timeline informs the neighbors that joined early enough to need them.
+    /// Forwards the timeline of a stream in which this node skipped messages as history.
+    ///
+    /// This node will never forward the skipped messages. A neighbor that joined earlier may still need them,
+    /// and the timeline shows that neighbor that they exist.
     pub(crate) fn relay_timeline(
         &mut self,
         env: &mut Env<'_>,
@@ -124,8 +130,8 @@ impl JoinBaseline {
             || (is_newcomer && !env.membership.members().is_alive(stream.origin))
     }
 
-    /// Returns whether the first pull of a stream must wait for its timeline, because the stream may be
-    /// history.
+    /// Returns whether this node must wait for a stream's timeline before it first pulls the stream's
+    /// messages. The timeline may show that those messages predate this node's join.
     pub(crate) fn awaits_timeline(
         &self,
         env: &Env<'_>,
@@ -254,8 +260,8 @@ impl JoinBaseline {
         TimelineOutcome::Skipped
     }
 
-    /// Returns whether this node may skip messages as history on the basis of a timeline that arrived after
-    /// the baseline.
+    /// Returns whether this node may skip a stream's messages as history, on the basis of a timeline that
+    /// arrived after the baseline was final.
     fn may_skip_late(
         &self,
         env: &Env<'_>,
@@ -329,9 +335,9 @@ pub(crate) fn request_timeline(
     }
 }
 
-/// Returns whether to ask neighbor `from` for the stream's timeline (the ages of its messages) before
-/// accepting a batch. This is the case if the batch's timestamp precedes this node's join and the neighbor
-/// can send a timeline.
+/// Returns whether to ask neighbor `from` for a stream's timeline (the ages of its messages) before accepting
+/// a batch of that stream. This is the case if the batch's timestamp precedes this node's join and the
+/// neighbor can send a timeline.
 pub(crate) fn needs_timeline(
     env: &Env<'_>,
     streams: &StreamTable,

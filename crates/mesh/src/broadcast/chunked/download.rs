@@ -1,6 +1,7 @@
-//! The receiving side of a transfer: reassemblies, chunk requests and timeouts.
+//! The receiving side of the transfer of a large message: reassembly, chunk requests and timeouts.
 //!
-//! Chunks are forwarded as they arrive, once the manifest is verified (docs/protocol.md section 4.14).
+//! Once the message's manifest is verified, chunks are forwarded as they arrive (docs/protocol.md section
+//! 4.14).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,8 @@ pub(crate) enum ManifestMatch {
     New,
     /// The message is being reassembled from the same manifest.
     Duplicate,
-    /// The manifests differ: one is forged, or the publisher equivocates.
+    /// The received manifest differs from that of the reassembly in progress. Either one of the two is
+    /// forged, or the publisher has signed two messages with the same sequence.
     Conflicting,
 }
 
@@ -46,7 +48,8 @@ pub(crate) struct Reassembled {
 }
 
 impl ChunkTransfers {
-    /// Compares a manifest with the reassembly in progress, and adds its sender as a source if they match.
+    /// Compares a received manifest with that of the reassembly in progress. If the two are equal, adds the
+    /// sending neighbor as a source of chunks.
     pub(crate) fn match_manifest(
         &mut self,
         now: Time,
@@ -99,14 +102,16 @@ impl ChunkTransfers {
         cx.timers.set_by(Timer::Chunks, now + TICK);
     }
 
-    /// Records that the signature of a manifest is valid, and returns its reassembly.
+    /// Records that the signature of a large message's manifest is valid, and returns the reassembly of that
+    /// message.
     pub(crate) fn mark_verified(&mut self, key: &MessageId) -> Option<&Reassembly> {
         let reassembly = self.reassemblies.get_mut(key)?;
         reassembly.verified = true;
         Some(reassembly)
     }
 
-    /// Returns the reassembly of a message if its chunks may be forwarded before it is complete.
+    /// Returns the reassembly of a large message, but only if this node may forward chunks before it has the
+    /// whole message.
     pub(crate) fn forwardable(&self, policy: &Policy, key: &MessageId) -> Option<&Reassembly> {
         self.reassemblies.get(key).filter(|reassembly| may_forward(policy, key, reassembly))
     }
@@ -118,8 +123,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Stores and forwards a chunk. Returns the id and route of its message if the chunk is new. `is_unwanted`
-    /// reports whether a neighbor has opted out of a stream.
+    /// Stores and forwards a chunk of a large message. If the chunk is new, returns the message's id and
+    /// route. The callback `is_unwanted` returns whether a neighbor has opted out of a stream.
     pub(crate) fn on_chunk(
         &mut self,
         env: &mut Env<'_>,
@@ -246,8 +251,8 @@ impl ChunkTransfers {
         send_chunk_requests(env.cx, key, requests);
     }
 
-    /// Adds a neighbor as a source for each message in a range that is being reassembled. `whole` is set if
-    /// the neighbor has all chunks of those messages.
+    /// Adds a neighbor as a source of chunks for each large message of a range that this node is
+    /// reassembling. `whole` is set if the neighbor has all chunks of those messages.
     pub(crate) fn note_source(
         &mut self,
         env: &mut Env<'_>,
@@ -299,8 +304,8 @@ impl ChunkTransfers {
         was_last
     }
 
-    /// Replaces the timed-out sources of a message. Returns whether the reassembly has made no progress for
-    /// `repair_limit`.
+    /// Replaces the neighbors that failed to send a large message's chunks in time. Returns whether the
+    /// reassembly has made no progress for the duration `Config::repair_limit`.
     pub(crate) fn poll_reassembly(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) -> bool {
         let Some(reassembly) = self.reassemblies.get_mut(key) else { return false };
         if env.links.flooding().next().is_none() {
@@ -325,8 +330,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Handles a link that no longer carries messages. Cancels the uploads on it, and asks other sources for
-    /// the chunks that it was to deliver.
+    /// Handles a link that no longer carries messages. Cancels the uploads to that neighbor. The chunks that
+    /// the neighbor still had to send are requested from other sources.
     pub(crate) fn reassign_chunks(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         self.cancel_uploads(env, now, id);
         for key in self.reassemblies.keys() {
@@ -358,7 +363,8 @@ impl ChunkTransfers {
         self.drop_reassembly(streams, key);
     }
 
-    /// Evicts the longest-stalled reassembly if a new message would not fit in memory, and returns its id.
+    /// Evicts the reassembly that has been stalled the longest, if a new large message would not fit in
+    /// memory otherwise. Returns the id of the evicted message.
     pub(crate) fn evict_stalled(
         &mut self,
         cx: &Context,
@@ -384,7 +390,8 @@ impl ChunkTransfers {
         self.reserved_bytes() + bytes_needed(streams, large, is_next) <= cx.config.hold_back_bytes
     }
 
-    /// Drops a reassembly without notifying its sources, so that its message counts as missing again.
+    /// Drops the reassembly of a large message, so that the message counts as missing again. The neighbors
+    /// that are sending its chunks are not notified.
     pub(crate) fn drop_reassembly(&mut self, streams: &mut StreamTable, key: &MessageId) {
         let Some(reassembly) = self.reassemblies.remove(key) else { return };
         if reassembly.is_live()
@@ -421,14 +428,16 @@ impl ChunkTransfers {
     }
 }
 
-/// Returns the memory that a message needs. An out-of-order message shares the hold-back budget, so the
-/// result then includes the bytes that are already held back.
+/// Returns the bytes that must fit in the memory budget for a large message to be accepted.
+///
+/// For a message that is next in order (`is_next`), this is its size. An out-of-order message shares the
+/// hold-back budget, so the bytes that are already held back are added.
 fn bytes_needed(streams: &StreamTable, large: &Large, is_next: bool) -> usize {
     large.manifest.size() + if is_next { 0 } else { streams.held_bytes() }
 }
 
-/// Returns whether chunks may be forwarded before the message is complete. A propagation filter needs the
-/// whole message first.
+/// Returns whether this node may forward a large message's chunks before it has the whole message. It may not
+/// if a propagation filter applies, because the filter needs the whole message first.
 pub(super) fn may_forward(policy: &Policy, key: &MessageId, reassembly: &Reassembly) -> bool {
     reassembly.verified && reassembly.is_live() && !policy.filters_channel(&key.0.channel)
 }

@@ -1,4 +1,4 @@
-//! Large messages, which travel as a signed manifest and chunks (docs/protocol.md section 4.14).
+//! Transfer of large messages, each as a signed manifest followed by chunks (docs/protocol.md section 4.14).
 
 mod download;
 mod reassembly;

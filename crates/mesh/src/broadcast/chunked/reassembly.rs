@@ -24,19 +24,19 @@ use crate::time::Time;
 /// Maximum number of sources among which the missing chunks of a message are divided at once.
 const SOURCES_MAX: usize = 3;
 
-/// Minimum number of outstanding chunks at which a source's share is split with a second source (a guess).
-/// Splitting a smaller share gains nothing, because half of it is already in flight.
+/// Minimum number of chunks that one source must still have to send before half of them are reassigned to a
+/// second source (a guess). With fewer chunks this gains nothing, because half of them are already in flight.
 const SPLIT_MIN: usize = 8;
 
-/// Time after which a transfer counts as slow (a guess). Any other source that has the complete message may
-/// then take over some of the remaining chunks.
+/// Time after which the download of a large message counts as slow (a guess). Any other neighbor that has the
+/// complete message may then take over some of the remaining chunks.
 const SLOW_TRANSFER: Duration = Duration::from_secs(1);
 
 /// Time without a new chunk after which a reassembly counts as stalled (a guess). A stalled reassembly may be
 /// evicted to free memory for a new message.
 const STALLED: Duration = Duration::from_secs(2);
 
-/// The state of one source of a message.
+/// The state of this node's request to one neighbor for the chunks of a large message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SourceState {
     /// The source has the message, or is receiving it.
@@ -45,7 +45,7 @@ enum SourceState {
     Asked,
     /// The source has queued this node's request, because it is uploading to other neighbors first.
     Deferred,
-    /// The source has a free upload slot now.
+    /// The source had queued this node's request for chunks, and now has a free upload slot.
     Ready,
     /// The source has sent all chunks that were assigned to it.
     Done,
@@ -57,7 +57,8 @@ enum SourceState {
 struct Source {
     link: LinkId,
     state: SourceState,
-    /// The chunks assigned to this source. Once chunks arrive, no chunk is assigned to two sources.
+    /// The chunks that this source is asked to send. After the message's first chunk has arrived, no chunk is
+    /// assigned to two sources.
     share: ChunkSet,
     /// When the source was last asked, or last sent a chunk.
     heard: Time,
@@ -85,7 +86,7 @@ pub(crate) struct Reassembly {
     pub(super) forwarded_to: Vec<LinkId>,
     /// When the first chunk arrived.
     began: Option<Time>,
-    /// When the last new chunk arrived, or the manifest if no chunk has.
+    /// When the last new chunk arrived. Until the first chunk, this is when the manifest arrived.
     pub(super) progress: Time,
     /// Whether the message exceeds this node's size limit, so that no chunk is accepted.
     pub(super) refused: bool,
@@ -171,14 +172,14 @@ impl Reassembly {
         asked.map(|source| (source.link, ChunkSet::default())).collect()
     }
 
-    /// Returns whether an invalid chunk from a neighbor is a protocol violation. It is if that neighbor
-    /// itself sent the message's manifest.
+    /// Returns whether an invalid chunk from a neighbor counts as a protocol violation. It counts only if
+    /// that neighbor also sent the message's manifest.
     pub(super) fn is_accountable(&self, link: LinkId) -> bool {
         self.sources.iter().any(|source| source.link == link && source.sent_manifest)
     }
 
-    /// Adds a neighbor that has advertised the message as a source. If the neighbor had deferred this node's
-    /// request, the advertisement means that it can upload now.
+    /// Adds a source of chunks: a neighbor that has advertised the message. If that neighbor had queued an
+    /// earlier request of this node, the advertisement means that the neighbor is now ready to upload.
     pub(super) fn add_source(&mut self, link: LinkId, whole: bool, now: Time) {
         match self.sources.iter_mut().find(|source| source.link == link) {
             Some(source) => {
@@ -211,7 +212,8 @@ impl Reassembly {
         }
     }
 
-    /// Records that a source serves other neighbors first.
+    /// Records that a source has queued this node's request for chunks, because the source is uploading to
+    /// other neighbors first.
     pub(super) fn postpone(&mut self, link: LinkId) {
         let asked = |source: &&mut Source| source.link == link && source.state == SourceState::Asked;
         if let Some(source) = self.sources.iter_mut().find(asked) {
@@ -288,11 +290,11 @@ impl Reassembly {
         eligible.iter().zip(shares).map(|((_, index), share)| self.ask(*index, share, now)).collect()
     }
 
-    /// Splits the largest share of outstanding chunks, and assigns half of it to a source that has finished
-    /// its own share.
+    /// Reassigns half of the outstanding chunks of the source that has the most left to send. They go to a
+    /// source that has already sent all of its chunks.
     ///
-    /// Once the transfer counts as slow, any source with the complete message may take that half. The reason
-    /// is that the current sender, or its path from the publisher, may be the bottleneck.
+    /// Once the transfer counts as slow, they may go to any source that has the complete message. In a slow
+    /// transfer, the bottleneck may be the current sender, or that sender's path from the publisher.
     fn rebalance(&mut self, now: Time, eligible: &[(usize, usize)]) -> Vec<ChunkRequest> {
         let long = self.began.is_some_and(|began| now.since(began) >= SLOW_TRANSFER);
         let helps = |source: &Source| source.state == SourceState::Done || long && source.whole;
@@ -400,7 +402,8 @@ impl Reassemblies {
         Some(reassembly)
     }
 
-    /// Returns the longest-stalled reassembly, if `size` more bytes would exceed `limit`.
+    /// Returns the id of the reassembly that has been stalled the longest. Returns `None` if another `size`
+    /// bytes fit within `limit` without an eviction, or if no reassembly is stalled.
     pub(super) fn eviction_candidate(&self, now: Time, size: usize, limit: usize) -> Option<MessageId> {
         let crowded = self.bytes + size > limit;
         let stalled = self.table.iter().filter(|(_, reassembly)| now.since(reassembly.progress) >= STALLED);

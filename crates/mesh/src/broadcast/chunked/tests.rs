@@ -10,7 +10,7 @@ use crate::broadcast::env::tests::{Lower, flood};
 use crate::broadcast::stream::{Sources, StreamTable};
 use crate::context::MessageId;
 
-/// Starts the reassembly of a verified message of four chunks from link 1.
+/// Starts the reassembly of a four-chunk message whose manifest arrived on link 1 and was verified.
 fn begin(lower: &mut Lower) -> (ChunkTransfers, MessageId, Large) {
     let Flood { stream, hops, route, batch } = flood(&lower.stream(1), 1, 4 * CHUNK_BYTES, Route::AllLinks);
     let key = (stream.clone(), batch.first());

@@ -24,9 +24,11 @@ use crate::links::Level;
 use crate::output::Output;
 use crate::time::Time;
 
-/// Maximum size of a message that is sent whole and to all neighbors at once (a guess). At 100 Mbit/s, one
-/// copy of this size takes 20 ms. That is about as long as a waiting neighbor would need to ask another
-/// source.
+/// Maximum size in bytes of a message that is sent whole, and to all neighbors at once (a guess).
+///
+/// Larger messages go to a few neighbors at a time, so that the others can ask another source. At 100 Mbit/s,
+/// sending one copy of this size takes 20 ms. Asking another source takes about as long, so it would gain
+/// nothing for smaller messages.
 const UNCHUNKED_MAX: usize = 256 * 1024;
 
 /// Number of neighbors to which a chunked message is uploaded at a time. This is a tradeoff: with two, each
@@ -34,7 +36,8 @@ const UNCHUNKED_MAX: usize = 256 * 1024;
 /// section 4: out-degree 2 to 3).
 const UPLOAD_SLOTS: usize = 3;
 
-/// Time after which an unfinished upload stops occupying a slot, so that a slow neighbor blocks no other.
+/// Time after which an unfinished upload no longer counts against the limit on concurrent uploads of a
+/// message (`UPLOAD_SLOTS`). This keeps a slow neighbor from blocking the others.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of pending uploads per neighbor. Further requests are dropped, and the neighbor repeats
@@ -59,7 +62,7 @@ struct Upload {
     link: LinkId,
     /// The chunks still to send. Empty once all are in flight.
     wanted: ChunkSet,
-    /// When the upload got a slot, or `None` while it waits for one.
+    /// When the upload was allowed to start, or `None` while it waits for one of the message's upload slots.
     since: Option<Time>,
 }
 
@@ -82,8 +85,9 @@ impl UploadQueue {
         self.by_message.get_mut(key)?.iter_mut().find(|upload| upload.link == link)
     }
 
-    /// Records the chunks that a neighbor wants. Returns whether the upload has a slot, or `None` if the
-    /// neighbor has too many pending uploads.
+    /// Queues the upload of the chunks that a neighbor has requested. Returns `Some(true)` if the upload may
+    /// run now, and `Some(false)` if it must wait for an upload slot. Returns `None` if too many uploads to
+    /// that neighbor are pending.
     fn enqueue(
         &mut self,
         key: &MessageId,
@@ -129,7 +133,8 @@ impl UploadQueue {
         }
     }
 
-    /// Moves a stream to the back of a neighbor's queue after one of its chunks was sent.
+    /// Moves a stream's messages to the back of a neighbor's upload queue, so that streams take turns. Called
+    /// after a chunk of that stream was sent.
     fn rotate_streams(&mut self, key: &MessageId, link: LinkId) {
         let Some(queue) = self.by_link.get_mut(&link) else { return };
         if queue.iter().any(|(stream, _)| *stream != key.0) {
@@ -316,7 +321,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Sends a neighbor the available chunks, while its queue is below the low watermark.
+    /// Sends a neighbor the requested chunks that this node has, for as long as the link's send queue stays
+    /// below its low watermark.
     pub(crate) fn serve_chunks(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
         let mut sent = 0;
         while let Some(link) = env.links.get(to)
@@ -380,8 +386,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Gives a message's free upload slots to waiting neighbors, and announces the message to them. They must
-    /// request it again, because they may have found another source meanwhile.
+    /// Gives a large message's free upload slots to waiting neighbors, and announces the message to them.
+    /// Each neighbor must request the chunks again, because it may have found another source meanwhile.
     fn serve_next(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
         let Some(size) = self.manifest_of(env, key).map(|manifest| manifest.size()) else { return };
         for link in self.uploads.begin_next(key, size, now) {
@@ -443,7 +449,8 @@ fn send_chunk(cx: &mut Context, link: LinkId, key: &MessageId, index: usize, dat
     cx.push_output(Output::Data { link, frame: DataFrame::Chunk(chunk) });
 }
 
-/// Reports that a message is no longer retained here, so that the neighbor asks another source.
+/// Notifies a neighbor that this node no longer retains a large message, so that the neighbor asks another
+/// source for the chunks.
 fn refuse_chunks(cx: &mut Context, to: LinkId, key: &MessageId) {
     let range = StreamRange::new(key.0.clone(), key.1, key.1);
     cx.send_control(to, ControlFrame::Gone(range.into_iter().collect()));

@@ -1,4 +1,4 @@
-//! Entry points for control frames and extensions.
+//! The methods of `Broadcast` that handle received control frames and extension frames.
 
 use std::time::Duration;
 

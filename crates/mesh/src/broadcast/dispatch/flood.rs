@@ -1,4 +1,5 @@
-//! The receive path of a batch, top to bottom: deduplicate, verify, filter, retain, forward, deliver.
+//! The receive path of a batch. In order, its steps deduplicate, verify, filter, retain, forward and deliver
+//! the batch.
 //!
 //! Each node accepts the first copy whose signature verifies (docs/protocol.md section 4).
 
@@ -100,8 +101,9 @@ impl Broadcast {
         self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &flood.stream);
     }
 
-    /// Stores, forwards and delivers an authentic batch. It came from `sources`, and its manifest was already
-    /// forwarded to `forwarded_to`.
+    /// Stores, forwards and delivers a batch whose signature is verified. `sources` are the neighbors that
+    /// sent the batch. For a large message, `forwarded_to` are the neighbors to which this node has already
+    /// forwarded the manifest.
     pub(super) fn accept(
         &mut self,
         env: &mut Env<'_>,
@@ -220,7 +222,8 @@ impl Broadcast {
         }
     }
 
-    /// Counts a duplicate, and prunes the link that it arrived on unless it was expected.
+    /// Counts a duplicate batch. Unless this node expected the duplicate, also prunes the sender's link from
+    /// the broadcast tree.
     fn on_duplicate(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: &Flood) {
         let was_asked_for = self.recovery.expects_duplicate(env.links, from);
         let is_striped = self.streams.is_striped(&flood.stream, flood.batch.first());
@@ -230,7 +233,8 @@ impl Broadcast {
         self.recovery.count_duplicates(env, now, from, flood.batch.count());
     }
 
-    /// Returns whether a publisher has no accepted certificate. Requests the record of an unknown publisher.
+    /// Returns `true` unless this node has accepted a publisher's certificate. If the certificate is not
+    /// known yet, also requests the publisher's member record.
     pub(super) fn lacks_certificate(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
         let certification = env.membership.certification(env.cx, origin);
         if certification == Certification::Unknown {

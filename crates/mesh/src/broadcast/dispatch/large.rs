@@ -172,7 +172,7 @@ impl Broadcast {
         self.chunks.schedule_poll(env.cx, now);
     }
 
-    /// Handles a large message as an ordinary batch if it is complete.
+    /// Passes a large message to the receive path of ordinary batches, once all of its chunks have arrived.
     fn finish_large(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
         let Some(Reassembled { flood, sources, forwarded_to }) =
             self.chunks.take_complete(env.cx, &mut self.streams, key)
@@ -186,7 +186,8 @@ impl Broadcast {
         }
     }
 
-    /// Rejects a message that exceeds the size limit. Its gap is reported in order.
+    /// Rejects a large message that exceeds the size limit. A gap is reported in its place, after the
+    /// stream's earlier messages have been delivered.
     fn reject_too_large(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
         self.chunks.cancel_reassembly(env.cx, &mut self.streams, key);
         env.cx.overloaded("a message larger than is taken");
@@ -194,7 +195,8 @@ impl Broadcast {
         self.advance(env, now, &key.0);
     }
 
-    /// Returns whether a message fits in memory, after evicting a stalled one if necessary.
+    /// Returns whether a new large message fits in memory. If necessary, first evicts a stalled reassembly to
+    /// free memory.
     fn reserve_memory(&mut self, env: &mut Env<'_>, now: Time, large: &Large, is_next: bool) -> bool {
         if let Some(stalled) = self.chunks.evict_stalled(env.cx, &mut self.streams, now, large, is_next) {
             self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &stalled.0);

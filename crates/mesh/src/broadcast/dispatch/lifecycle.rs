@@ -1,4 +1,5 @@
-//! Entry points for changes of links and members, and for this node's join, absences and pauses.
+//! The methods of `Broadcast` that handle changes of links and members, and this node's own join, absences
+//! and pauses.
 
 use std::time::Duration;
 

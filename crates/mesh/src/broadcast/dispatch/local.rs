@@ -1,4 +1,5 @@
-//! Entry points for higher-level components: publishing, custody, subscriptions and history.
+//! The methods of `Broadcast` that higher-level components call for publishing, custody, subscriptions and
+//! history.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,8 +28,9 @@ impl Broadcast {
         self.tree.own_route(env, now)
     }
 
-    /// Retains and sends a batch that this node published. If `forwarder` is set, the batch goes to that
-    /// neighbor, which relays it to the others. Otherwise it takes the current broadcast route.
+    /// Retains and sends a batch that this node published. If `forwarder` is set, the batch is sent to that
+    /// neighbor, which relays it to the other neighbors. Otherwise the batch is broadcast on this node's
+    /// current route.
     pub(crate) fn send_own(
         &mut self,
         env: &mut Env<'_>,
@@ -54,7 +56,8 @@ impl Broadcast {
         self.streams.local_mut().note_committed(now, channel, through);
     }
 
-    /// Records a neighbor's position in a local stream. Returns whether it advanced.
+    /// Records that a neighbor has acknowledged this node's own messages in `channel` up to `through`.
+    /// Returns whether that is further than the neighbor had acknowledged before.
     pub(crate) fn note_acked(
         &mut self,
         links: &Links,
@@ -117,7 +120,7 @@ impl Broadcast {
         request_positions(cx, id);
     }
 
-    /// Records that a neighbor has all messages of a range, and repairs those that are missing here.
+    /// Records that a neighbor has all messages of a range, and starts to recover those that this node lacks.
     pub(crate) fn on_range_held(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, range: &StreamRange) {
         self.recovery.note_source(
             env,
@@ -157,8 +160,8 @@ impl Broadcast {
         self.baseline.want_since(channels, since);
     }
 
-    /// Returns the last message of a stream that is known to have been published before `moment`. `None`
-    /// stands for this node's join.
+    /// Returns the last message of a stream that is known to have been published before `moment`. If `moment`
+    /// is `None`, the time of this node's join is used.
     pub(crate) fn published_before(&self, stream: &StreamId, moment: Option<Moment>) -> Sequence {
         self.streams.last_before(stream, moment.unwrap_or_else(|| self.baseline.absence().joined()))
     }

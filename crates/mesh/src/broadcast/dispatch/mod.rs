@@ -1,7 +1,7 @@
-//! [`Broadcast`], which owns the broadcast subcomponents and routes every input to them.
+//! The [`Broadcast`] type, which owns the broadcast subcomponents and routes every input to them.
 //!
-//! `flood` and `large` are the receive path. The other files hold entry points, which make no protocol
-//! decision beyond the order of calls.
+//! The modules `flood` and `large` are the receive path. The other modules hold entry points, which only call
+//! the subcomponents in the right order.
 
 mod control;
 mod flood;

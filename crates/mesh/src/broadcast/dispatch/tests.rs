@@ -1,4 +1,4 @@
-//! Tests of the receive path without a `Node`.
+//! Tests of the receive path for broadcast batches, run without a `Node`.
 
 use peerchannel_wire::Route;
 

@@ -1,4 +1,4 @@
-//! Entry points for timers, and for queues that have drained.
+//! The methods of `Broadcast` that run when a timer expires or a link's send queue has drained.
 
 use peerchannel_wire::StreamId;
 
@@ -10,7 +10,8 @@ use crate::links::Level;
 use crate::time::Time;
 
 impl Broadcast {
-    /// Runs the repair of a stream, and reports a gap if it has failed.
+    /// Handles a stream's repair timer by continuing to recover the stream's missing messages. Reports a gap
+    /// if they cannot be recovered.
     pub(crate) fn on_repair_timeout(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         if let Some(loss) = self.recovery.poll_repair(env, &mut recovery_parts!(self), now, stream) {
             self.give_up(env, now, stream, loss);

@@ -1,9 +1,11 @@
-//! Catch-up after an absence, for streams whose publishers have gone in the meantime.
+//! Recovery of the messages that a node missed while it was offline, if their publishers have left or failed
+//! since.
 //!
-//! Digests omit ended streams, because nodes expire them at different times. A node that was partitioned,
-//! asleep or suspended would never learn of those. So a returning neighbor is sent the positions of ended
-//! streams, unless it supports timelines. Normal repair then fetches the messages, and the flood carries them
-//! to the rest of that partition.
+//! Digests omit the streams of such publishers, because nodes expire ended streams at different times. A node
+//! that was partitioned, asleep or suspended would therefore never learn of those streams. So when a neighbor
+//! returns, this node sends it the positions of the ended streams. (A neighbor that supports timelines gets
+//! those instead.) The neighbor then pulls the messages like any missing ones, and floods them to the other
+//! nodes that were in its partition.
 
 use std::time::Duration;
 
@@ -15,11 +17,14 @@ use crate::broadcast::stream::{COMPARED_AFTER_END, ENDED_STREAM_LIFETIME, Stream
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum number of ended streams sent to a neighbor. The most recent ones are chosen.
+/// Maximum number of ended streams whose positions are sent to a neighbor that returns from an absence. The
+/// most recent streams are chosen.
 const ENDED_STREAMS_MAX: usize = 1024;
 
-/// Assumed maximum skew between wall clocks (a guess, as for baselines). As a safety margin, a returning
-/// member is also sent the streams that ended up to this long before it joined.
+/// Assumed maximum skew between the wall clocks of two nodes (a guess).
+///
+/// A neighbor that returns from an absence is sent the positions of the streams that ended after it joined.
+/// To allow for skew, it is also sent those that ended up to this long before it joined.
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// Sends a returning neighbor the positions of the streams that ended during its absence. This is the

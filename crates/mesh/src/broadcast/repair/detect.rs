@@ -1,6 +1,8 @@
-//! Loss detection: tracks the messages that neighbors advertise, and starts a repair when one is missing.
+//! Detection of lost messages. This node tracks the messages that neighbors advertise, and starts a repair
+//! when it lacks one of them.
 //!
-//! A missing message is first given time to arrive by push. The wait adapts to the observed reordering.
+//! A missing message is first given time to arrive by push. That time adapts to how late messages have
+//! recently arrived.
 
 use std::time::Duration;
 
@@ -16,10 +18,12 @@ use crate::context::Timer;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Minimum wait before a missing message is pulled, since the flood usually brings it.
+/// Minimum wait before a missing message is pulled. The node waits because a neighbor usually pushes the
+/// message soon.
 pub(super) const REPAIR_MIN: Duration = Duration::from_millis(20);
 
-/// Maximum wait before a missing message is pulled, whatever the observed reordering.
+/// Maximum wait before a missing message is pulled. The actual wait adapts to how late pushed messages have
+/// recently arrived.
 pub(super) const REPAIR_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum wait before a pull while neighbors are withholding messages. It is short, because few messages
@@ -31,7 +35,7 @@ const FALLBACK_DELAY_MAX: Duration = Duration::from_millis(40);
 pub(crate) struct Advertised {
     first: Sequence,
     last: Sequence,
-    /// Whether the neighbor has all chunks of the large messages among them.
+    /// Whether the neighbor has all chunks of every large message in the advertised range.
     is_complete: bool,
 }
 
@@ -207,8 +211,11 @@ impl LossRecovery {
         }
     }
 
-    /// Adapts the reorder delay when a pulled message arrives. If the asked neighbor sent the message, the
-    /// delay shrinks. If another neighbor pushed it, the pull was premature and the delay doubles.
+    /// Adapts the time that this node waits before it pulls a missing message. Called when a pulled message
+    /// arrives.
+    ///
+    /// If the message came from the neighbor that was asked, the wait shrinks. If another neighbor pushed it,
+    /// the pull was premature and the wait doubles.
     pub(crate) fn update_reorder_delay(
         &mut self,
         streams: &StreamTable,
@@ -230,11 +237,13 @@ impl LossRecovery {
     }
 
     /// Requests a stream's timeline (the ages of its messages) if a batch's timestamp precedes this node's
-    /// join. Returns whether to drop the batch until the timeline arrives.
+    /// join. Returns whether the caller must drop the batch, because the timeline has not arrived yet.
     ///
-    /// A dropped batch is pulled again unless the timeline shows it to be history, so a wrong wall clock only
-    /// causes a delay. If this node accepted the batch at once, it would record the batch as new, and so
+    /// The batch may be history. If this node accepted it at once, this node would record it as new, and so
     /// would every neighbor that it forwards the batch to.
+    ///
+    /// Unless the timeline shows the batch to be history, this node pulls the batch again. So a wrong wall
+    /// clock only causes a delay.
     pub(crate) fn defer_until_dated(
         &mut self,
         env: &mut Env<'_>,

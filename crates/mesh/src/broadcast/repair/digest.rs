@@ -1,8 +1,9 @@
-//! Anti-entropy for messages: neighbors compare their stream positions.
+//! Anti-entropy for messages, in which neighbors compare their stream positions.
 //!
-//! A digest is a fingerprint of the sorted positions. Equal fingerprints end the comparison. Different ones
-//! are split into subranges, down to the positions themselves (range-based set reconciliation). Reliable
-//! delivery depends on this exchange, not on the flood.
+//! A digest is a fingerprint of the sorted positions. If two fingerprints are equal, the comparison ends.
+//! Otherwise the range of streams is split into subranges, which are compared in turn until they are small
+//! enough to list (range-based set reconciliation). Reliable delivery depends on this exchange, not on the
+//! flood.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,13 +34,16 @@ const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between two digests on a link, reached in an idle mesh.
 const DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// Time after the last position change for which the mesh counts as active.
+/// Time for which the mesh counts as active after any stream's position has changed. Digests are sent more
+/// often in an active mesh.
 const ACTIVE_WINDOW: Duration = Duration::from_secs(3);
 
-/// Maximum number of positions listed in one range. A larger range is split.
+/// Maximum number of stream positions that a digest lists for one range of streams. A larger range is split
+/// into subranges.
 const LISTED_MAX: usize = 64;
 
-/// Number of subranges into which a range with different fingerprints is split.
+/// Number of subranges into which a range of streams is split when two neighbors' fingerprints of that range
+/// differ.
 const PARTS: usize = 16;
 
 /// Number of streams above which digests are rate limited. The minimum interval between digests on a link is
@@ -50,30 +54,34 @@ const MANY_STREAMS: usize = 256;
 /// share of time spent on comparisons about constant.
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(500);
 
-/// Upper bound of the minimum digest interval, which otherwise grows with the number of streams. A repair
-/// waits longer than this before it reports a gap, so that a digest exchange can take place first.
+/// Cap on the minimum interval between digests on a link, which grows with the number of streams.
+///
+/// A repair waits longer than this cap before it reports a gap, so that a digest exchange can take place
+/// first.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Rate limit on the work that one neighbor's digests cause, as the number of streams compared per
-/// [`COMPARED_WINDOW`].
+/// Maximum number of streams that this node compares per [`COMPARED_WINDOW`] in answer to one neighbor's
+/// digests. It limits the work that the neighbor can cause.
 ///
-/// This is eight times the size of the stream table in a busy mesh, or about 50 ms of CPU time. One digest
-/// exchange visits each stream at most four times.
+/// The value is eight times the size of the stream table in a busy mesh, and takes about 50 ms of CPU time.
+/// One digest exchange visits each stream at most four times.
 const COMPARED_MAX: usize = 1 << 17;
 
-/// Number of comparisons that each stream above 8192 adds to a neighbor's rate limit for digests. With a
-/// large stream table, the neighbor may thus cause five passes over the table in each [`PAUSE_MAX`], plus a
+/// Amount by which each stream beyond the first 8192 raises `COMPARED_MAX`, the limit on the streams compared
+/// in answer to one neighbor's digests.
+///
+/// With a large stream table, the limit then allows five passes over the table in each [`PAUSE_MAX`], plus a
 /// reserve.
 const COMPARED_PER_STREAM: usize = 32;
 
 /// The window of the rate limit [`COMPARED_MAX`].
 const COMPARED_WINDOW: Duration = Duration::from_secs(10);
 
-/// Maximum number of streams per origin and epoch that this node lists in digests to a neighbor of release
-/// 0.1.0.
+/// Maximum number of streams per origin and epoch that this node lists in digests to a neighbor that runs
+/// release 0.1.0.
 ///
-/// This is more than that release follows by default. So a neighbor that follows the extra streams must have
-/// raised its limit, and this node then lists all streams to it.
+/// The value exceeds the number of streams that release 0.1.0 follows by default. If the neighbor follows the
+/// extra streams, its limit must have been raised. This node then lists all streams to it.
 const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED_MAX;
 
 /// Minimum interval at which this node recounts the streams that a neighbor of release 0.1.0 follows. Each
@@ -81,7 +89,8 @@ const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED_MAX;
 const RECOUNT_PAUSE: Duration = Duration::from_secs(1);
 
 impl LossRecovery {
-    /// Records a position change. If the mesh was idle, schedules early digests at random offsets.
+    /// Records that a stream's position has changed. If the mesh was idle until now, brings the next digests
+    /// forward to random times.
     pub(crate) fn note_activity(&mut self, env: &mut Env<'_>, now: Time) {
         let was_quiet = now.since(self.active) > ACTIVE_WINDOW;
         self.active = now;
@@ -103,8 +112,10 @@ impl LossRecovery {
         }
     }
 
-    /// Requests every neighbor's position in a stream before a gap is reported. With many streams, either
-    /// side may delay or skip a full comparison, so the request names this stream.
+    /// Asks every neighbor for its position in a stream, before this node reports a gap in that stream.
+    ///
+    /// The request names the stream explicitly. A digest of all streams would not be enough, because either
+    /// side may delay or skip that comparison when there are many streams.
     pub(super) fn compare_before_gap(
         &mut self,
         env: &mut Env<'_>,
@@ -284,7 +295,8 @@ impl LossRecovery {
         !self.peers.of(link).follows_many
     }
 
-    /// Charges a comparison to a neighbor's rate limit. Returns whether it is allowed.
+    /// Returns whether a neighbor's rate limit allows comparing the streams in `from..until` for one of its
+    /// digests. If so, charges those streams to the limit.
     fn may_compare(
         &mut self,
         env: &mut Env<'_>,
@@ -374,7 +386,8 @@ fn fingerprint(positions: &Positions) -> DigestContent {
     DigestContent::Fingerprint(Fingerprint::of(positions.iter().map(|(id, at)| (id, *at))))
 }
 
-/// Answers a range whose fingerprints differ, with its positions or with the fingerprints of its subranges.
+/// Returns the answer for a digest range whose fingerprint differs from this node's. For a small range, the
+/// answer lists this node's positions. For a larger one, it holds the fingerprints of subranges.
 fn refine(mine: Positions, from: Option<&StreamId>, until: Option<&StreamId>) -> Vec<DigestRange> {
     if mine.len() <= LISTED_MAX {
         return list_positions(mine, from, until, true);
@@ -410,7 +423,7 @@ pub(super) fn list_positions(
 
 type Part = (Positions, Option<StreamId>, Option<StreamId>);
 
-/// Splits a range into contiguous parts of about equal size.
+/// Splits the stream positions of a digest range into contiguous subranges of about equal size.
 fn split(mine: Positions, parts: usize, from: Option<&StreamId>, until: Option<&StreamId>) -> Vec<Part> {
     let size = mine.len().div_ceil(parts).max(1);
     let mut chunks: Vec<Positions> = Vec::new();

@@ -36,7 +36,8 @@ use crate::time::Time;
 pub(crate) struct LossRecovery {
     /// How long missing messages have recently taken to arrive without a pull.
     reorder_delay: Duration,
-    /// When a position last changed. Digests are frequent for a while after that.
+    /// When the position of any stream last changed. Digests are sent more often for a while after such a
+    /// change.
     active: Time,
     peers: PerLink<Neighbor>,
 }
@@ -54,9 +55,11 @@ pub(crate) struct RecoveryParts<'a> {
 /// The pulls, digests and rate limits of one neighbor.
 #[derive(Debug, Default)]
 struct Neighbor {
-    /// When the outstanding test pull was sent, which checks whether the neighbor withholds messages.
+    /// When this node sent the neighbor a test pull that is still unanswered. A test pull requests a message
+    /// that this node already has, to check whether the neighbor withholds messages.
     test_pull_sent: Option<Time>,
-    /// Number of duplicates that are still expected in answer to test pulls.
+    /// Number of duplicate batches that this node still expects from the neighbor. They answer test pulls,
+    /// which request messages that this node already has.
     duplicates_expected: u8,
     /// The ranges that the neighbor has pulled and that are still to be served.
     serving: VecDeque<StreamRange>,
@@ -70,7 +73,7 @@ struct Neighbor {
     /// Whether the neighbor runs release 0.1.0 and has raised that release's default limit on streams per
     /// origin.
     follows_many: bool,
-    /// The rate limit on recomputing `follows_many`.
+    /// The rate limit on recounting the streams that the neighbor follows, which updates `follows_many`.
     recounts: TokenBucket,
     /// The rate limit on the work that the neighbor's digests cause, counted in compared streams.
     compared: TokenBucket,

@@ -1,8 +1,9 @@
-//! Pull scheduling: which neighbor to ask for missing messages, once they can no longer be in flight.
+//! Scheduling of pulls: when to request missing messages, and from which neighbor.
 //!
-//! A neighbor answers a pull with the payload, `Gone` or `NotFromMe`. A repair fails when every neighbor that
-//! announced a range has refused it, or when `Config::repair_limit` has elapsed. The application then gets an
-//! exact gap, and the stream continues (docs/protocol.md section 4).
+//! Messages are pulled only once they can no longer be in flight. A neighbor answers a pull with the payload,
+//! `Gone` or `NotFromMe`. A repair fails when every neighbor that announced a range has refused it, or when
+//! `Config::repair_limit` has elapsed. The application then gets a gap for exactly that range, and the stream
+//! continues (docs/protocol.md section 4).
 
 use std::time::Duration;
 
@@ -43,8 +44,8 @@ struct PullPlan {
     holes: Holes,
     /// Whether other messages of the stream are still arriving.
     is_arriving: bool,
-    /// The time that the tree parent is expected to need for its next batch. Set only if the parent is
-    /// congested.
+    /// The time that this node's parent in the broadcast tree is expected to need to send its next batch. Set
+    /// only if the parent is congested.
     slow_batch_time: Option<Duration>,
     /// Whether the eager-push fallback is active, because neighbors are withholding messages.
     fallback: bool,
@@ -191,7 +192,8 @@ impl LossRecovery {
         Some(PullPlan { holes, is_arriving, slow_batch_time, fallback })
     }
 
-    /// Records the neighbors that failed to deliver the first missing message in time.
+    /// Records which neighbors failed to deliver a stream's first missing message in time. These may be the
+    /// tree parent, and the neighbor that this node last pulled the message from.
     fn note_unanswered(
         &mut self,
         env: &mut Env<'_>,
@@ -218,12 +220,12 @@ impl LossRecovery {
         }
     }
 
-    /// Selects the nearest neighbor that has not yet been asked for the first missing message. Once all
-    /// sources have been asked, starts over with the nearest one. The returned flag is set the first time
-    /// that this happens.
+    /// Selects the neighbor from which to pull a stream's first missing message: the nearest source that has
+    /// not been asked yet. Once all sources have been asked, starts over with the nearest one. The returned
+    /// flag is `true` only when the selection starts over for the first time.
     ///
-    /// Returns `None` if no source is left: all have refused, or some have refused and the rest lack the
-    /// message too.
+    /// Returns `None` if no source is left. Either all sources have refused, or some have refused and the
+    /// rest lack the message too.
     fn select_source(
         &mut self,
         env: &Env<'_>,

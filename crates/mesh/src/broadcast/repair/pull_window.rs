@@ -1,12 +1,12 @@
-//! Limits the number of streams that this node pulls from one neighbor at a time.
+//! The limit on the number of streams that this node pulls from one neighbor at a time.
 //!
 //! A node that was partitioned may miss messages of thousands of streams. A neighbor queues only
 //! [`SERVING_MAX`] pulled ranges. If the node kept repeating its pulls for every stream, duplicates would
 //! fill a slow link.
 //!
-//! So streams beyond that number wait for a free slot. The timeout after which a stream reports a gap
-//! (`Config::repair_limit`) starts only with its first pull. A pull is not repeated while the neighbor is
-//! still answering earlier pulls.
+//! So the node pulls at most that many streams from a neighbor, and further streams wait for a free slot. The
+//! timeout after which a stream reports a gap (`Config::repair_limit`) starts only with the stream's first
+//! pull. A pull is not repeated while the neighbor is still answering earlier pulls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,8 +23,8 @@ use crate::context::Timer;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Time after which a neighbor counts as stalled rather than busy, if it has not finished answering the pull
-/// of any stream (a guess).
+/// Maximum time that a neighbor may go without completely answering any of this node's pulls (a guess). After
+/// that, the neighbor counts as stalled rather than busy.
 const STALLED: Duration = Duration::from_secs(2);
 
 /// Maximum time for which this node assumes that its pull is still in a busy neighbor's queue. Without this
@@ -34,19 +34,22 @@ const QUEUED_MAX: Duration = Duration::from_secs(10);
 /// Minimum interval between two scans of a neighbor's outstanding pulls for completed ones.
 const SWEEP_PAUSE: Duration = Duration::from_millis(5);
 
-/// Spacing between the retries of waiting streams: at most 10,000 pulls a second.
+/// Interval between the retry timers of streams that wait for their turn to pull from a neighbor. It allows
+/// at most 10,000 pulls a second.
 const RETRY_SPACING: Duration = Duration::from_micros(100);
 
-/// Number of outstanding pulls to one neighbor at or above which this node counts as catching up (a guess).
+/// Threshold for the number of outstanding pulls to one neighbor (a guess). At or above it, this node assumes
+/// that it is catching up on a backlog and that the neighbor's answers are queued.
 const CATCHING_UP: usize = SERVING_MAX * 3 / 4;
 
 /// The streams with an outstanding pull to one neighbor.
 #[derive(Debug, Default)]
 pub(crate) struct PullWindow {
-    /// The time of each stream's first pull. At most [`SERVING_MAX`] entries.
+    /// The streams that are being pulled from the neighbor, each with the time of its first pull. Holds at
+    /// most [`SERVING_MAX`] entries.
     open: BTreeMap<StreamId, Time>,
-    /// When the neighbor last finished answering the pull of a stream. Until it has finished one, this is the
-    /// time of the first pull.
+    /// When the neighbor last completed its answer to a pull. Before the first complete answer, this is when
+    /// the first pull was sent.
     progress: Time,
     /// The send time of the newest pull that the neighbor has fully answered.
     answered: Time,
@@ -73,7 +76,8 @@ impl PullWindow {
         self.open.len() >= CATCHING_UP
     }
 
-    /// Returns whether any stream waits for a slot.
+    /// Returns whether any stream is waiting for its turn to pull from this neighbor, because too many pulls
+    /// are outstanding.
     fn has_waiting(&self, now: Time) -> bool {
         now < self.next_retry
     }
@@ -104,6 +108,9 @@ impl PullWindow {
 
 impl LossRecovery {
     /// Returns whether the next pull of a stream must wait, and sets the repair timer if so.
+    ///
+    /// A first pull waits while every source has too many outstanding pulls. A repeated pull waits while the
+    /// earlier one is probably still in the neighbor's queue.
     pub(super) fn waits_to_pull(
         &mut self,
         env: &mut Env<'_>,

@@ -1,4 +1,5 @@
-//! Answers to pulls: the requested messages, or the reason why they are unavailable.
+//! Handling of the pulls that neighbors send. This node answers with the requested messages, or with the
+//! reason why they are unavailable.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,8 +14,8 @@ use crate::links::{Level, Link};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Maximum number of pulled ranges queued for one neighbor. A further pull drops the oldest, which the
-/// neighbor requests again.
+/// Maximum number of pulled ranges that this node queues for one neighbor. A further pull evicts the oldest
+/// range, which the neighbor then requests again.
 pub(super) const SERVING_MAX: usize = 256;
 
 /// Maximum bytes that are sent back to back in answer to pulls. With [`SERVE_PAUSE`] between bursts, this
@@ -25,7 +26,7 @@ const SERVE_BURST: usize = 256 * 1024;
 const SERVE_PAUSE: Duration = Duration::from_millis(2);
 
 impl LossRecovery {
-    /// Sends local messages to a new neighbor, as if it had pulled them.
+    /// Sends ranges of this node's own messages to a new neighbor, as if the neighbor had pulled them.
     pub(crate) fn offer(
         &mut self,
         env: &mut Env<'_>,
@@ -39,8 +40,8 @@ impl LossRecovery {
         self.serve(env, parts, now, to);
     }
 
-    /// Sends a new child the recent messages of the trees in which it attached to this node. The ranges count
-    /// against the same queue limit as pulled ranges.
+    /// Sends recent messages to a neighbor that has just become this node's child in one or more broadcast
+    /// trees. The ranges count against the same queue limit as pulled ranges.
     pub(crate) fn serve_graft(
         &mut self,
         env: &mut Env<'_>,
@@ -108,7 +109,8 @@ impl LossRecovery {
         }
     }
 
-    /// Serves the beginning of a range, and returns the rest.
+    /// Sends a neighbor the first part of a range of messages that it pulled, and returns the part that is
+    /// still to be sent.
     fn serve_one(
         &mut self,
         env: &mut Env<'_>,

@@ -1,8 +1,9 @@
-//! Handling of a congested parent, which pushes slowly and announces messages instead.
+//! Handling of a congested parent in a broadcast tree. Such a parent pushes slowly, and announces some
+//! messages instead of pushing them.
 //!
 //! The bottleneck is either the parent or this node's downlink. Pulling from other neighbors would fill a
-//! slow downlink with duplicates, while waiting for a slow parent would delay the whole subtree. So the node
-//! pulls from the parent, and occasionally pulls one message from another neighbor. If that one is much
+//! slow downlink with duplicates. Waiting for a slow parent would delay the whole subtree. So the node pulls
+//! from the parent, and occasionally pulls one message from another neighbor. If that neighbor is much
 //! faster, it becomes the parent (docs/protocol.md section 4.5).
 
 use std::time::Duration;
@@ -109,11 +110,11 @@ pub(crate) fn compare_with_parent(
     }
 }
 
-/// Handles a refused pull. Returns whether the pull was a speed test of `from` as a replacement for a
-/// congested parent.
+/// Handles a pull that the neighbor `from` refused. Returns whether that pull was meant to test whether
+/// `from` is faster than this node's congested parent.
 ///
-/// If it was, and the parent has stalled, pulls all missing messages from `from` to learn which of them are
-/// gone.
+/// If it was such a test and the parent has stalled, pulls all missing messages from `from` to learn which of
+/// them are gone.
 pub(super) fn on_trial_refused(
     cx: &mut Context,
     streams: &mut StreamTable,
@@ -155,7 +156,8 @@ fn pull_all_after(
     }
 }
 
-/// Makes `by` the parent of a stream, and pulls all missing messages after `after` from it.
+/// Makes the neighbor `by` this node's parent in a stream's broadcast tree. Pulls all missing messages that
+/// follow the sequence `after` from the new parent.
 fn replace_parent(
     env: &mut Env<'_>,
     parts: &mut RecoveryParts<'_>,

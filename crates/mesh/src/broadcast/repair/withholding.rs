@@ -1,9 +1,12 @@
-//! Detects neighbors that announce messages but never send them, and reports them to the peer scores.
+//! Detection of neighbors that announce messages but never send them.
 //!
-//! Each such neighbor delays a message until another neighbor is asked. With four Sybils per honest member,
-//! asking the neighbors in turn takes too long. So `policy::scores` evicts a neighbor that leaves several
-//! pulls unanswered and puts it in backoff, which lets an eclipsed node recover. This file acts on the
-//! result: it requests the disconnect, changes the parent, or starts the digests that test all neighbors.
+//! Each such neighbor delays a message until another neighbor is asked. If an attacker runs four nodes
+//! (Sybils) for each honest member, asking the neighbors in turn takes too long. So this module reports
+//! unanswered pulls to `policy::scores`. After several of them, `policy::scores` evicts the neighbor and puts
+//! it in backoff, which lets a node recover even if attackers surround it.
+//!
+//! This module also acts on the scores. It requests the disconnect, changes the tree parent, or starts the
+//! digests that test all neighbors.
 
 use peerchannel_wire::{Batch, ControlFrame, Sequence, StreamId, StreamRange};
 
@@ -16,10 +19,12 @@ use crate::links::{Link, Links};
 use crate::policy::{DELIVERS_FOR, Unanswered};
 use crate::time::Time;
 
-/// Maximum number of remote streams that are searched for a message to use in a test pull.
+/// Maximum number of other publishers' streams that this node searches for a message to request in a test
+/// pull. A test pull checks whether a neighbor withholds messages.
 const TEST_STREAMS_MAX: usize = 8;
 
-/// Maximum number of local streams that are searched for a message to use in a test pull (a guess).
+/// Maximum number of its own streams that this node searches for a message to request in a test pull (a
+/// guess). A test pull checks whether a neighbor withholds messages.
 const TEST_LOCAL_STREAMS_MAX: usize = 256;
 
 impl LossRecovery {
@@ -152,7 +157,8 @@ impl LossRecovery {
         }
     }
 
-    /// Returns whether a duplicate from this neighbor is expected, as the answer to a test pull.
+    /// Returns whether this node expects a duplicate batch from a neighbor. It does after pulling a message
+    /// that it already has, to test whether the neighbor withholds messages.
     pub(crate) fn expects_duplicate(&self, links: &Links, from: LinkId) -> bool {
         links.get(from).is_some_and(|link| self.peers.of(link).duplicates_expected > 0)
     }
@@ -207,7 +213,8 @@ impl LossRecovery {
         }
     }
 
-    /// Reports that a neighbor was proven to withhold messages.
+    /// Reports to the policy component that a neighbor was proven to withhold messages. If the policy then
+    /// calls for a test of all neighbors, sends each of them a digest.
     fn report_withholding(&mut self, env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time) {
         if env.policy.note_withheld(env.cx, env.links, env.membership, now) {
             self.send_digests(env, parts, now);

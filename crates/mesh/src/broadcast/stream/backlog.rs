@@ -1,5 +1,5 @@
-//! Measures the throughput of a congested parent, and schedules trials: test pulls that show whether another
-//! neighbor is faster.
+//! Measurement of the throughput of a congested tree parent, and scheduling of *trials*. A trial is a pull
+//! that tests whether another neighbor is faster than the parent.
 
 use std::time::Duration;
 
@@ -13,26 +13,27 @@ use crate::time::Time;
 /// from the start of the congestion, and doubles for later tests.
 pub(super) const TRIAL_DELAY: Duration = Duration::from_millis(250);
 
-/// Maximum interval between two speed tests of other neighbors. Each test may add one duplicate batch to a
-/// slow link.
+/// Maximum interval between two tests of whether another neighbor is faster than a congested tree parent.
+/// Each test may add one duplicate batch to a slow link.
 const TRIAL_DELAY_MAX: Duration = Duration::from_secs(8);
 
 /// Factor by which a neighbor must be faster than the parent to replace it.
 const SPEEDUP_MIN: u128 = 4;
 
-/// Maximum length of the throughput measurement. When it is reached, the measured duration and byte count are
-/// both halved.
+/// Maximum period over which a congested parent's throughput is measured. When the measurement reaches this
+/// length, its duration and its byte count are both halved.
 const RATE_WINDOW: Duration = Duration::from_secs(8);
 
 /// The throughput of a congested tree parent, and the state of the speed tests (*trials*) that look for a
 /// faster neighbor.
 #[derive(Debug)]
 pub(crate) struct Backlog {
-    /// The start of the measurement window. `pushed` counts the new bytes from the parent since then.
+    /// The start of the period over which the parent's throughput is measured. The field `pushed` counts the
+    /// bytes of new messages that the parent has sent in that period.
     since: Time,
     pushed: usize,
-    /// When the next speed test of another neighbor is due. The field `pause` holds the current interval
-    /// between tests.
+    /// When this node next tests whether another neighbor is faster than its congested parent. The field
+    /// `pause` holds the current interval between such tests.
     try_at: Time,
     pause: Duration,
     /// The neighbor that is being tested as a replacement for the parent, and when it was asked for one
@@ -53,9 +54,10 @@ impl Backlog {
         }
     }
 
-    /// Returns how long the parent takes to send a full batch at its recent rate. Returns `None` if that time
-    /// is short or the parent has stalled. The result is capped at `most`, the time for the largest batch at
-    /// the minimum rate.
+    /// Returns how long the congested parent takes to send a full batch at its recent rate. Returns `None` if
+    /// the result would be short, or if the parent has stalled.
+    ///
+    /// The result is capped at `most`, which is the time that the largest batch takes at the minimum rate.
     pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
         let since = now.since(self.since);
         if self.pushed == 0 {
@@ -86,9 +88,11 @@ impl Backlog {
         self.pushed == 0 || !self.trial.is_some_and(waits)
     }
 
-    /// Returns whether the tested neighbor, which sent `bytes` in the time `after`, is much faster than the
-    /// parent. The comparison adds `bytes` to the parent's total, since one of the parent's batches may be
-    /// partly received.
+    /// Returns whether a neighbor that answered a test pull is much faster than the congested parent. That
+    /// neighbor sent `bytes` bytes, which arrived the duration `after` after the pull.
+    ///
+    /// One of the parent's batches may be only partly received, and so not counted yet. To allow for that,
+    /// the comparison credits the parent with `bytes` extra bytes.
     pub(crate) fn is_outperformed(&mut self, now: Time, bytes: usize, after: Duration) -> bool {
         let parent = (self.pushed + bytes) as u128 * after.as_micros().max(1000);
         let outdone = bytes as u128 * now.since(self.since).as_micros() >= SPEEDUP_MIN * parent;
@@ -104,8 +108,8 @@ impl Backlog {
         self.trial = Some((link, now));
     }
 
-    /// Ends the speed test of `link`, and returns when it began. Returns `None` if that neighbor is not being
-    /// tested.
+    /// Ends the test of whether the neighbor on `link` is faster than the parent, and returns when the test
+    /// began. Returns `None` if that neighbor is not being tested.
     pub(crate) fn end_trial(&mut self, link: LinkId) -> Option<Time> {
         self.trial.take_if(|(tried, _)| *tried == link).map(|(_, began)| began)
     }

@@ -1,5 +1,5 @@
-//! Maintains the timelines of streams, which record how old their messages are, and skips messages that
-//! predate the join.
+//! Maintenance of stream timelines, which record how old a stream's messages are. This node uses them to skip
+//! messages that were published before it joined.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ impl StreamTable {
         self.custodian
     }
 
-    /// Sets whether this node is a custodian. Only a custodian records the arrival time of messages in the
-    /// stream's timeline each time that messages arrive.
+    /// Sets whether this node is a custodian. Only a custodian updates a stream's timeline whenever messages
+    /// of the stream arrive.
     pub(crate) fn set_custodian(&mut self, now: Time, custodian: bool) {
         self.custodian = custodian;
         if custodian {
@@ -58,8 +58,8 @@ impl StreamTable {
         self.table.get(stream).map_or(Sequence::ZERO, |inbound| inbound.timeline.before(moment))
     }
 
-    /// Starts a stream after a position from a baseline that gave no message ages. Records `dated` as the
-    /// time of the skipped messages.
+    /// Starts a stream after a position that a neighbor's baseline listed without message ages. The skipped
+    /// messages are recorded as having existed at the time `dated`.
     pub(crate) fn start_after(
         &mut self,
         now: Time,

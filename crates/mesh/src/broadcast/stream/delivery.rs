@@ -1,4 +1,5 @@
-//! In-order delivery: messages pass the filter and the hold-back buffer, or are reported as gaps.
+//! In-order delivery of a stream's messages. Each message passes through the propagation filter and the
+//! hold-back buffer, and lost messages are reported as gaps.
 
 use std::sync::Arc;
 
@@ -33,7 +34,8 @@ pub(crate) struct Inserted {
     pub(crate) fresh: u64,
     /// The messages that the filter bars from being forwarded.
     pub(crate) barred: Vec<Sequence>,
-    /// The deliveries of the whole batch, if it bypassed the hold-back buffer.
+    /// The deliveries for all messages of the batch. Set only if the batch was next in order and so bypassed
+    /// the hold-back buffer.
     pub(crate) in_order: Option<Deliveries>,
 }
 
@@ -182,8 +184,9 @@ impl StreamTable {
         moved
     }
 
-    /// Skips lost messages and ends their repair. Returns whether a gap was reported, or `None` if the stream
-    /// is unknown. `is_history` marks messages that predate the join, which are no gap.
+    /// Skips a stream's lost messages and ends their repair. Returns whether a gap was reported, or `None` if
+    /// the stream is unknown. If `is_history` is set, the messages predate this node's join and no gap is
+    /// reported.
     pub(crate) fn skip_lost(
         &mut self,
         cx: &mut Context,

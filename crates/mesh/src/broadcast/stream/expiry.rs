@@ -1,4 +1,4 @@
-//! When a stream has ended, and when it expires after that.
+//! The rules that decide when a stream has ended, and how long its state is retained afterwards.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::context::{Context, Moment, Timer};
 use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::time::Time;
 
-/// Time for which a stream is retained after its last message, once its publisher's epoch has ended. It lets
-/// partitioned nodes catch up (`repair::catch_up`).
+/// Time for which a stream is retained after its last message, once its publisher's epoch has ended.
+/// Retaining the stream lets partitioned nodes catch up (`repair::catch_up`).
 ///
-/// The value is a guess. It is twice the longest partition from which the mesh still reconnects within
-/// seconds.
+/// The value is a guess. Up to half this time, the two sides of a partition still reconnect within seconds
+/// after the network recovers.
 pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Time for which a stream is retained after its publisher's epoch has ended, if the stream table is more
@@ -77,8 +77,9 @@ impl StreamTable {
         (status != Some(MemberStatus::Alive)).then_some(silent)
     }
 
-    /// Returns whether this node may already have followed and expired a stream that has ended and is not in
-    /// the stream table. If so, the stream's messages must not be delivered, since they could be duplicates.
+    /// Returns whether an ended stream that is missing from the stream table may be one that this node
+    /// followed earlier and then expired. If so, the stream's messages must not be delivered, since they
+    /// could be duplicates.
     pub(crate) fn may_be_forgotten(&self, cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
         self.is_below_lost_floor(stream) && has_ended(cx, membership, stream)
     }

@@ -6,9 +6,11 @@
 
 use peerchannel_wire::Epoch;
 
-/// Maximum number of retired epochs that are stored individually per origin (a guess). An origin may be
-/// restored from a backup and reuse an old epoch. If the backup is more than this many runs old, the origin's
-/// first messages are rejected.
+/// Maximum number of retired epochs that are stored individually per origin (a guess).
+///
+/// An origin that was restored from a backup may publish in an old epoch. This node accepts that epoch only
+/// if it can check that the epoch was never retired. So if the backup is older than the `EXACT_MAX` stored
+/// epochs, the origin's first messages are rejected.
 const EXACT_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -30,7 +32,7 @@ impl Floor {
     }
 
     /// Allows messages of `epoch` although a higher epoch is retired. Has no effect if `epoch` itself was
-    /// retired, or is too old for this node to know.
+    /// retired, or if it is so old that this node no longer knows whether it was.
     pub(super) fn exempt(&mut self, epoch: Epoch) {
         if self.retired.binary_search(&epoch).is_err_and(|place| place > 0 || self.retired.len() < EXACT_MAX)
             && self.bars(epoch)

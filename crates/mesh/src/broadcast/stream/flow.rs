@@ -1,4 +1,4 @@
-//! Estimates which messages of a stream are still in flight, since pulling those would duplicate them
+//! An estimate of which messages of a stream are still in flight. Pulling such messages would duplicate them
 //! (docs/protocol.md section 4.5).
 
 use std::time::Duration;
@@ -8,18 +8,19 @@ use peerchannel_wire::{Batch, Sequence};
 use super::backlog::{Backlog, TRIAL_DELAY};
 use crate::time::Time;
 
-/// Threshold in bytes for the messages missing at the end of an active stream. If more than this is missing,
-/// this node assumes that the messages are in flight, and waits.
+/// Threshold for the total size in bytes of the messages that are missing at the end of an active stream.
+/// Above the threshold, this node assumes that the messages are in flight, and waits for them.
 ///
-/// A smaller amount is pulled at once, since duplicates then cost little and infrequent messages should not
-/// wait.
+/// Below it, the messages are pulled at once. Duplicates then cost little, and infrequent messages should not
+/// be delayed.
 const QUEUED_MIN: u64 = 16 << 10;
 
-/// Threshold for the number of messages missing at the end of a stream. If at least this many are missing,
-/// this node may assume that they are in flight, and wait.
+/// Threshold for the number of messages that are missing at the end of a stream. At or above the threshold,
+/// this node may assume that the messages are in flight, and wait for them.
 ///
-/// Fewer messages are pulled at once. QUIC is slowest to detect the loss of a burst's last message, and the
-/// publisher may be waiting for its acknowledgement (measured: `cargo xtask bench flood-64k`).
+/// Below it, the messages are pulled at once, since they may be the lost end of a burst. QUIC is slow to
+/// detect such a loss, and the publisher may be waiting for this node's acknowledgement (measured:
+/// `cargo xtask bench flood-64k`).
 const QUEUED_MESSAGES: u64 = 3;
 
 /// Time after which an advertised message is no longer assumed to be in flight, even if earlier ones keep
@@ -37,14 +38,14 @@ pub(crate) struct Flow {
     announced: Option<(Sequence, Sequence)>,
     /// The throughput of the parent, while it is congested.
     backlog: Option<Box<Backlog>>,
-    /// The message that this node is waiting for, and when the wait began. It is the last message that was
-    /// known to exist at that time.
+    /// The sequence of a missing message that this node is waiting for, and when the wait began. The message
+    /// is the newest one that was known to exist when the wait began.
     awaited: Option<(Sequence, Time)>,
-    /// The last message that the publisher sent as a stripe, which is a batch that one neighbor forwards to
-    /// all others.
+    /// The last message of the stream that the publisher striped. A striped batch is sent to only one
+    /// neighbor, which forwards it to the others.
     striped: Sequence,
-    /// The highest sequence that has arrived. Once the stream has used the bulk lane, only bulk messages
-    /// count, because small messages can overtake them.
+    /// The highest sequence that has arrived. Once the stream has used the bulk lane, only messages on that
+    /// lane count, because small messages on another lane can overtake them.
     arrived_through: Sequence,
     has_bulk: bool,
 }
@@ -97,8 +98,8 @@ impl Flow {
         news.then_some(from)
     }
 
-    /// Starts waiting for the messages after `contiguous` up to `through`. Has no effect while this node is
-    /// still waiting for an earlier message.
+    /// Starts the wait for the missing messages that follow the position `contiguous`, up to `through`. Has
+    /// no effect while this node is still waiting for an earlier message.
     pub(crate) fn wait(&mut self, now: Time, contiguous: Sequence, through: Sequence) {
         // Stop waiting for a message that no neighbor advertises any more.
         if self.awaited.is_none_or(|(last, _)| last <= contiguous || last > through) {
@@ -106,7 +107,7 @@ impl Flow {
         }
     }
 
-    /// Ends the wait, since no message is missing.
+    /// Stops waiting for the stream's messages. Called when none is missing any more.
     pub(crate) fn end_wait(&mut self) {
         (self.awaited, self.announced, self.backlog) = (None, None, None);
     }
@@ -121,14 +122,14 @@ impl Flow {
         self.backlog.as_ref().and_then(|backlog| backlog.batch_time(now, most))
     }
 
-    /// Returns when to poll the repair next: at `time`, or earlier if a speed test of another neighbor is due
-    /// before then.
+    /// Returns when to poll the stream's repair next. This is `time`, unless the next test for a neighbor
+    /// that is faster than the congested parent is due earlier.
     pub(crate) fn next_poll(&self, time: Time) -> Time {
         self.backlog.as_ref().map_or(time, |backlog| backlog.try_at().min(time))
     }
 
-    /// Starts treating the parent as congested if several messages are missing, since a long queue is then
-    /// more likely than a loss. Returns whether this call started it.
+    /// Starts treating the tree parent as congested if several messages are missing. A long queue at the
+    /// parent is then more likely than a loss. Returns `true` if the parent newly counts as congested.
     pub(crate) fn expect_backlog(&mut self, now: Time, missing: &[(Sequence, Sequence)]) -> bool {
         let count = missing.iter().map(|(first, last)| last.get() - first.get() + 1).sum::<u64>();
         let new = self.backlog.is_none() && count >= QUEUED_MESSAGES;
@@ -139,8 +140,8 @@ impl Flow {
         since.is_some()
     }
 
-    /// Returns the deadline for pulling the awaited message, even if earlier ones keep arriving. `health` is
-    /// the local health factor, which scales timeouts.
+    /// Returns the time at which this node stops waiting for a missing message and pulls it, even if earlier
+    /// messages keep arriving. `health` is the local health factor, which scales timeouts.
     pub(crate) fn due(&self, health: u32) -> Option<Time> {
         self.awaited.map(|(_, since)| since + OVERDUE * health)
     }

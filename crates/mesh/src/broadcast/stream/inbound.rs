@@ -1,4 +1,5 @@
-//! One remote stream: its contiguous position, hold-back buffer and repair state.
+//! The receive state of one stream from another publisher: its position, its hold-back buffer and the state
+//! of its repair.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +36,8 @@ pub(super) struct Held {
     pub(super) lost: Option<GapReason>,
 }
 
-/// Factor that limits one stream's share of the hold-back buffer. A stream may hold back at most this many
-/// times the bytes that remain free.
+/// Factor that limits one stream's share of the hold-back buffer. The bytes that a stream holds back may not
+/// exceed `SHARE` times the buffer's free bytes.
 const SHARE: usize = 4;
 
 /// Bytes charged for a held message beyond its payload, so that empty messages are bounded too.
@@ -67,7 +68,8 @@ pub(crate) struct Inbound {
     /// The stream's position. Every message up to this sequence was delivered, is history, or was reported as
     /// a gap.
     pub(super) contiguous: Sequence,
-    /// The start of the gap-free range: every message after this sequence, up to `contiguous`, has arrived.
+    /// The exclusive start of the latest run of messages that arrived without a gap. The run ends at the
+    /// stream's position (`contiguous`).
     pub(super) gapless_after: Sequence,
     // Invariant: every key is above `contiguous`, once the baseline is known.
     held: BTreeMap<Sequence, Held>,
@@ -86,9 +88,9 @@ pub(crate) struct Inbound {
     pub(super) heard: Time,
     /// Whether an authentic message has arrived, as opposed to a neighbor only advertising the stream.
     pub(super) proven: bool,
-    /// Whether the first messages seen of the stream predate this node's join.
+    /// Whether the first messages that this node saw of the stream were published before this node joined.
     pub(super) is_past: bool,
-    /// The estimate of the messages in flight.
+    /// The estimate of which of the stream's messages are still in flight.
     pub(super) flow: Flow,
     /// The highest sequence that has ever arrived.
     pub(super) seen: Sequence,
@@ -97,19 +99,21 @@ pub(crate) struct Inbound {
     pub(super) over: bool,
     /// The route of the last message.
     pub(super) route: Route,
-    /// The highest position that neighbors advertised before any message of the stream had arrived, not
-    /// counting baselines. Messages up to this position may predate this node's join.
+    /// The highest position that neighbors advertised for the stream before this node had received any of its
+    /// messages. Positions from baselines do not count. Messages up to this position may predate this node's
+    /// join.
     pub(super) hearsay: Sequence,
     /// Number of consecutive batches that neither this node nor a neighbor needed.
     pub(super) unused_batches: u8,
-    /// The record of this node's opt-outs from the stream, or `None` if it has never opted out.
+    /// The state of this node's requests that neighbors stop pushing the stream (opt-outs), or `None` if it
+    /// has never opted out.
     pub(super) suppression: Option<Box<Suppression>>,
     pub(super) timeline: Timeline,
     /// The highest position up to which a neighbor has reported the ages of the stream's messages in a
     /// timeline.
     pub(super) dated_through: Sequence,
-    /// Whether this node skipped messages as history without learning their age from a neighbor. Its own
-    /// record of message ages (its timeline) then understates how old they are.
+    /// Whether this node skipped messages as history without learning their age from a neighbor. If so, this
+    /// node's timeline of the stream understates how old those messages are.
     pub(super) presumed_old: bool,
     /// The last message that the application has consumed. Set only while the application lags behind the
     /// stream.
@@ -189,8 +193,9 @@ impl Inbound {
         self.heard = now;
     }
 
-    /// Records a neighbor's timeline, which states how old the stream's messages are. Adopts those ages if
-    /// `may_skip` is set, or if this node earlier skipped messages without knowing their age.
+    /// Records a neighbor's timeline, which states how old the stream's messages are. This node adopts the
+    /// neighbor's ages in two cases: if `may_skip` is set, or if it earlier skipped messages without knowing
+    /// their age.
     pub(crate) fn merge_timeline(&mut self, now: Time, received: &StreamTimeline, may_skip: bool) {
         let contiguous = received.position.contiguous;
         self.dated_through = self.dated_through.max(contiguous);
@@ -234,7 +239,8 @@ impl Inbound {
         self.verifying.insert(first, (last, vec![from]));
     }
 
-    /// Adds a sender to the batch that starts at `first`. Returns `false` unless that batch is being verified.
+    /// Records that the neighbor `from` has sent another copy of a batch whose signature is being verified.
+    /// Returns `false` if no batch that starts at `first` is being verified.
     pub(crate) fn add_verifying_source(&mut self, first: Sequence, from: LinkId) -> bool {
         let Some((_, sources)) = self.verifying.get_mut(&first) else { return false };
         if !sources.contains(&from) {
@@ -279,9 +285,11 @@ impl Inbound {
         }
     }
 
-    /// Returns whether one more message may be held back, given `room` bytes of free capacity for all
-    /// streams. A stream takes at most four times the capacity that it leaves free, so a stalled stream does
-    /// not block the others (dynamic thresholds: Choudhury and Hahne 1998).
+    /// Returns whether the stream may hold back one more message. `room` is the free capacity in bytes of the
+    /// hold-back buffer, which all streams share.
+    ///
+    /// A stream may use at most four times the capacity that remains free. So a stalled stream does not block
+    /// the others (dynamic thresholds: Choudhury and Hahne 1998).
     pub(crate) const fn may_hold(&self, payload: usize, room: usize) -> bool {
         let bytes = payload + HELD_OVERHEAD;
         bytes <= room && (self.held_bytes == 0 || self.held_bytes + bytes <= SHARE * (room - bytes))
@@ -300,7 +308,8 @@ impl Inbound {
         Some((next, held))
     }
 
-    /// Advances past history or a gap. Returns the hold-back bytes that this freed.
+    /// Advances the stream to `position`, skipping messages that are history or lost. Returns the number of
+    /// bytes that this freed in the hold-back buffer.
     pub(super) fn skip_to(&mut self, position: Sequence) -> usize {
         if position <= self.contiguous {
             return 0;
@@ -354,7 +363,8 @@ impl Inbound {
         ranges
     }
 
-    /// Returns the end of the hole that starts at the next message, or `None` if that message is not missing.
+    /// Returns the last sequence of the missing range that directly follows the stream's position, or `None`
+    /// if the next message is not missing.
     pub(crate) fn first_gap_end(&self) -> Option<Sequence> {
         let missing = self.missing(self.known_through());
         missing.first().filter(|(first, _)| *first == self.contiguous.next()).map(|(_, last)| *last)
@@ -372,8 +382,8 @@ impl Inbound {
         }
     }
 
-    /// Returns the end of the range that contains `sequence`, if the propagation filter barred that range
-    /// from being forwarded.
+    /// Returns the last sequence of the range around `sequence` that the propagation filter barred from being
+    /// forwarded. Returns `None` if `sequence` is in no such range.
     pub(crate) fn barred_through(&self, sequence: Sequence) -> Option<Sequence> {
         self.barred
             .iter()

@@ -1,4 +1,5 @@
-//! This node's own streams: their sent and committed positions, and the neighbors' acknowledgements.
+//! The state of the streams that this node publishes: how far each was sent and committed, and how far each
+//! neighbor has acknowledged it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -47,7 +48,8 @@ impl LocalStreams {
         }
     }
 
-    /// Records a neighbor's position in a local stream. Returns whether it advanced.
+    /// Records that a neighbor has acknowledged this node's own messages in `channel` up to `through`.
+    /// Returns whether that is further than the neighbor had acknowledged before.
     pub(crate) fn note_acked(
         &mut self,
         links: &Links,
@@ -62,9 +64,11 @@ impl LocalStreams {
         advanced
     }
 
-    /// Drops the neighbors' acknowledgements in a channel that this node no longer tracks because it is idle.
-    /// Acknowledgements from neighbors of release 0.1.0 stay, because they show which streams those neighbors
-    /// follow.
+    /// Drops the neighbors' acknowledgements for a channel that has become idle, and that this node therefore
+    /// no longer tracks.
+    ///
+    /// Acknowledgements from neighbors that run release 0.1.0 are retained, because they show which streams
+    /// those neighbors follow.
     pub(crate) fn remove_acks(&mut self, links: &Links, channel: &ChannelName) {
         for link in links.iter().filter(|link| link.features.contains(Features::CUSTODY)) {
             self.acked.of_mut(link).remove(channel);
@@ -106,8 +110,8 @@ impl LocalStreams {
         self.streams.get(channel).map(|local| (local.committed, &local.timeline))
     }
 
-    /// Returns the committed positions, for a baseline. A joining node must not skip uncommitted messages as
-    /// history.
+    /// Returns the committed positions of this node's own streams, for use in a baseline. Uncommitted
+    /// messages are left out, because a joining node must not skip them as history.
     pub(crate) fn committed_positions(&self, cx: &Context) -> Vec<Position> {
         let position = |(channel, local): (&ChannelName, &LocalStream)| Position {
             stream: cx.own_stream(channel),

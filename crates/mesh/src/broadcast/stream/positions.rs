@@ -1,4 +1,5 @@
-//! Queries for the positions of local and remote streams, and their cached fingerprint.
+//! Queries for this node's positions in its own and other publishers' streams, and a cached fingerprint of
+//! all positions.
 
 use std::time::Duration;
 
@@ -18,9 +19,10 @@ use crate::time::Time;
 /// returning neighbor.
 pub(crate) const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
 
-/// Time for which the fingerprint of all positions is cached while no position changes. At one digest per
-/// second in each direction, most digests hit the cache. Caching may delay the removal of an ended stream
-/// from the fingerprint by this long.
+/// Time for which the fingerprint of all stream positions stays cached if no position changes.
+///
+/// Digests are sent and received about once per second, so most of them use the cached value. The cost is
+/// that an ended stream may stay in the fingerprint for up to this time longer.
 const FINGERPRINT_LIFETIME: Duration = Duration::from_secs(2);
 
 pub(crate) type Positions = Vec<(StreamId, Sequence)>;
@@ -29,7 +31,7 @@ pub(crate) type Positions = Vec<(StreamId, Sequence)>;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CachedFingerprint {
     at: Time,
-    /// `None` if no stream has a position.
+    /// The fingerprint of all stream positions, or `None` if no stream has a position.
     fingerprint: Option<Fingerprint>,
 }
 
@@ -40,14 +42,15 @@ impl StreamTable {
         self.fingerprint = None;
     }
 
-    /// Starts the local streams of a new epoch after these positions.
+    /// Resets this node's own streams for a new epoch. The stream of each listed channel continues after the
+    /// given sequence.
     pub(crate) fn restart_local(&mut self, positions: Vec<(ChannelName, Sequence)>) {
         self.local.restart(positions);
         self.fingerprint = None;
     }
 
-    /// Returns this node's position in a stream, and the start of the gap-free range that ends at that
-    /// position. The start is exclusive.
+    /// Returns this node's position in a stream, and the sequence after which every message up to that
+    /// position has arrived without a gap.
     pub(crate) fn position_and_gap(&self, cx: &Context, stream: &StreamId) -> (Sequence, Sequence) {
         if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
             return (self.local.sent(&stream.channel), Sequence::ZERO);
@@ -91,7 +94,8 @@ impl StreamTable {
         self.get(stream).is_some_and(|inbound| inbound.flow.is_striped(sequence))
     }
 
-    /// Returns the link to the publisher, if [`is_striped`](Self::is_striped) holds.
+    /// Returns the link to a stream's publisher, if the publisher sent the message `sequence` or a later one
+    /// as a stripe (see [`is_striped`](Self::is_striped)).
     pub(crate) fn striping_publisher(
         &self,
         links: &Links,

@@ -24,7 +24,8 @@ pub(crate) struct Loss {
 /// The state of the repair of one stream.
 #[derive(Debug)]
 pub(crate) struct Repair {
-    /// The first missing message, to which all other fields refer.
+    /// The first missing message of the stream. The other fields of `Repair` describe the attempts to recover
+    /// this message.
     missing: Sequence,
     /// When the repair began, or last made progress.
     since: Time,
@@ -34,7 +35,8 @@ pub(crate) struct Repair {
     asked_at: Time,
     /// The last message that the outstanding pull covers.
     asked_to: Sequence,
-    /// The neighbors that were asked in the current round of pulls, which tries each source once.
+    /// The neighbors that this node has asked for the missing message in the current round of pulls. A round
+    /// asks each source once.
     tried: BTreeSet<LinkId>,
     /// The neighbors that have advertised the missing message since the repair began. Neighbors that only
     /// sent later messages may lack it too.
@@ -43,11 +45,11 @@ pub(crate) struct Repair {
     refused: BTreeMap<LinkId, (GapReason, Sequence)>,
     /// When this node first found that every source had refused the missing message.
     refused_by_all: Option<Time>,
-    /// Whether this node has sent digests to all neighbors to find more sources. It does so once, after
-    /// asking every known source has failed.
+    /// Whether this node has sent digests to all neighbors to find more sources of the missing message. It
+    /// sends them once, after every known source has been asked without success.
     compared: bool,
-    /// The source that was asked for the ages of the stream's messages (its timeline), and when. The first
-    /// pull waits for the answer.
+    /// The neighbor that was asked for the ages of the stream's messages (the stream's timeline), and when.
+    /// This node waits for that timeline before it first pulls the missing messages.
     timeline_requested: Option<(LinkId, Time)>,
 }
 
@@ -97,8 +99,8 @@ impl Repair {
         self.since = now;
     }
 
-    /// Marks a neighbor as already tried, so that another one is asked first. Has no effect once any neighbor
-    /// has been tried.
+    /// Marks a neighbor as already asked for the missing message, so that the first pull goes to another
+    /// neighbor. Has no effect if any neighbor is already marked as asked.
     pub(crate) fn skip_as_first_choice(&mut self, link: LinkId) {
         if self.tried.is_empty() {
             self.tried.insert(link);
@@ -122,8 +124,8 @@ impl Repair {
         self.refused.insert(link, (reason, last));
     }
 
-    /// Records that no source is left to ask. Returns the time at which this was first recorded, or `None` on
-    /// the first call.
+    /// Records that no source is left to ask for the missing message. Returns `None` on the first call. Later
+    /// calls return the time of the first call.
     pub(crate) fn mark_refused_by_all(&mut self, now: Time) -> Option<Time> {
         let earlier = self.refused_by_all;
         self.refused_by_all.get_or_insert(now);
@@ -134,8 +136,9 @@ impl Repair {
         self.refused_by_all = None;
     }
 
-    /// Returns the range to report as lost after neighbors refused the first hole. The range ends where the
-    /// shortest refusal ends, or at `gap_end` (the end of the hole) if that is earlier.
+    /// Returns the range to report as lost, after neighbors have refused to send the stream's first missing
+    /// messages. The range ends with the shortest range that a neighbor refused. It never extends beyond
+    /// `gap_end`, the last of the consecutive missing messages.
     pub(crate) fn refused_loss(&self, gap_end: Sequence) -> Loss {
         let is_filtered = self.refused.values().any(|(reason, _)| *reason == GapReason::Filtered);
         let last = self.refused.values().map(|(_, last)| *last).fold(gap_end, Sequence::min);
@@ -160,12 +163,13 @@ impl Repair {
         self.asked.is_none() && self.tried.is_empty() && self.refused.is_empty()
     }
 
-    /// Returns whether a neighbor was asked in this round, or is still serving an earlier pull.
+    /// Returns whether a neighbor was asked for the missing message in the current round of pulls, or is
+    /// still answering an earlier pull.
     pub(crate) fn has_asked(&self, link: LinkId) -> bool {
         self.asked == Some(link) || self.tried.contains(&link)
     }
 
-    /// Returns the neighbors that were asked in this round.
+    /// Returns the neighbors that were asked for the missing message in the current round of pulls.
     pub(crate) fn tried(&self) -> impl Iterator<Item = LinkId> {
         self.tried.iter().copied()
     }

@@ -1,9 +1,10 @@
-//! Support for a consumer that falls behind: redelivery from retention, and backpressure.
+//! Support for an application that consumes messages slowly: redelivery from retention, and backpressure on
+//! the publisher.
 //!
-//! The node receives, forwards and acknowledges at full speed. But a publisher paces itself with roll calls,
-//! which ask the members for their positions, and the node answers those with the consumer's position. The
-//! publisher therefore treats a slow consumer exactly like a member on a slow link (docs/protocol.md section
-//! 4.6).
+//! The node itself receives, forwards and acknowledges messages at full speed. A publisher paces itself with
+//! roll calls, which ask the members for their positions. The node answers a roll call with the application's
+//! position instead of its own. The publisher therefore treats a slow application exactly like a member on a
+//! slow link (docs/protocol.md section 4.6).
 
 use peerchannel_wire::{Body, Sequence, StreamId, StreamRange};
 

@@ -1,4 +1,5 @@
-//! Reports possible message loss when the affected sequences are unknown, so that no gap can be reported.
+//! Reporting of possible message loss in cases where the lost sequences are unknown, so that no exact gap can
+//! be reported.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,11 +15,12 @@ use crate::time::Time;
 /// Minimum interval between two loss reports with the same cause and channel.
 const REPEAT: Duration = Duration::from_secs(1);
 
-/// Maximum number of reports per [`REPEAT`] that name a channel. The rest are merged into one report for all
-/// channels.
+/// Maximum number of loss reports per [`REPEAT`] interval that name a specific channel. Further reports are
+/// merged into one report for all channels.
 const NAMED_MAX: usize = 256;
 
-/// The rate limit on loss reports, which neighbors can trigger.
+/// The state of the rate limit on reports of possible message loss. The limit is needed because neighbors can
+/// trigger such reports.
 #[derive(Debug, Default)]
 pub(crate) struct RecentReports {
     since: Time,

@@ -1,9 +1,9 @@
-//! Rollback of a stream position that a neighbor falsely advanced.
+//! Rollback of a stream's position after a neighbor's false claim made this node skip messages.
 //!
-//! A node skips messages when a neighbor reports a position or claims that they are gone, although the
-//! publisher has not signed such claims. A claim is disproved if a message with a skipped sequence is
-//! published after the skip. The node then rolls back and accepts that message, so no neighbor can silence a
-//! publisher (docs/protocol.md section 4.5).
+//! A node skips messages when a neighbor reports a later position, or claims that the messages are gone. The
+//! publisher does not sign these claims, so they may be false. A claim is disproved if a message with a
+//! skipped sequence is published after the skip. The node then rolls back and accepts that message, so no
+//! neighbor can silence a publisher (docs/protocol.md section 4.5).
 
 use peerchannel_wire::{Sequence, StreamId};
 
@@ -13,8 +13,8 @@ use crate::input::LinkId;
 use crate::time::Time;
 
 impl StreamTable {
-    /// Rolls a stream back to just before `range`. The neighbors `from` sent that range, which proved that
-    /// the stream's position was false.
+    /// Moves a stream's position back to just before `range`, because the messages in `range` proved that
+    /// this node had skipped ahead on a false claim. `from` lists the neighbors that sent those messages.
     pub(crate) fn roll_back(&mut self, stream: &StreamId, range: (Sequence, Sequence), from: &[LinkId]) {
         if let Some(inbound) = self.table.get_mut(stream) {
             inbound.roll_back(range, from);
@@ -38,8 +38,8 @@ impl Inbound {
         published_ms > now_ms.saturating_sub(ago_ms)
     }
 
-    /// Rewinds to just before a range that the neighbors `from` sent, and discards all other claims beyond
-    /// that position.
+    /// Moves the stream's position back to just before the messages `first..=last`, which the neighbors
+    /// `from` sent. Discards the other neighbors' claims to have messages beyond the new position.
     fn roll_back(&mut self, (first, last): (Sequence, Sequence), from: &[LinkId]) {
         let position = first.previous();
         (self.contiguous, self.gapless_after) = (position, position);

@@ -1,12 +1,13 @@
-//! The position up to which each neighbor can probably serve one stream.
+//! A table of how far each neighbor can probably serve one stream.
 //!
-//! Every received copy updates it. With about ten neighbors, a short sorted vector is faster than a tree.
+//! Every received copy of a batch updates the table. It is a sorted vector, which is faster than a tree for
+//! about ten neighbors.
 
 use peerchannel_wire::Sequence;
 
 use crate::input::LinkId;
 
-/// Positions of one stream by link.
+/// The position that each neighbor is believed to have in one stream, keyed by link.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
     // Invariant: ascending by link, each once.
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// The reference model is a `BTreeMap`.
+        /// Checks that `Sources` gives the same results as a `BTreeMap` for random sequences of operations.
         #[test]
         fn table_of_positions_by_link_behaves_like_a_btree_map(steps in prop::collection::vec((0..3u8, 0..12u64, 0..9u64), 0..100)) {
             let (mut sources, mut naive) = (Sources::default(), BTreeMap::new());

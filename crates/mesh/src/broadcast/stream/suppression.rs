@@ -22,8 +22,9 @@ pub(crate) struct Suppression {
     by: Vec<LinkId>,
     /// The range of messages that may have been skipped, exclusive at the start and inclusive at the end.
     skipped: (Sequence, Sequence),
-    /// The position that the stream had before this node rewound it to fetch skipped messages for a neighbor.
-    /// Messages up to this position are not delivered to the application.
+    /// The position that the stream had before this node rewound it. A stream is rewound to fetch skipped
+    /// messages that a neighbor has requested. Messages up to this position are not delivered to the
+    /// application.
     done: Sequence,
 }
 
@@ -34,8 +35,8 @@ impl StreamTable {
         self.skipped
     }
 
-    /// Returns the streams that satisfy `matches`, among those whose latest batch neither this node nor a
-    /// neighbor needed.
+    /// Returns the streams that satisfy `matches` and whose latest batch was unused. A batch is unused if
+    /// neither this node nor a neighbor needed it.
     pub(crate) fn unused_where(&self, matches: impl Fn(&StreamId, &Inbound) -> bool) -> Vec<StreamId> {
         let unused = self.iter().filter(|(_, inbound)| inbound.unused_batches > 0);
         unused
@@ -89,10 +90,10 @@ impl StreamTable {
         true
     }
 
-    /// Returns the retained history of a channel.
+    /// Returns the ranges of a channel's messages that this node retains, for a history request.
     ///
-    /// If `part` asks for the most recent messages, omits a stream's range if this node skipped the messages
-    /// that follow it. Such a range is not the stream's newest.
+    /// If `part` asks for the most recent messages, a range is omitted if this node skipped the messages that
+    /// follow it. Such a range does not hold the newest messages of its stream.
     pub(crate) fn retained_history(
         &self,
         store: &Store,
@@ -122,7 +123,8 @@ impl Inbound {
         self.unused_batches == UNUSED_BATCHES_MAX
     }
 
-    /// Caps the record of skipped messages at `position`.
+    /// Caps at `position` the recorded range of messages that this node skipped while it had opted out of the
+    /// stream.
     pub(super) fn truncate_skipped(&mut self, position: Sequence) {
         if let Some(suppression) = &mut self.suppression {
             suppression.done = suppression.done.min(position);

@@ -1,12 +1,12 @@
-//! The table of remote streams: active, idle and retired.
+//! The table of other publishers' streams, which may be active, idle or retired.
 //!
 //! Neighbors could announce any number of streams, so the table is bounded. Streams that were only announced
 //! are evicted in favor of those with verified messages (docs/protocol.md section 7).
 //!
 //! An origin that has reached `channels_per_origin_max` gets another stream only if one of its streams is
-//! idle. The idle stream is then *released*: it no longer counts against that limit. It stays in the table,
-//! since digests, baselines and acknowledgements need its position. It still counts against `streams_max` and
-//! against the origin's share of `streams_max`.
+//! idle. The idle stream is then *released*: it no longer counts against `channels_per_origin_max`. A
+//! released stream stays in the table, since digests, baselines and acknowledgements need its position. It
+//! still counts against `streams_max` and against the origin's share of `streams_max`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -26,7 +26,8 @@ use crate::links::Links;
 use crate::membership::TOMBSTONE_LIFETIME;
 use crate::time::Time;
 
-/// Number of streams that a search for an idle stream may examine before its rate limit applies (a guess).
+/// Number of streams that may be examined in the search for an origin's idle stream before the rate limit on
+/// that search applies (a guess).
 const EXAMINED_MIN: usize = 16;
 
 /// Rate limit on the search for an idle stream, in full scans of one origin's streams per second (a guess).
@@ -63,15 +64,16 @@ pub(crate) struct StreamTable {
     pub(super) fingerprint: Option<CachedFingerprint>,
     /// Whether this node is a custodian. The `publish` component sets this flag.
     pub(super) custodian: bool,
-    /// Whether this node has skipped any message because it had opted out of the stream.
+    /// Whether this node has skipped a message of any stream because it had opted out of that stream.
     pub(super) skipped: bool,
     pub(super) reports: RecentReports,
     /// The retired epochs of each origin, whose streams have expired.
     floors: BTreeMap<NodeId, Floor>,
-    /// The highest retired epoch among the entries that were evicted from `floors`.
+    /// The highest retired epoch of any origin whose entry was evicted from `floors`, the map of each
+    /// origin's retired epochs.
     floor_lost: Option<Epoch>,
-    /// The dormant streams: those that have been idle so long that only their position is stored. The value
-    /// is the stream's key in `dormant_order`, and its position.
+    /// The dormant streams, which have been idle so long that only their position is stored. Each stream maps
+    /// to its key in `dormant_order` and its position.
     ///
     /// The position is retained because the publisher may still be alive, but missing from a sampled member
     /// table.
@@ -81,15 +83,17 @@ pub(crate) struct StreamTable {
     /// For each origin, the highest epoch of a stream that was evicted from `dormant`. Further messages of
     /// that epoch could be duplicates, so this node refuses them and reports a possible loss.
     evicted_epochs: BTreeMap<NodeId, Epoch>,
-    /// The channels that count against `per_origin_max`, keyed by origin and epoch. An entry exists only once
-    /// the origin has reached that limit.
+    /// For each origin and epoch, the channels that count against the limit `per_origin_max`, and a token
+    /// bucket. An entry exists only once the origin has reached that limit.
     ///
-    /// The search for an idle stream examines the channels in queue order. The token bucket rate-limits that
-    /// search.
+    /// When such an origin starts another stream, this node searches the listed channels in order for an idle
+    /// one. The token bucket rate-limits that search.
     counted: BTreeMap<(NodeId, Epoch), (VecDeque<ChannelName>, TokenBucket)>,
-    /// A cached range of table indices that holds no evictable stream, because each stream in it has received
-    /// a verified message. The cache saves a search for every refused message, and is cleared when the table
-    /// changes.
+    /// A range of indices in the stream table in which no stream can be evicted, because a verified message
+    /// of each has arrived.
+    ///
+    /// Caching this range saves a search for an evictable stream whenever a message is refused. The range is
+    /// cleared when the table changes.
     all_proven: Range<usize>,
     /// Bytes in all hold-back buffers.
     pub(super) held_bytes: usize,
@@ -153,7 +157,7 @@ impl StreamTable {
         self.table.iter()
     }
 
-    /// See [`StreamList::between`].
+    /// Iterates over the remote streams in `from..until`. See [`StreamList::between`].
     pub(crate) fn between(
         &self,
         from: Option<&StreamId>,
@@ -219,7 +223,8 @@ impl StreamTable {
         debug_assert!(self.evicted_epochs.len() <= self.streams_max, "{} crowded", self.evicted_epochs.len());
     }
 
-    /// Returns a stream, and adds it first if it is unknown. A new stream starts after `baseline`.
+    /// Returns the state of a stream, after adding the stream to the table if it is unknown. A new stream
+    /// starts after the sequence `baseline`.
     pub(crate) fn follow(
         &mut self,
         id: &StreamId,
@@ -275,9 +280,11 @@ impl StreamTable {
         Ok(())
     }
 
-    /// Frees a slot under an origin's channel limit for a new stream, by no longer counting one of the
-    /// origin's idle streams. If no stream is idle and a message of the new stream has arrived, evicts a
-    /// stream that was only advertised.
+    /// Frees a slot for a new stream of an origin that has reached its channel limit. To do so, stops
+    /// counting one of the origin's idle streams against the limit.
+    ///
+    /// If none of them is idle, evicts a stream that was only advertised, provided that a message of the new
+    /// stream has arrived.
     fn release_idle(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), FollowError> {
         let (counted, budget) = self.counted.entry((id.origin, id.epoch)).or_insert_with(|| {
             let siblings = self.table.at(self.table.places_of(id.origin, id.epoch));
@@ -341,12 +348,14 @@ impl StreamTable {
         self.dormant.insert(id.clone(), (order, inbound.processed()));
     }
 
-    /// Returns whether a stream is dormant at `through` or a later position.
+    /// Returns whether a stream is dormant (so idle that only its position is stored), with a position of at
+    /// least `through`.
     pub(crate) fn is_dormant_through(&self, id: &StreamId, through: Sequence) -> bool {
         self.dormant.get(id).is_some_and(|(_, processed)| *processed >= through)
     }
 
-    /// Removes a stream permanently. No new stream of its epoch or an earlier one is followed.
+    /// Removes a stream permanently. From then on, this node follows no new stream of the same origin in the
+    /// same or an earlier epoch.
     pub(super) fn retire(&mut self, id: &StreamId) {
         if self.remove(id).is_none() {
             return;
@@ -388,15 +397,16 @@ impl StreamTable {
             .max(self.evicted_epochs.get(&origin).copied())
     }
 
-    /// Returns whether an unknown stream may belong to a retired epoch that this node no longer has a record
-    /// of, because the origin's entry was evicted from `floors`.
+    /// Returns whether an unknown stream may belong to a retired epoch that this node has lost track of. This
+    /// can happen after the origin's entry was evicted from `floors`, the map of each origin's retired
+    /// epochs.
     pub(super) fn is_below_lost_floor(&self, id: &StreamId) -> bool {
         self.floor_lost.is_some_and(|lost| id.epoch <= lost) && self.table.get(id).is_none()
     }
 }
 
-/// Numbers the streams of each origin and epoch, starting from zero, as the caller iterates over a sorted
-/// list of streams.
+/// A counter that gives each stream its index, starting from zero, among the streams of the same origin and
+/// epoch. The caller must pass the streams in sorted order.
 #[derive(Debug, Default)]
 pub(crate) struct JoinRanks {
     join: Option<(NodeId, Epoch)>,
@@ -411,8 +421,8 @@ impl JoinRanks {
     }
 }
 
-/// Raises the epoch that `last` records for a stream's origin. If `last` then holds more than `max` origins,
-/// evicts the one with the lowest epoch and returns that epoch.
+/// Raises the epoch that the map `last` holds for a stream's origin to the stream's epoch. If the map then
+/// holds more than `max` origins, evicts the origin with the lowest epoch and returns the evicted epoch.
 fn raise_epoch(last: &mut BTreeMap<NodeId, Epoch>, id: &StreamId, max: usize) -> Option<Epoch> {
     let epoch = last.entry(id.origin).or_insert(id.epoch);
     *epoch = (*epoch).max(id.epoch);

@@ -1,4 +1,5 @@
-//! Tests of the byte count and the fingerprint that [`StreamTable`] maintains.
+//! Tests of two values that [`StreamTable`] maintains: the count of held-back bytes, and the fingerprint of
+//! the stream positions.
 
 use peerchannel_wire::{Position, Route, Sequence, StreamId};
 

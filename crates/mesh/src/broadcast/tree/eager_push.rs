@@ -1,6 +1,8 @@
-//! Eager push: sends a batch on the edges of its tree, except to the neighbors that it came from.
+//! The eager push of Plumtree, which sends a batch to this node's neighbors in the batch's tree, except those
+//! that it came from.
 //!
-//! A neighbor whose queue is above its low watermark gets an announcement instead, and pulls.
+//! If a neighbor's send queue is above its low watermark, the neighbor gets an announcement instead, and
+//! pulls the batch.
 
 use std::time::Duration;
 
@@ -17,9 +19,11 @@ use crate::links::{Level, Link, Links};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Time for which a new neighbor counts as a newcomer in a full mesh. This node forwards other publishers'
-/// messages to a newcomer, because a joining node needs a few dials before it is connected to every
-/// publisher.
+/// Time for which a new neighbor counts as a newcomer in a full mesh, where every member is a neighbor of
+/// every other.
+///
+/// A joining node needs a few dials before it is connected to every publisher. So this node forwards other
+/// publishers' messages to a newcomer.
 const NEWCOMER: Duration = Duration::from_secs(10);
 
 impl Plumtree {
@@ -182,8 +186,8 @@ impl Plumtree {
         );
     }
 
-    /// Sends the manifest of a large message. Its chunks follow without a request only on a tree edge, so that
-    /// no large payload is sent twice.
+    /// Sends a neighbor the manifest of a large message. The chunks follow without a request only if the link
+    /// is part of the broadcast tree, so that no large payload is sent twice.
     fn push_manifest(
         &self,
         env: &mut Env<'_>,
@@ -229,9 +233,11 @@ fn is_edge(
     }
 }
 
-/// Removes from `links` the neighbors that joined after a batch was published. This matters for an old batch
-/// that repair has recovered. The baseline of such a neighbor may have omitted the stream, so the neighbor
-/// would deliver the batch as new.
+/// Removes from `links` the neighbors that joined after a batch was published.
+///
+/// This matters when this node forwards an old batch that it has just recovered. A neighbor that joined later
+/// should treat that batch as history. But if its baseline omitted the stream, it would deliver the batch as
+/// new.
 fn omit_later_joiners(
     env: &Env<'_>,
     streams: &StreamTable,

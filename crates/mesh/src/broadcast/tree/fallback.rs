@@ -1,4 +1,5 @@
-//! The eager-push fallback, used while neighbors withhold messages.
+//! The eager-push fallback, a mode in which a node sends extra copies of messages because neighbors withhold
+//! them.
 //!
 //! Trees follow the fastest probes, but a peer may forward probes and drop messages. Repair recovers those
 //! messages, at the cost of a delay at every hop. So when `policy::scores` reports such peers, a node changes
@@ -6,8 +7,8 @@
 //! them to the other neighbors at once, and pulls sooner. It tests silent neighbors by pulling a message that
 //! it already has.
 //!
-//! The worst case costs as much as flooding every link. The fallback does not apply to large messages. Nor
-//! does it apply to busy trees, where honest peers are late too. It adds no tree edges, so it leaves no state
+//! At worst, the fallback costs as much as flooding every link. It does not apply to large messages. Nor does
+//! it apply to busy trees, where honest peers are late too. It adds no tree edges, so it leaves no state
 //! behind.
 
 use peerchannel_wire::{Flood, NodeId, Route};
@@ -18,13 +19,16 @@ use crate::broadcast::env::Env;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum payload in bytes that the fallback pushes outside the tree, since duplicates of this size are
-/// cheap. Larger batches are announced.
+/// Maximum payload in bytes of a batch that this node also pushes outside the broadcast tree while neighbors
+/// withhold messages. Duplicates of this size are cheap. Larger batches are only announced.
 pub(crate) const FALLBACK_PAYLOAD_MAX: usize = 4096;
 
 impl Plumtree {
-    /// Returns whether the fallback applies to the messages of one publisher. On a busy tree honest neighbors
-    /// are late too, and duplicates would make that worse.
+    /// Returns whether this node must push a publisher's messages outside their tree, because neighbors
+    /// withhold messages.
+    ///
+    /// Returns `false` for a busy tree. Honest neighbors are late on such a tree too, and duplicates would
+    /// delay them further.
     pub(crate) fn needs_fallback_for(&self, env: &Env<'_>, now: Time, origin: NodeId, route: Route) -> bool {
         env.policy.needs_fallback(env.cx, env.links, now) && !self.is_busy(origin, route)
     }
@@ -34,14 +38,16 @@ impl Plumtree {
         route.tree(origin).and_then(|tree| self.trees.get(&tree)).is_some_and(TreeState::is_busy)
     }
 
-    /// Returns whether the fallback pushes a batch outside its tree.
+    /// Returns whether this node also pushes a batch to neighbors outside the batch's tree, because some
+    /// neighbors withhold messages.
     pub(crate) fn uses_fallback_push(&self, env: &Env<'_>, now: Time, flood: &Flood) -> bool {
         flood.batch.payload_bytes() <= FALLBACK_PAYLOAD_MAX
             && self.needs_fallback_for(env, now, flood.stream.origin, flood.route)
     }
 
-    /// Selects the lazy peers to which the fallback pushes a batch instead of announcing it. Removes them
-    /// from the lazy peers, and returns them.
+    /// Selects the neighbors outside the tree (lazy peers) to which a batch is pushed instead of announced,
+    /// while other neighbors withhold messages. Removes the selected neighbors from the list of lazy peers,
+    /// and returns them.
     pub(super) fn take_fallback_peers(
         &self,
         env: &Env<'_>,

@@ -1,7 +1,8 @@
-//! Tree repair with grafts and prunes.
+//! Repair of broadcast trees with grafts and prunes.
 //!
-//! A lost or slow parent is replaced by another neighbor that delivered the probe. A duplicate message prunes
-//! the link on which it arrived. The wire format calls a prune `Cut` (docs/protocol.md section 4.4).
+//! A lost or slow parent is replaced by another neighbor that delivered the root's latest probe. A duplicate
+//! message prunes the link on which it arrived. The wire format calls a prune `Cut` (docs/protocol.md section
+//! 4.4).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,12 +23,14 @@ use crate::time::Time;
 /// arriving after a prune, and must not trigger another.
 const PRUNE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How far back this node resends batches to a new child without being asked. The actual period is two RTTs
-/// if that is longer. Resending may cause duplicates, but saves a round trip.
+/// Maximum age of the batches that this node resends, unrequested, to a new child in a broadcast tree. If two
+/// RTTs are longer, they are used instead. Resending may cause duplicates, but saves a round trip.
 const CATCH_UP: Duration = Duration::from_millis(200);
 
-/// Maximum bytes sent to a new child without a pull. If the recent batches are larger, the child usually has
-/// most of them, so it gets an announcement and pulls the rest (measured: `cargo xtask bench flood-1k-50`).
+/// Maximum bytes of recent batches that this node resends, unrequested, to a new child in a broadcast tree.
+///
+/// If the recent batches exceed this size, the child usually has most of them already. They are then only
+/// announced, and the child pulls those that it lacks (measured: `cargo xtask bench flood-1k-50`).
 const CATCH_UP_MAX: usize = 16 << 10;
 
 /// Maximum number of trees that one neighbor may graft within [`GRAFTS_WINDOW`]. It equals the maximum number
@@ -42,8 +45,8 @@ pub(crate) type Grafts = BTreeMap<LinkId, Vec<Tree>>;
 /// The frames and messages that the caller must send after this node has accepted a graft.
 #[derive(Debug)]
 pub(crate) struct Grafted {
-    /// The grafts that this node must send to find a new parent. They are needed in each tree in which the
-    /// new child had been this node's parent.
+    /// The grafts that this node must send to find a new parent. A graft is needed in each tree in which this
+    /// node's former parent has just become its child.
     pub(crate) grafts: Grafts,
     /// Recent messages to send to the new child.
     pub(crate) to_send: Vec<StreamRange>,
@@ -150,7 +153,8 @@ impl Plumtree {
         grafts
     }
 
-    /// Records the link on which the first copy of a message arrived, as a candidate parent.
+    /// Records the neighbor that delivered the first copy of a message, as a candidate to become this node's
+    /// parent in the message's tree.
     pub(crate) fn note_first_copy(&mut self, env: &Env<'_>, from: LinkId, origin: NodeId, route: Route) {
         // A neighbor without tree support pushes everything, and cannot be grafted.
         if !env.links.supports(from, Features::TREES) {
@@ -207,8 +211,8 @@ impl Plumtree {
         env.cx.send_control(from, ControlFrame::Cut(vec![tree]));
     }
 
-    /// Makes a neighbor this node's parent on the publisher's own tree, because it has a message that this
-    /// node missed.
+    /// Makes the neighbor `to` this node's parent in the publisher's own tree. Called when that neighbor has
+    /// a message that this node missed.
     pub(crate) fn graft_to_source(
         &mut self,
         env: &mut Env<'_>,
@@ -247,8 +251,8 @@ impl Plumtree {
         }
     }
 
-    /// Records that the parent failed to push a message. Returns `true` if the parent may stay, and `false`
-    /// if it has failed too often.
+    /// Records that this node's parent in a tree failed to push a message. Returns `true` if the parent may
+    /// stay, and `false` if the parent has failed too often.
     pub(crate) fn tolerate_hole(&mut self, origin: NodeId, route: Route) -> bool {
         route.tree(origin).and_then(|tree| self.trees.get_mut(&tree)).is_some_and(TreeState::count_hole)
     }
@@ -281,11 +285,11 @@ fn tree_peers_except(links: &Links, except: LinkId) -> Vec<LinkId> {
     others.filter(|link| link.features.contains(Features::TREES)).map(|link| link.id).collect()
 }
 
-/// Grafts to the next best neighbor in a tree whose parent is lost.
+/// Adds a graft to the next best neighbor, for a tree in which this node has lost its parent.
 ///
-/// If every neighbor may be a descendant of this node, grafts to all of them. This node's children then look
-/// for another parent. The first neighbor to deliver a message becomes the parent, and duplicates prune the
-/// others.
+/// If every neighbor could be a descendant of this node, none is a safe choice, so a graft is added for each
+/// of them. This node's children then look for another parent. The first neighbor to deliver a message
+/// becomes the parent, and the others are pruned when they deliver duplicates.
 fn regraft(grafts: &mut Grafts, tree: Tree, state: &mut TreeState, neighbors: &[LinkId]) {
     if let Some(next) = state.change_parent() {
         return grafts.entry(next).or_default().push(tree);

@@ -28,7 +28,8 @@ use crate::time::Time;
 /// (a guess).
 pub(super) const POSITION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum number of streams that a neighbor may opt out of. Further streams are pushed in full.
+/// Maximum number of streams that a neighbor may opt out of. Further opt-outs are ignored, so this node keeps
+/// pushing the messages of those streams.
 const UNWANTED_MAX: usize = 1024;
 
 /// The channels whose messages the application receives.
@@ -116,8 +117,11 @@ impl Plumtree {
         true
     }
 
-    /// Prunes a former parent that still sends the positions of a stream that this node opted out of.
-    /// Normally a duplicate message triggers the prune, but this neighbor sends no messages.
+    /// Prunes the link to a former tree parent that still sends the positions of a stream that this node
+    /// opted out of.
+    ///
+    /// A former parent is normally pruned when it sends a duplicate message. Because of the opt-out, this one
+    /// sends no messages, so that would never happen.
     fn prune_former_parent(
         &mut self,
         env: &mut Env<'_>,

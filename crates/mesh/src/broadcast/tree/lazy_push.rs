@@ -1,4 +1,5 @@
-//! Lazy push: announces batches to the neighbors that they were not pushed to, which can then pull them.
+//! The lazy push of Plumtree, which announces a batch to the neighbors that it was not pushed to. Those
+//! neighbors can then pull the batch.
 //!
 //! Announcements (IHAVE) are delayed by a few milliseconds, so that one frame covers many batches and
 //! streams.
@@ -17,16 +18,19 @@ use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Minimum delay of an announcement.
+/// Minimum time for which the announcement of a batch is delayed, so that one frame can announce several
+/// batches.
 const ANNOUNCE_MIN: Duration = Duration::from_millis(5);
 
-/// Delay of the announcement to lazy peers, which normally get the batch from their own parent (a guess).
+/// Delay before a batch is announced to the neighbors outside its tree (a guess). Those neighbors normally
+/// get the batch from their own parent.
 const LAZY_DELAY: Duration = Duration::from_millis(100);
 
 /// Number of lazy peers to which a batch is announced.
 const LAZY_FANOUT: usize = 2;
 
-/// Maximum number of streams in a link's pending announcement. Digests cover the rest.
+/// Maximum number of streams in a link's pending announcement. The neighbor learns of messages in further
+/// streams from digests.
 pub(super) const ANNOUNCE_MAX: usize = 256;
 
 /// The pending announcement for one neighbor: the latest range of each stream.

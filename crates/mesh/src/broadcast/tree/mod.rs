@@ -1,4 +1,5 @@
-//! Broadcast trees: eager push on tree edges, and lazy push on the other links.
+//! The broadcast trees of a mesh. Batches are pushed along the edges of a tree (eager push), and only
+//! announced on the other links (lazy push).
 //!
 //! This follows Plumtree (Leitão et al., SRDS 2007), except that probes build the trees. The paper's IHAVE,
 //! GRAFT and PRUNE are the frames `Announce`, `Graft` and `Cut` (docs/protocol.md section 4.4).

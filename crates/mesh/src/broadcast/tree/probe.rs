@@ -1,7 +1,7 @@
-//! Tree construction with probes.
+//! Construction of broadcast trees by flooding probes.
 //!
-//! A root floods a small probe. Each node grafts to the neighbor that delivered it first, which builds a
-//! lowest-latency tree without duplicate payloads (docs/protocol.md section 4.4).
+//! The root of a tree floods a small frame, the probe. Each node grafts to the neighbor that delivered the
+//! probe first. This builds a lowest-latency tree without duplicate payloads (docs/protocol.md section 4.4).
 
 use std::time::Duration;
 
@@ -18,19 +18,21 @@ use crate::input::LinkId;
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Delay between the message that triggers a new probe round and the root's probe. It lets that message reach
-/// all nodes first. A node that changed its parent while the message was in flight could miss it or receive
-/// it twice.
+/// Time that a tree's root waits before it sends a new probe, after a message has made that probe due.
+///
+/// The delay lets the message reach all nodes first. A probe can make a node change its parent. If the
+/// message were still in flight, that node could miss it or receive it twice.
 const RENEW_DELAY: Duration = Duration::from_secs(1);
 
-/// Time after which an unused tree expires. Its next message is then flooded on every link, like the first.
+/// Time after which an unused broadcast tree expires. The next message for an expired tree is flooded on
+/// every link, as it would be before the tree was first built.
 const TREE_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Maximum number of probes from one neighbor per [`ROUND`].
+/// Maximum number of tree probes that this node accepts from one neighbor per [`ROUND`].
 ///
 /// Half of the limit allows one probe for each tree. The other half is for new links and for busy trees,
-/// which are probed up to six times as often. This is enough for about 300 busy trees with 2000 messages a
-/// second in total. Excess probes are dropped, and a later round updates their trees.
+/// which are probed up to six times as often. The limit is enough for about 300 busy trees with 2000 messages
+/// a second in total. Excess probes are dropped, and a later round updates their trees.
 const PROBES_MAX: usize = 2 * TREES_MAX;
 
 /// Maximum burst of probes for idle trees from one neighbor. It equals the maximum number of trees, since a
@@ -152,7 +154,8 @@ impl Plumtree {
         }
     }
 
-    /// Records that messages travel along a tree. The root schedules a new round if one is due.
+    /// Records that a broadcast tree has carried messages. If this node is the tree's root and a new probe is
+    /// due, schedules that probe.
     pub(crate) fn note_tree_use(&mut self, cx: &mut Context, now: Time, tree: Tree, messages: StreamRange) {
         let me = cx.me.node;
         if let Some(state) = self.trees.get_mut(&tree)

@@ -1,4 +1,5 @@
-//! The route of this node's own messages: its own tree, a shared tree, or all links.
+//! Selection of the route for the messages that this node publishes: its own broadcast tree, a shared tree,
+//! or all links.
 
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ impl PublishRate {
         self.last = now;
     }
 
-    /// Returns whether the rate justifies a tree of this node's own.
+    /// Returns whether this node publishes often enough to justify a broadcast tree of its own.
     pub(super) fn is_high(&self, now: Time) -> bool {
         self.messages >= ACTIVE_MESSAGES && now.since(self.last) < IDLE_TIMEOUT
     }
@@ -72,7 +73,8 @@ impl Plumtree {
         established.min().map_or(Route::AllLinks, |(_, number)| Route::SharedTree(number))
     }
 
-    /// Builds or renews this node's own tree, and returns whether it is usable. In a full mesh it needs no
+    /// Builds or renews the broadcast tree rooted at this node, and returns whether the tree is ready to
+    /// carry messages. If every member is a neighbor (`is_full_mesh`), the tree is ready at once, without a
     /// probe.
     fn prepare_own_tree(&mut self, env: &mut Env<'_>, now: Time, is_full_mesh: bool) -> bool {
         let tree = Tree::Own(env.cx.me.node);

@@ -11,23 +11,27 @@ use peerchannel_wire::{NodeId, StreamRange, Tree, TreeProbe};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum number of trees. Beyond it, the tree of the longest-idle publisher is evicted. This node's
-/// children in that tree then learn of its messages from other neighbors.
+/// Maximum number of broadcast trees for which this node stores state. Beyond this limit, the tree of the
+/// longest-idle publisher is evicted. This node's children in the evicted tree then learn of that publisher's
+/// messages from other neighbors.
 pub(super) const TREES_MAX: usize = 1024;
 
-/// Interval after which a root probes again if its tree is in use. Links change, but most survive a minute of
-/// churn (a guess).
+/// Interval at which the root of a broadcast tree floods a new probe to rebuild the tree, while the tree is
+/// in use. Links change over time, but most last at least a minute (a guess).
 pub(super) const ROUND: Duration = Duration::from_secs(60);
 
-/// Interval between a root's probe rounds on a busy tree, which is one that has carried [`BUSY_MESSAGES`]
-/// batches since the last round.
+/// Interval at which the root of a busy broadcast tree floods a new probe. A tree is busy if it has carried
+/// [`BUSY_MESSAGES`] batches since the last probe.
 ///
-/// Every closed link lengthens the paths below it until the next probe. Measured with
-/// `cargo xtask sim hot-origin`, paths grow from 1.06 to 1.3 times the shortest path within 20 s.
+/// When a tree link closes, the nodes below it get longer paths from the root until the next probe. Measured
+/// with `cargo xtask sim hot-origin`, paths grow from 1.06 to 1.3 times the shortest path within 20 s.
 const BUSY_ROUND: Duration = Duration::from_secs(10);
 
-/// Number of batches per probe round at which a tree counts as busy. A probe costs a node about eight small
-/// frames, plus one duplicate if its parent changes. That is a few percent of the traffic of these batches.
+/// Number of batches that a broadcast tree must carry between two probes to count as busy. A busy tree is
+/// probed more often.
+///
+/// A probe costs each node about eight small frames, plus one duplicate batch if the node's parent changes.
+/// This cost is a few percent of the traffic of `BUSY_MESSAGES` batches.
 const BUSY_MESSAGES: u32 = 64;
 
 /// How long a root's next probe may be overdue before the root is assumed to be gone or partitioned.
@@ -40,7 +44,8 @@ const SETUP_TIME: Duration = Duration::from_secs(2);
 /// Time after its last message for which a tree counts as in use.
 const IN_USE_WINDOW: Duration = Duration::from_secs(120);
 
-/// The path from the root through one neighbor, as its probe reported it.
+/// A path from a tree's root to this node through one neighbor, as reported by the probe that the neighbor
+/// forwarded.
 #[derive(Debug, Clone, Copy)]
 struct ProbePath {
     link: LinkId,
@@ -65,7 +70,8 @@ pub(crate) enum ProbeOutcome {
     New,
     /// The probe belongs to the current round, and has arrived again through another neighbor.
     Copy,
-    /// The probe names another root, but the current root takes precedence.
+    /// The probe names a different root for the tree, but the root that this node already follows takes
+    /// precedence.
     Worse,
     /// The probe belongs to an earlier round.
     Old,
@@ -76,11 +82,11 @@ pub(crate) enum ProbeOutcome {
 pub(crate) struct TreeState {
     /// The root, once it is known.
     pub(super) root: Option<NodeId>,
-    /// The round of the root's last probe, or 0 if there was none.
+    /// The round number of the root's last probe, or 0 if this node has seen no probe of the tree.
     pub(super) round: u64,
     /// The latency from the root to this node, in microseconds.
     pub(super) distance_us: u32,
-    /// The subtree that this node is in, identified by the root's child at its top.
+    /// The id of the subtree that contains this node. Each child of the root heads one such subtree.
     limb: u32,
     /// The neighbor that pushes the root's messages to this node.
     pub(super) parent: Option<LinkId>,
@@ -90,7 +96,7 @@ pub(crate) struct TreeState {
     pub(super) declined: Vec<LinkId>,
     /// The paths from the root on which the latest probe arrived, one per neighbor.
     paths: Vec<ProbePath>,
-    /// A neighbor other than the parent that delivered the last message first.
+    /// The neighbor that delivered the tree's last message before this node's parent did, if any.
     pub(super) faster: Option<LinkId>,
     /// The link that was pruned last, and when.
     pub(super) last_pruned: Option<(LinkId, Time)>,
@@ -102,9 +108,9 @@ pub(crate) struct TreeState {
     pub(super) used: Time,
     /// The time from which this node may publish its messages on the tree.
     established_at: Time,
-    /// Number of batches that the tree has carried since the last round.
+    /// Number of batches that the tree has carried since the root's last probe.
     carried: u32,
-    /// Whether the tree was busy in the previous round.
+    /// Whether the tree carried enough batches between the root's last two probes to count as busy.
     pub(super) busy: bool,
     /// Number of times since the last probe round that the parent failed to push a message.
     holes: u8,
@@ -151,7 +157,7 @@ impl TreeState {
         }
     }
 
-    /// Adopts a new round, with the probe's sender as the parent.
+    /// Adopts the root and round number of a new probe, and makes the probe's sender this node's parent.
     pub(super) fn follow(
         &mut self,
         probe: &TreeProbe,
@@ -182,7 +188,7 @@ impl TreeState {
         self.parent = Some(from);
     }
 
-    /// Starts a round with this node as the root.
+    /// Starts a new probe round, with this node as the tree's root.
     pub(super) fn begin(&mut self, me: NodeId, round: u64, now: Time) {
         let again = self.root == Some(me) && self.round > 0;
         if !again {
@@ -206,12 +212,12 @@ impl TreeState {
         self.paths.push(ProbePath { link, distance_us: probe.distance_us, through_us, limb: probe.limb });
     }
 
-    /// Returns the best replacement parent: the neighbor with the shortest path from the root, excluding this
-    /// node's descendants. A neighbor qualifies if it is nearer to the root than this node, or in another
-    /// subtree.
+    /// Returns the best replacement for this node's parent: the neighbor with the shortest path from the root
+    /// that is not a descendant of this node. A neighbor is known not to be a descendant if it is nearer to
+    /// the root than this node, or in another subtree of the root.
     ///
-    /// If the neighbor has changed its parent since the last probe, a loop may form. The next probe round
-    /// breaks such a loop.
+    /// If the chosen neighbor has changed its own parent since the last probe, a loop may form. The next
+    /// probe round breaks such a loop.
     fn next_parent(&self) -> Option<LinkId> {
         let apart = |path: &&ProbePath| path.distance_us < self.distance_us || path.limb != self.limb;
         let candidates = self.paths.iter().filter(apart).filter(|path| !self.children.contains(&path.link));
@@ -246,7 +252,7 @@ impl TreeState {
         }
     }
 
-    /// Records that the tree carries a batch. Returns whether a new round is due.
+    /// Records that the tree carries a batch. Returns whether the root's next probe is due.
     pub(super) fn note_use(&mut self, now: Time, messages: StreamRange) -> bool {
         self.used = now;
         if self.latest.len() == LATEST_MAX {
@@ -260,13 +266,14 @@ impl TreeState {
         self.is_due(now)
     }
 
-    /// Returns whether the root should start a new round.
+    /// Returns whether the tree's root should flood a new probe.
     pub(super) fn is_due(&self, now: Time) -> bool {
         let busy = self.carried >= BUSY_MESSAGES && now.since(self.heard) >= BUSY_ROUND;
         self.due.is_some() || (self.round > 0 && busy)
     }
 
-    /// Counts a message that the parent failed to push. Returns whether the count is still within the limit.
+    /// Counts a message that this node's parent failed to push. Returns whether the number of such messages
+    /// is still at most `HOLES_MAX`.
     pub(super) fn count_hole(&mut self) -> bool {
         self.holes = self.holes.saturating_add(1);
         self.holes <= HOLES_MAX
@@ -301,7 +308,7 @@ impl TreeState {
             .collect()
     }
 
-    /// Returns whether the root has failed to start a round that was due.
+    /// Returns whether the root's next probe has been due for at least `OVERDUE` without arriving.
     pub(super) fn is_overdue(&self, now: Time) -> bool {
         self.due.is_some_and(|due| now.since(due) >= OVERDUE)
     }
@@ -311,17 +318,19 @@ impl TreeState {
         now >= self.established_at
     }
 
-    /// Returns the probe that this node forwards for the last round, with its own distance from the root and
-    /// its subtree.
+    /// Returns the root's latest probe in the form in which this node forwards it: with this node's distance
+    /// from the root, and the id of this node's subtree.
     pub(super) fn probe(&self, tree: Tree) -> Option<TreeProbe> {
         let root = self.root.filter(|_| self.round > 0)?;
         Some(TreeProbe { tree, root, round: self.round, distance_us: self.distance_us, limb: self.limb })
     }
 }
 
-/// Returns the rank of a candidate root for a shared tree. The candidate with the lower rank becomes the
-/// root. Node ids are uniformly distributed, so the roots of the eight trees are not biased towards any kind
-/// of node.
+/// Returns the rank of a node as a candidate for the root of a shared tree. Of two candidates, the one with
+/// the lower rank becomes the root.
+///
+/// The rank is the node id. Node ids are uniformly distributed, so the roots of the eight shared trees are
+/// not biased towards any kind of node.
 fn rank(root: &NodeId) -> &[u8; 32] {
     root.as_bytes()
 }
@@ -399,7 +408,7 @@ mod tests {
         assert!(trees.get(&real).is_some() && trees.get(&Tree::Shared(0)).is_some());
     }
 
-    /// A new root is not bound by the round that the previous root claimed.
+    /// When a tree gets a new root, the new root's round numbers need not exceed those of the previous root.
     #[test]
     fn new_root_does_not_inherit_the_old_roots_round_number() {
         let mut state = TreeState::new(at(0));

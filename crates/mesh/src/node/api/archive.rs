@@ -1,4 +1,4 @@
-//! The public methods for a driver that keeps messages on disk, or replays them from other members.
+//! Public methods of `Node` for a driver that stores messages on disk, or replays them from other members.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ impl Node {
         self.set_archive_with(now, None);
     }
 
-    /// Like [`set_archive`](Self::set_archive), and advertises what the archive keeps.
+    /// Announces this node as an archive, as [`set_archive`](Self::set_archive) does. Also advertises
+    /// `scope`, which describes the messages that the archive stores.
     pub fn set_archive_with(&mut self, now: Time, scope: Option<ArchiveScope>) {
         self.store.start_journal();
         self.membership.set_archive(&mut self.cx, now, scope);
@@ -32,14 +33,16 @@ impl Node {
         self.store.keep(&logged.stream, replayed(logged));
     }
 
-    /// Like [`retain`](Self::retain), but keeps only the batch's keyed values, as the latest values of their
-    /// keys.
+    /// Retains only the keyed values of a replayed batch, as the latest values of their keys. To retain the
+    /// whole batch, use [`retain`](Self::retain).
     pub fn retain_values(&mut self, logged: &LoggedBatch) {
         self.store.keep_values(&logged.stream, &replayed(logged));
     }
 
-    /// Records the timestamp of a key's verified value, so that this node's future values of the key get
-    /// later timestamps. Use it for values that this node must not retain, such as those of a banned member.
+    /// Records when a verified value of a key was published, without retaining the value. This node's future
+    /// values of that key then get later timestamps.
+    ///
+    /// Use this method for values that this node must not retain, such as those of a banned member.
     /// `published_ms` is in ms since 1970.
     pub fn note_value_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         self.store.note_value_publish_time(channel, key, published_ms);
@@ -65,15 +68,15 @@ impl Node {
         Retention::new(&self.store)
     }
 
-    /// Returns whether the baseline, the stream positions at the join, has been received. Nothing is
-    /// delivered before then.
+    /// Returns whether this node has received its baseline: the position of each stream at the time when this
+    /// node joined. No message is delivered before the baseline is known.
     #[must_use]
     pub fn knows_baseline(&self) -> bool {
         self.broadcast.knows_baseline()
     }
 
-    /// Returns the current positions of the known streams in `channels`. Later messages are yet to be
-    /// delivered.
+    /// Returns this node's current position in each known stream of `channels`. Messages after those
+    /// positions have not been delivered yet.
     pub fn positions(&self, channels: &Channels) -> impl Iterator<Item = Position> {
         let own = self.publish.accepted().map(|(channel, at)| (self.cx.own_stream(channel), at));
         let others = self.broadcast.streams().known_positions().map(|(stream, at)| (stream.clone(), at));
@@ -82,15 +85,15 @@ impl Node {
             .map(|(stream, contiguous)| Position { stream, contiguous })
     }
 
-    /// Returns the last sequence of a stream that is known to predate this node's join, independent of wall
-    /// clocks.
+    /// Returns the sequence of the last message of a stream that is known to have been published before this
+    /// node joined. The result does not depend on wall clocks.
     #[must_use]
     pub fn last_before_join(&self, stream: &StreamId) -> Sequence {
         self.broadcast.published_before(stream, None)
     }
 
-    /// Returns the last sequence of a stream that is known to be older than `age`, independent of wall
-    /// clocks.
+    /// Returns the sequence of the last message of a stream that is known to be older than `age`. The result
+    /// does not depend on wall clocks.
     #[must_use]
     pub fn last_older_than(&self, now: Time, stream: &StreamId, age: Duration) -> Sequence {
         self.broadcast.published_before(stream, Some(Moment::at(now).minus(age)))
@@ -126,8 +129,8 @@ impl Node {
         self.broadcast.want_since(channels, self.cx.moment_of(now, since_ms));
     }
 
-    /// Applies filters and bans to a replayed batch. Returns one verdict per message, or `None` if none apply
-    /// to the stream.
+    /// Applies propagation filters and bans to a replayed batch, and returns one verdict per message. Returns
+    /// `None` if no filter or ban applies to the stream.
     pub fn judge_replayed(&mut self, stream: &StreamId, batch: &Batch) -> Option<Vec<Verdict>> {
         if self.membership.certificates().has_expelled(stream.origin) {
             return Some(vec![Verdict::None; batch.count()]);

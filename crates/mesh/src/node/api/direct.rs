@@ -1,4 +1,4 @@
-//! The public methods for direct messages and streams to one member.
+//! Public methods of `Node` for sending a direct message or opening a byte stream to one member.
 
 use bytes::Bytes;
 use peerchannel_wire::NodeId;
@@ -21,11 +21,11 @@ impl Node {
         result
     }
 
-    /// Asks other members to broker a link to `member`. Use it if [`way_for_stream`](Self::way_for_stream)
-    /// returns no address, or only unreachable ones.
+    /// Asks other members to introduce this node to `member`, so that the two can establish a link. Use this
+    /// method if [`way_for_stream`](Self::way_for_stream) returns no address, or only unreachable ones.
     ///
-    /// [`Event::DirectDone`](crate::Event::DirectDone) with the returned token reports when the link is up.
-    /// Returns `None` if a link already exists.
+    /// Returns a token, or `None` if a link already exists. [`Event::DirectDone`](crate::Event::DirectDone)
+    /// with that token reports when the link is up.
     ///
     /// # Errors
     /// Returns [`DirectError`] if no introduction is possible.

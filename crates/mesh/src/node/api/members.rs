@@ -1,4 +1,4 @@
-//! The public methods about this node's record and the size of the mesh.
+//! Public methods of `Node` that update this node's member record and estimate the size of the mesh.
 
 use std::sync::Arc;
 

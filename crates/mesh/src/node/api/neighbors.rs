@@ -1,4 +1,4 @@
-//! The public methods that control neighbor selection.
+//! Public methods of `Node` for controlling how neighbors are selected.
 
 use crate::input::Candidate;
 use crate::node::Node;
@@ -22,9 +22,11 @@ impl Node {
         self.overlay.neighbors_at_most(&self.cx, &self.links, &self.membership)
     }
 
-    /// Returns this node's two longest-lived far neighbors, with their dialable addresses. Persist them and
-    /// pass them to [`add_anchors`](Self::add_anchors) after a restart to rejoin the same mesh independently
-    /// of resolvers.
+    /// Returns this node's anchors, with their dialable addresses. The anchors are its two longest-lived far
+    /// neighbors, which are neighbors that were chosen at random.
+    ///
+    /// Persist the anchors, and pass them to [`add_anchors`](Self::add_anchors) after a restart. The node can
+    /// then rejoin the same mesh without relying on resolvers.
     #[must_use]
     pub fn anchors(&self) -> Vec<Candidate> {
         self.overlay.anchors(&self.links, &self.membership)
@@ -36,15 +38,19 @@ impl Node {
         self.dispatch(now);
     }
 
-    /// Sets whether members may refer each other to further peers, as decided by the resolvers. With `false`,
-    /// the resolver controls the topology and [`Config::referrals`](crate::Config::referrals) is treated as
-    /// off.
+    /// Sets whether members may refer each other to further peers. The driver takes this setting from the
+    /// resolvers.
+    ///
+    /// With `false`, the resolver alone controls the topology, and
+    /// [`Config::referrals`](crate::Config::referrals) is treated as off.
     pub fn allow_referrals(&mut self, allowed: bool) {
         self.overlay.allow_referrals(&self.cx, allowed);
     }
 
-    /// Sets whether the resolvers' first answer may be incomplete, as on a LAN. If so, a joining node that
-    /// finds only other joining nodes soon queries again, instead of assuming that they are the whole mesh.
+    /// Sets whether the resolvers' first answer may be incomplete, as it can be on a LAN.
+    ///
+    /// With `true`, a joining node that finds only other joining nodes does not assume that they are the
+    /// whole mesh. It queries the resolvers again after a short delay.
     pub const fn resolve_in_parts(&mut self, in_parts: bool) {
         self.overlay.resolve_in_parts(in_parts);
     }

@@ -1,4 +1,4 @@
-//! The public methods for filters, bans and revoked tickets.
+//! Public methods of `Node` for propagation filters, bans and the revocation of tickets.
 
 use std::time::Duration;
 

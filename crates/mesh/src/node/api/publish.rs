@@ -1,4 +1,4 @@
-//! The public methods for publishing, receipts and custody.
+//! Public methods of `Node` for publishing, receipts and custody.
 
 use std::time::Duration;
 
@@ -11,8 +11,11 @@ use crate::publish_error::{PublishError, Published};
 use crate::time::Time;
 
 impl Node {
-    /// Sends more of the queued messages of a burst, and returns whether there are new outputs. Call it after
-    /// executing all outputs and reporting the resulting queue levels. Otherwise sending resumes after 10 ms.
+    /// Continues to send published messages that are still queued after a burst. Returns whether the call
+    /// produced new outputs.
+    ///
+    /// Call this method after executing all outputs and reporting the resulting levels of the links' send
+    /// queues. If it is not called, sending resumes after 10 ms.
     pub fn send_waiting(&mut self, now: Time) -> bool {
         let before = self.cx.outputs.len();
         self.publish.send_waiting(&mut publish_env!(self), now);
@@ -20,8 +23,8 @@ impl Node {
         self.cx.outputs.len() > before || self.publish.has_signed()
     }
 
-    /// Stops sending local batches as soon as they are signed. From now on, each signed batch is held until
-    /// [`send_signed`](Self::send_signed) releases it.
+    /// Makes this node hold each of its own batches after signing it, instead of sending it at once. From now
+    /// on, a signed batch is sent only when [`send_signed`](Self::send_signed) releases it.
     pub fn hold_signed(&mut self) {
         self.publish.hold_signed();
     }
@@ -51,12 +54,12 @@ impl Node {
         self.publish.add_custody_channel(&self.cx, channel);
     }
 
-    /// Starts counting the members that have received one of this node's reliable messages.
-    /// [`Event::Reached`](crate::Event::Reached) with the returned token reports when all have it, or the
-    /// count so far after `within`.
+    /// Starts counting the members that have received one of this node's reliable messages, and returns a
+    /// token. [`Event::Reached`](crate::Event::Reached) with that token is emitted once all members have the
+    /// message. If that takes longer than `within`, the event reports the count so far.
     ///
-    /// Each call costs every member about 90 bytes, and more if some lack the message. Concurrent calls for
-    /// several messages are coalesced.
+    /// Each call costs every member about 90 bytes of traffic, and more if some members lack the message.
+    /// Concurrent calls for several messages are coalesced.
     ///
     /// # Errors
     /// Returns [`TooManyCounts`] if 4096 counts are already pending.
@@ -109,9 +112,9 @@ impl Node {
         published
     }
 
-    /// Like [`publish_keyed`](Self::publish_keyed), but leaves the batch open until the next call of
-    /// [`send_waiting`](Self::send_waiting). A whole burst, including its first message, then shares one
-    /// signature.
+    /// Accepts a message as [`publish_keyed`](Self::publish_keyed) does, but lets further messages join its
+    /// batch until the next call of [`send_waiting`](Self::send_waiting). All messages of a burst, including
+    /// the first, can then share one signature.
     ///
     /// # Errors
     /// Returns [`PublishError`] if the message is rejected. No state changes.
@@ -125,9 +128,11 @@ impl Node {
         self.enqueue_stamped(now, channel, key, payload, None)
     }
 
-    /// Like [`enqueue`](Self::enqueue), for a value that was [stamped](Self::value_stamp) earlier. If this
-    /// node's previous value of the key has a later stamp, that stamp is used instead. A message without a
-    /// key ignores the stamp.
+    /// Accepts a keyed value as [`enqueue`](Self::enqueue) does, but with a timestamp that the caller
+    /// obtained earlier from [`value_stamp`](Self::value_stamp).
+    ///
+    /// If this node's previous value of the key has a later timestamp than `stamp_ms`, the later timestamp is
+    /// used. For a message without a key, `stamp_ms` is ignored.
     ///
     /// # Errors
     /// Returns [`PublishError`] if the message is rejected. No state changes.
@@ -145,14 +150,15 @@ impl Node {
         published
     }
 
-    /// Declares that this node's stream in a channel [follows](peerchannel_wire::Batch::follows) a message of
-    /// an earlier run. Call it right after the stream's first message was [enqueued](Self::enqueue).
+    /// Declares that this node's stream in a channel [follows](peerchannel_wire::Batch::follows)
+    /// `predecessor`, a message from an earlier run of the program. Call this method right after
+    /// [enqueuing](Self::enqueue) the stream's first message.
     pub fn follow(&mut self, predecessor: Position) {
         self.publish.follow(predecessor);
     }
 
-    /// Returns the publish time for a value written now, in ms since 1970: the wall clock time, or later if
-    /// needed to supersede the key's latest known value.
+    /// Returns the timestamp for a value of `key` that is written now, in ms since 1970. This is normally the
+    /// wall clock time. It is later if that is needed to supersede the key's latest known value.
     #[must_use]
     pub fn value_stamp(&self, now: Time, channel: &ChannelName, key: &[u8]) -> u64 {
         self.store.value_stamp(&self.cx.own_stream(channel), key, self.cx.wall_ms(now))

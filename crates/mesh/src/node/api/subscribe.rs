@@ -1,4 +1,5 @@
-//! The public methods for interest, history and slow consumers.
+//! Public methods of `Node` for selecting the subscribed channels, fetching history and handling slow
+//! consumers.
 
 use peerchannel_wire::{ChannelName, ChannelPattern, Sequence, StreamId, StreamRange};
 
@@ -16,8 +17,11 @@ impl Node {
         self.dispatch(now);
     }
 
-    /// Reads the start of a range of delivered messages back from retention. Returns at most one batch, or a
-    /// gap up to the next retained batch. The result is empty while a local message is still unsigned.
+    /// Reads already delivered messages back from retention, starting at the beginning of `range`.
+    ///
+    /// Returns at most one batch. If the first message is no longer retained, returns a gap that extends to
+    /// the next retained batch. The result is empty if the first message is one of this node's own and has
+    /// not been signed yet.
     #[must_use]
     pub fn replay(&self, range: &StreamRange) -> Vec<PastItem> {
         self.broadcast.streams().replay(&self.cx, &self.store, range)
@@ -25,9 +29,11 @@ impl Node {
 
     /// Sets the channels that the application subscribes to. The default is all channels.
     ///
-    /// Messages of other channels are still delivered if they arrive, but neighbors stop sending them unless
-    /// another node depends on this one for them. A newly added channel starts with the next messages, and
-    /// may include those of the last second.
+    /// Neighbors stop sending the messages of other channels, unless this node has to forward them to another
+    /// node. Any such messages that do arrive are still delivered.
+    ///
+    /// Delivery in a newly added channel starts with the next messages, and may include those of the last
+    /// second.
     pub fn set_interest(&mut self, now: Time, interest: Interest) {
         self.set_interest_matching(now, interest, Vec::new());
     }
@@ -40,15 +46,17 @@ impl Node {
         self.check_invariants();
     }
 
-    /// Fetches a channel's history for a new subscription, and returns the token of the resulting
-    /// [`Output::History`](crate::Output::History). The result holds the messages up to the start of the
-    /// fetch. Later messages are delivered live, possibly before the result.
+    /// Fetches a channel's history for a new subscription, and returns a token that identifies the resulting
+    /// [`Output::History`](crate::Output::History). That output holds the messages up to the start of the
+    /// fetch. Later messages are delivered live, possibly before the history.
     ///
     /// The fetch starts immediately, or once the first neighbor has sent the baseline. It usually takes a few
-    /// round trips and at most `repair_limit`, plus up to 270 s while data arrives at `min_rate`.
+    /// round trips, and times out after `repair_limit`. While data keeps arriving at `min_rate`, the timeout
+    /// is extended by up to 270 s.
     ///
-    /// Above `bytes_max`, the oldest messages are omitted. Cursor and latest-value requests report them as a
-    /// gap. Each message counts as its size plus 256 bytes.
+    /// If the history exceeds `bytes_max` bytes, the oldest messages are omitted. Each message counts as its
+    /// size plus 256 bytes. A request for the messages after a cursor, or for the latest values, reports the
+    /// omitted messages as a gap.
     pub fn history(&mut self, now: Time, channel: &ChannelName, wanted: History, bytes_max: usize) -> u64 {
         let token = self.history.request(&mut history_env!(self), now, channel, wanted, bytes_max);
         self.dispatch(now);
