@@ -213,8 +213,8 @@ impl LossRecovery {
         }
     }
 
-    /// Reports to the policy component that a neighbor was proven to withhold messages. If the policy then
-    /// calls for a test of all neighbors, sends each of them a digest.
+    /// Reports to the policy component that a neighbor was proven to withhold messages. If this makes the
+    /// node begin to select its neighbors by score, sends each neighbor a digest in order to test it.
     fn report_withholding(&mut self, env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time) {
         if env.policy.note_withheld(env.cx, env.links, env.membership, now) {
             self.send_digests(env, parts, now);

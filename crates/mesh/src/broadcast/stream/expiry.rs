@@ -13,8 +13,8 @@ use crate::time::Time;
 /// Time for which a stream is retained after its last message, once its publisher's epoch has ended.
 /// Retaining the stream lets partitioned nodes catch up (`repair::catch_up`).
 ///
-/// The value is a guess. Up to half this time, the two sides of a partition still reconnect within seconds
-/// after the network recovers.
+/// The value is a guess. The mesh reconnects within seconds after a partition that lasted up to 30 minutes,
+/// and the value is twice that long.
 pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Time for which a stream is retained after its publisher's epoch has ended, if the stream table is more

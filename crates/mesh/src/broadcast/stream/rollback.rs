@@ -39,7 +39,7 @@ impl Inbound {
     }
 
     /// Moves the stream's position back to just before the messages `first..=last`, which the neighbors
-    /// `from` sent. Discards the other neighbors' claims to have messages beyond the new position.
+    /// `from` sent. Discards all earlier claims by neighbors to have messages beyond the new position.
     fn roll_back(&mut self, (first, last): (Sequence, Sequence), from: &[LinkId]) {
         let position = first.previous();
         (self.contiguous, self.gapless_after) = (position, position);
