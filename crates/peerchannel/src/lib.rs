@@ -78,15 +78,15 @@
 //!   [`Mesh::leave_within`] before a short-lived program exits.
 //! * **A slow reader or neighbor does not block the mesh.** Each queue is bounded in bytes. A slow node is
 //!   served later, and a slow subscription loses its oldest items unless it is
-//!   [`lossless`](Subscription::lossless). Only [`publish`](Channel::publish) waits, while members that keep
-//!   up are too far behind: a member that reads 64 KiB/s misses nothing.
+//!   [`lossless`](Subscription::lossless). Only [`publish`](Channel::publish) applies backpressure: it waits
+//!   for a member that is too far behind but still reads at least 64 KiB/s. Such a member misses nothing.
 //! * **Members are authenticated.** Every link is encrypted, and both its ends prove the password, a
 //!   certificate ([`Join::certificate`]), or both. Every message carries its publisher's signature. A wrong
 //!   password is refused, and the handshake allows no offline guessing.
-//! * **NATs need no setup.** With a directory service or one reachable member, nodes behind NATs link by
-//!   hole punching, and through a relay where that fails. [`Mesh::status`] shows each link's [`Path`].
-//! * **Handles own the mesh.** Meshes, channels and subscriptions are handles, and dropping the last one
-//!   ends all tasks of the mesh. [`Mesh::leave`] leaves gracefully, within 2 s.
+//! * **NATs need no setup.** With a directory service or one reachable member, nodes behind NATs link by hole
+//!   punching, and through a relay where that fails. [`Mesh::status`] shows each link's [`Path`].
+//! * **Handles own the mesh.** Meshes, channels and subscriptions are handles, and dropping the last one ends
+//!   all tasks of the mesh. [`Mesh::leave`] leaves gracefully, within 2 s.
 //!
 //! # Architecture
 //! One task per mesh, the *driver*, owns a pure state machine (`peerchannel-mesh`) that manages neighbors and

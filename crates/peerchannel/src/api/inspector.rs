@@ -1,4 +1,4 @@
-//! Reading the diagnostics of one member.
+//! [`Inspector`], the handle that reads the diagnostics of one member.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use crate::driver::{Command, DriverHandle, connect_to_member};
 use crate::net::diagnostics::Session;
 use crate::types::DiagnosticsError;
 
-/// Timeout for a report. It includes the dial, where hole punching can take several seconds.
+/// Timeout for fetching one diagnostics report from a member. It includes connecting to the member, which can
+/// take several seconds with hole punching.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads the [`Diagnostics`] of one member; made by [`Mesh::inspect`](crate::Mesh::inspect).
@@ -39,7 +40,7 @@ impl Inspector {
         Self { driver, member, session: None }
     }
 
-    /// Asks for a report and waits for up to 10 s. Cancel safe.
+    /// Requests a diagnostics report from the member, and waits up to 10 s for it. Cancel safe.
     ///
     /// # Errors
     /// [`DiagnosticsError`]. The inspector stays usable, and the next call connects again.

@@ -95,10 +95,11 @@ impl Join {
         }
     }
 
-    /// Uses the mesh name verbatim, as release 0.1.0 does. Default: the name is
-    /// [normalized](MeshName::normalized), unless a mesh already uses it as written. The node detects such a
-    /// mesh from a ticket, from its stored state, or by querying the resolvers for up to 4 s (14 s with the
-    /// DHT).
+    /// Uses the mesh name verbatim, as release 0.1.0 does.
+    ///
+    /// Default: the name is [normalized](MeshName::normalized), unless an existing mesh already uses the
+    /// unnormalized spelling. The node detects such a mesh from a ticket, from its stored state, or by
+    /// querying the resolvers for up to 4 s (14 s with the DHT).
     pub fn literal_name(mut self) -> Self {
         self.literal_name = true;
         self
@@ -124,8 +125,9 @@ impl Join {
         self
     }
 
-    /// Accepts a password that is easy to guess, for demos and closed networks. It cannot be combined with
-    /// the DHT, which would allow offline guessing. Default: such a password is rejected.
+    /// Accepts a password that is easy to guess, for demos and closed networks. This option cannot be
+    /// combined with the DHT resolver, because the DHT's public records would allow offline guessing.
+    /// Default: such a password is rejected.
     pub fn allow_weak_password(mut self) -> Self {
         self.allow_weak_password = true;
         self
@@ -236,9 +238,11 @@ impl Join {
         self.mark_node_option("state_folder")
     }
 
-    /// Sets an identity that the program stores itself. The node then derives its epochs from the wall clock.
-    /// If it restarts with a clock that was set back, it rejoins with an epoch above the last one that the
-    /// mesh knows. Default: a new identity for each process.
+    /// Sets an identity that the program stores itself. Default: a new identity for each process.
+    ///
+    /// Without an identity file, the node derives its epoch (the number of each join) from the wall clock. If
+    /// the clock is set back before a restart, the new epoch may be too low. The node then rejoins with an
+    /// epoch above the last one that the mesh knows.
     ///
     /// # Examples
     /// ```
@@ -441,9 +445,9 @@ impl Join {
     ///
     /// The node becomes an *archive*: it stores every channel (up to 10 GiB), fetches the messages it has
     /// missed, and serves [history](crate::Subscription::history) to all members. It also gets an *outbox*:
-    /// while the node has no neighbor, `publish` syncs each message to disk before it returns. This run of
-    /// the program or a later one sends the message once. A node with [`Role::Transient`] has only the
-    /// outbox.
+    /// while the node has no neighbor, `publish` syncs each message to disk before it returns. The node sends
+    /// the message once it has a neighbor, in this run of the program or a later one, and does not duplicate
+    /// it. A node with [`Role::Transient`] has only the outbox.
     ///
     /// # Examples
     /// ```
@@ -559,7 +563,8 @@ impl IntoFuture for Join {
     type Output = Result<Mesh, JoinError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Joins the mesh. Stretching a password takes about 0.2 s. Dropping the future cancels the join.
+    /// Joins the mesh. Deriving a key from the password takes about 0.2 s. Dropping the future cancels the
+    /// join.
     ///
     /// # Errors
     /// [`JoinError`]; a failed join leaves no state behind.

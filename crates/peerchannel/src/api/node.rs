@@ -15,8 +15,8 @@ use crate::net::{LocalNode, NodeSetup};
 use crate::platform::{WallClock, blocking};
 use crate::types::StartError;
 
-/// Timeout for notifying peers on close: a few round trips. A process must exit within 2 s of a shutdown
-/// request, so closing cannot wait for unanswered dials.
+/// Timeout for notifying peers when the node closes. It allows for a few round trips. It is short because a
+/// process must exit within 2 s of a shutdown request, and so cannot wait for unanswered dials.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A builder for a [`Node`]: set options, then call [`start`](Self::start).
@@ -60,7 +60,7 @@ impl NodeOptions {
     /// network. `listen` is then ignored. The socket's own address is advertised unless
     /// [`advertise`](Self::advertise) gives one. Default: a UDP socket.
     ///
-    /// Such a node uses no relays.
+    /// A node with a custom socket uses no relays.
     ///
     /// The whole node follows tokio's clock, so under `tokio::time::pause` a mesh runs in virtual time. Only
     /// epochs, publish times and storage times use the [wall clock](Self::wall_clock).
@@ -69,9 +69,9 @@ impl NodeOptions {
         self
     }
 
-    /// Sets a custom wall clock, to test clock skew and steps. It provides the timestamps of epochs,
-    /// messages, stored data and cursors, but certificates and tickets are not checked against it. Default:
-    /// the system clock.
+    /// Sets a custom wall clock, for testing clock skew and clock jumps. The clock provides the timestamps of
+    /// epochs, messages, stored data and cursors, but certificates and tickets are not checked against it.
+    /// Default: the system clock.
     pub fn wall_clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
         self.clock = WallClock::custom(now);
         self
@@ -99,17 +99,21 @@ impl NodeOptions {
         self
     }
 
-    /// Sets an identity that the program stores itself. The node then derives its epochs from the wall clock.
-    /// If it restarts with a clock that was set back, it rejoins with an epoch above the last one that the
-    /// mesh knows. Default: a new identity for each process.
+    /// Sets an identity that the program stores itself. Default: a new identity for each process.
+    ///
+    /// Without an identity file, the node derives its epoch (the number of each join) from the wall clock. If
+    /// the clock is set back before a restart, the new epoch may be too low. The node then rejoins with an
+    /// epoch above the last one that the mesh knows.
     pub fn identity_key(mut self, identity: Identity) -> Self {
         self.identity = IdentityChoice::Key(identity);
         self
     }
 
-    /// Sets the optional protocol features that this node offers; default: all that this release supports. A
-    /// node that offers fewer behaves like an earlier release, and [`Features::NONE`] like the first. Use it
-    /// for a two-step rolling upgrade or rollback, and to test one. Unknown bits are not offered.
+    /// Sets the optional protocol features that this node offers; default: all that this release supports.
+    ///
+    /// A node that offers fewer features behaves like an earlier release, and with [`Features::NONE`] like
+    /// the first release. Use this to perform or test a rolling upgrade or rollback in two steps, changing
+    /// the software and the features separately. Unknown feature bits are not offered.
     pub fn offer(mut self, features: Features) -> Self {
         self.withheld = !features;
         self
@@ -121,9 +125,9 @@ impl NodeOptions {
         self
     }
 
-    /// Sets whether this node acts as a relay if it is reachable. A relay introduces members behind NATs, and
-    /// forwards their encrypted packets where hole punching fails: for up to 256 members at 20 Mbit/s each.
-    /// Default: yes.
+    /// Sets whether this node acts as a relay when other nodes can dial it. A relay helps members behind NATs
+    /// with hole punching, and forwards their encrypted packets if that fails. This node relays for up to 256
+    /// members, at 20 Mbit/s each. Default: yes.
     pub fn relay_for_others(mut self, relays: bool) -> Self {
         self.refuses_to_relay = !relays;
         self

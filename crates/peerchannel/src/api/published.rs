@@ -18,10 +18,10 @@ use crate::types::{CommitError, DeliveryError, Left, Reached, StoredError};
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Published {
-    /// This node's epoch.
+    /// This node's epoch when it published the message.
     pub epoch: Epoch,
-    /// The message's number in the channel; zero if the propagation filter kept it on this
-    /// node, or if it waits in the [outbox](crate::Join::store) and has no number yet.
+    /// The message's sequence number in the channel. It is zero if the propagation filter kept the message on
+    /// this node, or if the message waits in the [outbox](crate::Join::store) and has no number yet.
     pub sequence: Sequence,
     accepted: Accepted,
     // Set only for a keyed message.
@@ -51,13 +51,15 @@ impl Published {
         }
     }
 
-    /// Waits until the message is *committed*: a custodian, which is another long-running member
-    /// ([`Join::role`](crate::Join::role)), has it, so this node may exit. Without a custodian this waits
-    /// indefinitely; add a timeout if needed. Returns at once for a message that the propagation filter kept
-    /// on this node. Cancel safe.
+    /// Waits until the message is *committed*, which means that a custodian has it. A custodian is another
+    /// member that expects to keep running ([`Join::role`](crate::Join::role)), so this node may then exit.
     ///
-    /// For a [keyed value](crate::Channel::publish_keyed) it also queries the archives and neighbors, and
-    /// republishes the value if a previous one has a later timestamp.
+    /// Without a custodian this waits indefinitely; add a timeout if needed. Returns at once for a message
+    /// that the propagation filter kept on this node. Cancel safe.
+    ///
+    /// For a [keyed value](crate::Channel::publish_keyed) this method also asks the archives and neighbors
+    /// for the key's previous value. If that value has a later timestamp, it would win, so this node
+    /// republishes the new value.
     ///
     /// # Errors
     /// [`CommitError::Left`] if this node left the mesh first.
@@ -84,8 +86,8 @@ impl Published {
 
     /// Waits up to 10 s until every member has the message, and returns how many do.
     ///
-    /// This queries the members, at a cost of about 90 bytes each. Members receive messages in order, so for
-    /// a series it is enough to call this on the last message. See
+    /// This queries the members, at a cost of about 90 bytes per member. Members receive messages in order,
+    /// so for a series it is enough to call this on the last message. See
     /// [`delivered_within`](Self::delivered_within). Cancel safe.
     ///
     /// # Errors
@@ -126,8 +128,9 @@ impl Published {
     /// if it archives the channel itself. With too few archives this waits indefinitely; see
     /// [`stored_within`](Self::stored_within). Cancel safe.
     ///
-    /// A [keyed value](crate::Channel::publish_keyed) is confirmed once it also supersedes the value that
-    /// these archives had when it was published. It is republished if that requires a later timestamp.
+    /// A [keyed value](crate::Channel::publish_keyed) must also supersede the previous value of its key in
+    /// these archives. If the previous value has a later timestamp, this node republishes the new value with
+    /// a still later one.
     ///
     /// For throughput, publish many messages and await their receipts afterwards: they share syncs.
     ///
@@ -183,8 +186,9 @@ impl Published {
         durable.receipts().stored(durable.host(), &checked?, copies, rest()).await
     }
 
-    /// Compares the timestamp of a keyed write with the values at `archives` archives. Returns the message
-    /// that supersedes those values: either the original or a republished copy.
+    /// Ensures that a keyed write supersedes the key's previous values. `archives` is the number of archives
+    /// to compare timestamps with. Returns the original message, or a republished copy if a later timestamp
+    /// was needed.
     async fn checked(&self, write: &KeyedWrite, archives: usize) -> Result<Accepted, Left> {
         match write.checked(archives) {
             Some(message) => Ok(message),
@@ -211,11 +215,12 @@ impl fmt::Debug for Published {
     }
 }
 
-/// A message sent outside the reliable sequence. Its delivery is not tracked.
+/// The identity of a best-effort (hop-limited or volatile) message that this node has sent. Its delivery is
+/// not tracked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sent {
-    /// This node's epoch.
+    /// This node's epoch when it sent the message.
     pub epoch: Epoch,
     /// The message's number in the channel and lane.
     pub sequence: Sequence,

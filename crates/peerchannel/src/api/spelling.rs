@@ -1,4 +1,4 @@
-//! Chooses between a mesh name as it was written and its [normalized](crate::MeshName::normalized) form.
+//! The choice between a mesh name as it was written and its [normalized](crate::MeshName::normalized) form.
 //!
 //! Release 0.1.0 derives the mesh id from the name as written, so the two forms name different meshes.
 //! Signatures cover the mesh id, so no node can bridge those meshes. A node therefore keeps the written name
@@ -24,11 +24,12 @@ use crate::types::{JoinError, StoreOptions};
 /// resolver, or for a DNS answer and a dial (a guess).
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Timeout for a lookup that includes the DHT, which may take 10 s.
+/// Timeout for looking for members that use the mesh name as written, if the DHT is among the resolvers. A
+/// DHT lookup alone may take 10 s.
 const DHT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(14);
 
-/// Sets the plan's mesh name to its written or normalized form. Returns at once if the two are equal or a
-/// ticket names the mesh.
+/// Decides whether to join under the mesh name as written or under its normalized form, and stores that name
+/// in `plan`. Returns at once if the two forms are equal or a ticket names the mesh.
 pub(super) async fn choose(node: &LocalNode, plan: &mut Plan) -> Result<(), JoinError> {
     if let Some(of_ticket) = plan.resolvers.iter().find_map(CheckedChoice::mesh_name) {
         plan.mesh = of_ticket.clone();
@@ -77,8 +78,8 @@ fn lookup_of(plan: &Plan) -> Plan {
 
 /// Dials the nodes that the resolvers return, and returns whether one of them proves the mesh's credential.
 ///
-/// This node opens no link to the member that it finds. Over a link, it would acknowledge messages that no
-/// subscriber reads.
+/// This node opens no link to the member that it finds. With a link, this node would acknowledge messages
+/// that no subscriber reads.
 async fn has_member(node: &LocalNode, mut lookup: Plan) -> Result<bool, JoinError> {
     if lookup.resolvers.iter().all(|choice| matches!(choice, CheckedChoice::Uri(ResolverUri::None))) {
         return Ok(false);

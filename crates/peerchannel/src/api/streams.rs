@@ -10,7 +10,8 @@ use tokio::sync::mpsc;
 use crate::driver::DriverHandle;
 use crate::net::MemberStream;
 
-/// Streams that others open to this node. Counts as a handle of the mesh.
+/// A listener that yields the byte streams that other members open to this node. Like every handle, it keeps
+/// the mesh joined.
 #[must_use = "streams are refused once it is dropped"]
 pub struct Streams {
     opened: mpsc::Receiver<MemberStream>,

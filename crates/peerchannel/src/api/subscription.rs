@@ -1,4 +1,4 @@
-//! Subscriptions: the application's end of a bounded queue.
+//! Subscription handles, through which the application reads messages and events from a bounded queue.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -21,8 +21,8 @@ use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
 /// gets their count (`Lagged`), unless the subscription is [`lossless`](Subscription::lossless). A
 /// subscription counts as a handle of the mesh, and so keeps the node in it.
 ///
-/// Where a channel has an [archive](crate::Join::store), messages that live delivery has missed are read from
-/// there, in order.
+/// If a channel has an [archive](crate::Join::store), the subscription fetches from that archive any messages
+/// that it did not receive live, and yields them in order.
 #[must_use = "a subscription that is dropped receives nothing"]
 pub struct Subscribed<T> {
     receiver: QueueReceiver<T>,
@@ -140,7 +140,8 @@ impl<T> Subscribed<T> {
         }
     }
 
-    /// Polls for the next replayed item; `None` once reading has switched to the live queue.
+    /// Polls for the next item of the subscription's history. Returns `None` once the history is finished and
+    /// the subscription reads live messages.
     fn poll_prelude(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Option<T>> {
         while let Some(progress) = &mut self.progress
             && let Some(prelude) = &mut progress.prelude
@@ -203,8 +204,8 @@ impl Subscribed<Incoming> {
     /// Applies backpressure instead of dropping messages when the reader is slow.
     ///
     /// Messages that do not fit into the queue stay in this node's retention, and the subscription reads them
-    /// from there in order. Publishers wait for the reader as they do for a slow member: while it reads
-    /// `min_rate` (64 KiB/s), and for `slow_after` (10 s) if it stalls. After that the publishers continue,
+    /// from there in order. Publishers wait for the reader as long as it reads at least `min_rate` (64
+    /// KiB/s). If the reader stalls, they wait for `slow_after` (10 s). After that the publishers continue,
     /// and unread messages that are evicted from retention are reported as a [`Gap`](crate::Gap).
     ///
     /// Retention holds no best-effort messages: the subscription buffers 4 MiB of them, and reports the rest
@@ -234,7 +235,8 @@ impl Subscribed<Incoming> {
     /// Closes the subscription to new messages. It yields those that have already arrived, then ends.
     ///
     /// Drain a lossless subscription this way before leaving the mesh, because leaving discards the retained
-    /// messages. A stream that is waiting for an archive ends with [`Incoming::Incomplete`] instead.
+    /// messages. If the subscription is still waiting for an archive to supply a publisher's missing
+    /// messages, it yields [`Incoming::Incomplete`] in their place.
     ///
     /// # Examples
     /// ```
@@ -252,35 +254,37 @@ impl Subscribed<Incoming> {
         }
     }
 
-    /// Starts a subscription to a channel or a pattern in the past: with the last messages, with those of a
-    /// period, or after those that an earlier subscription read, even in a previous run of the program.
+    /// Makes a subscription to a channel or a pattern start with past messages. It can start with the most
+    /// recent messages, with the messages of a period, or where an earlier subscription stopped, even in a
+    /// previous run of the program.
     ///
-    /// History is streamed at the reader's pace from the [archives](crate::Join::store) and the neighbors,
-    /// however long it is. Each stream is in order, and streams are merged by publish time where one source
-    /// has them all. Latest values come in the order of channel and key.
+    /// History is streamed at the reader's pace from the [archives](crate::Join::store) and the neighbors, so
+    /// its length is not limited. Each publisher's messages are in order. Messages of different publishers
+    /// are merged by publish time if one source has them all. Latest values come in the order of channel and
+    /// key.
     ///
     /// Without an archive, history is what this node and its neighbors still retain: the newest 64 MiB of the
-    /// mesh. If such a mesh has members of release 0.1.0, history is not streamed. A subscription then starts
-    /// with at most half of [`subscription_bytes`](crate::Config::subscription_bytes), each message counting
-    /// 256 bytes extra (fewer than 32,768 messages by default).
+    /// mesh. If such a mesh has members of release 0.1.0, history is not streamed. The history is then
+    /// limited to half of [`subscription_bytes`](crate::Config::subscription_bytes). Each message counts 256
+    /// bytes extra, so the default allows fewer than 32,768 messages.
     ///
     /// History messages are marked ([`Message::history`](crate::Message::history)). They include this node's
-    /// own, unless the subscription resumes from a cursor with echo off. They come first, in order of publish
-    /// time but never against a publisher's own order, followed by live messages without a gap or duplicate.
-    /// That usually takes a few round trips, up to 30 s with slow neighbors, or 5 min while a long history
-    /// keeps arriving. Nothing is yielded until this node has a neighbor. If the request is not answered, or
-    /// the subscription ends first, it yields [`Incoming::Incomplete`]. History and live messages share the
-    /// subscription's queue: beyond its bytes or its
-    /// [`subscription_items`](crate::Config::subscription_items) the oldest are dropped as `Lagged`, unless
-    /// the subscription is [`lossless`](Self::lossless).
+    /// own, unless the subscription resumes from a cursor with echo off. History messages come first, in
+    /// order of publish time but never against a publisher's own order. Live messages follow without a gap or
+    /// duplicate.  Fetching the history usually takes a few round trips. It can take up to 30 s with slow
+    /// neighbors, or 5 min while a long history keeps arriving. Nothing is yielded until this node has a
+    /// neighbor. If no node answers the request for history, or the subscription ends first, the subscription
+    /// yields [`Incoming::Incomplete`]. History and live messages share the subscription's queue. If the
+    /// queue exceeds its byte limit or [`subscription_items`](crate::Config::subscription_items), the oldest
+    /// items are dropped and reported as `Lagged`, unless the subscription is [`lossless`](Self::lossless).
     ///
     /// With [`History::Latest`] it begins with the latest value of each key
     /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages. If history
     /// is not streamed, only the 8,192 most recently changed keys are included. It never yields a superseded
     /// value afterwards.
     ///
-    /// Messages before the first one are not a gap. After a cursor, each message that is no longer available
-    /// is reported by [`Incoming::Gap`].
+    /// Messages that precede the start of the history are not reported as a gap. When resuming from a cursor,
+    /// each later message that is no longer available is reported by [`Incoming::Gap`].
     ///
     /// Messages already queued in the subscription are dropped, since they are part of the history. Dropping
     /// the future drops the subscription.
@@ -420,9 +424,10 @@ impl Subscribed<Incoming> {
     /// For exactly-once processing, store the cursor in the same transaction as the effects of the messages.
     /// Storing it afterwards gives at-least-once processing.
     ///
-    /// `None` for a subscription that did not start with [`history`](Self::history), or is still waiting for
-    /// it; `History::Last(0)` starts with no messages and has a cursor. With [`History::Latest`] there is
-    /// none until the last value was read, so a program that stops earlier starts again with all of them.
+    /// Returns `None` if the subscription did not start with [`history`](Self::history), or is still waiting
+    /// for its history. To get a cursor without any past messages, use `History::Last(0)`. With
+    /// [`History::Latest`] there is no cursor until all the initial values have been read. A program that
+    /// stops earlier therefore reads all values again.
     ///
     /// # Examples
     /// ```

@@ -17,17 +17,19 @@ use crate::net::{MeshEntry, NodeState, Proof, prove};
 use crate::platform::wall_ms;
 use crate::types::MeshEvent;
 
-/// Delay before this node closes the connection of a rejected peer, so that the peer first receives the
-/// reason on its links. It equals the timeout for sending a link's last frame.
+/// Delay before this node closes the connection of a rejected peer. The delay lets the peer first receive the
+/// reason for the rejection on its links. It equals the timeout for sending a link's last frame.
 const DISCONNECT_DELAY: Duration = Duration::from_secs(2);
 
-/// Maximum number of times that this node asks a busy neighbor to prove the new password.
+/// Maximum number of times that this node asks a busy neighbor to prove the new password after a password
+/// change.
 const PROOF_ATTEMPTS_MAX: u32 = 5;
 
-/// Delay before this node asks a neighbor again to prove the new password.
+/// Delay before this node again asks a busy neighbor to prove the new password after a password change.
 const PROOF_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Upper bound on the overlap of two passwords, so that its end can be represented as an `Instant`.
+/// Maximum period after a password change in which the old password is still accepted. The limit ensures that
+/// the end of the period can be represented as an `Instant`.
 const OVERLAP_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The phase of a password change.
@@ -38,7 +40,7 @@ const OVERLAP_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PasswordChange {
     Idle,
-    /// Both passwords are accepted until this time.
+    /// The old and the new password are both accepted until this time.
     Overlapping(Instant),
     /// The previous password is no longer accepted, but an admission that used it may still be in progress.
     /// Until this time, the peer of each new link must prove the new password.
@@ -46,8 +48,9 @@ pub(super) enum PasswordChange {
 }
 
 impl PasswordChange {
-    /// Switches to `password`, and also accepts the previous one for `overlap`. Repeating the current password
-    /// can only shorten the overlap.
+    /// Switches to `password`, and still accepts the previous password for the duration `overlap`. If
+    /// `password` is already the current one, the call can only shorten the period in which the previous one
+    /// is accepted.
     pub(super) fn change(
         &mut self,
         cx: &Context,
@@ -67,7 +70,8 @@ impl PasswordChange {
         cx.registry.event(MeshEvent::PasswordChanged { overlap });
     }
 
-    /// Enters the next phase if it is due. When the overlap ends, every neighbor must prove the new password.
+    /// Advances the password change to its next phase, if that is due. When the old password stops being
+    /// accepted, asks every neighbor to prove the new one.
     pub(super) fn poll(&mut self, cx: &Context, links: &Links, tasks: &mut Tasks) {
         if !self.advance() {
             return;
@@ -89,7 +93,7 @@ impl PasswordChange {
         }
     }
 
-    /// Returns when the current phase ends.
+    /// Returns when the current phase of the password change ends, or `None` if no change is in progress.
     pub(super) const fn due(&self) -> Option<Instant> {
         match self {
             Self::Idle => None,
@@ -101,8 +105,8 @@ impl PasswordChange {
         *self = Self::Overlapping(Instant::now() + overlap.min(OVERLAP_MAX));
     }
 
-    /// Shortens a running overlap so that it ends `overlap` from now. Returns `false` if no overlap is
-    /// running or it would not end sooner.
+    /// Shortens the period after a password change in which the old password is still accepted, so that it
+    /// ends `overlap` from now. Returns `false` if no such period is running, or if it would not end sooner.
     fn shorten_overlap(&mut self, overlap: Duration) -> bool {
         let Self::Overlapping(end) = self else { return false };
         let Some(sooner) = Instant::now().checked_add(overlap).filter(|sooner| *sooner < *end) else {
@@ -112,7 +116,8 @@ impl PasswordChange {
         true
     }
 
-    /// Enters the next phase if it is due. Returns whether that ended the overlap.
+    /// Advances the password change to its next phase, if that is due. Returns `true` if the old password has
+    /// just stopped being accepted.
     fn advance(&mut self) -> bool {
         if self.due().is_none_or(|due| due > Instant::now()) {
             return false;
@@ -123,7 +128,8 @@ impl PasswordChange {
     }
 }
 
-/// Bans a node for `lasts`, in the core and in admission, and disconnects it.
+/// Bans a node for the duration `lasts`, and disconnects it. Both the core and the admission handshake
+/// enforce the ban.
 pub(super) fn ban(cx: &Context, node: NodeId, lasts: Duration) -> Result<(), BanError> {
     cx.core.with(|core, now| core.ban(now, node, lasts))?;
     let now = cx.node.state().now();
@@ -150,8 +156,8 @@ pub(super) fn revoke_ticket(cx: &Context, revocation: &Revocation) {
     }
 }
 
-/// Penalizes a neighbor for a protocol violation: its next admission is treated as that of an unknown peer,
-/// and its network is rate limited.
+/// Penalizes a neighbor for a protocol violation. The neighbor's next admission is treated as that of an
+/// unknown peer, and admissions from its subnet are rate limited.
 pub(super) fn penalize(cx: &Context, node: NodeId) {
     let state = cx.node.state();
     if let Some((connection, _)) = state.pool.get(node) {
@@ -166,8 +172,8 @@ pub(super) fn password_outdated(node: NodeId) -> Input {
     Input::PasswordOutdated { node }
 }
 
-/// Ends the relay session and byte streams of a rejected peer; the core closes its links. The connection stays
-/// open if this node is in other meshes, which may use it.
+/// Ends the relay session and byte streams of a rejected peer; the core closes the peer's links. The QUIC
+/// connection stays open if this node is in other meshes, because they may share it.
 pub(super) fn disconnect(cx: &Context, node: NodeId) {
     cx.entry.relays.own.disconnect(|client| client == node);
     let state = cx.node.state().clone();

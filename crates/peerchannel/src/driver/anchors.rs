@@ -1,4 +1,4 @@
-//! Persists a mesh's anchors (this node's longest-lived neighbors), which the node dials after a restart.
+//! Persistence of a mesh's anchors: this node's longest-lived neighbors, which it dials after a restart.
 
 use std::time::Duration;
 
@@ -8,10 +8,12 @@ use tokio::time::Instant;
 use super::context::Context;
 use super::tasks::{Done, Purpose, Tasks};
 
-/// Delay before the first write: long enough to find neighbors, and short in case the node crashes early.
+/// Delay between joining and the first write of the anchors to disk. It is long enough to find neighbors, but
+/// short in case the node crashes early.
 const FIRST_DELAY: Duration = Duration::from_secs(30);
 
-/// Interval between later writes. Anchors are the oldest links and rarely change.
+/// Interval between writes of the anchors to disk, after the first write. Anchors are the oldest links and
+/// rarely change.
 const INTERVAL: Duration = Duration::from_secs(600);
 
 /// The anchors that were last written to disk, and the time of the next check for changes.
@@ -25,7 +27,7 @@ impl Anchors {
         Self { due: Instant::now() + FIRST_DELAY, stored }
     }
 
-    /// Calls [`store`](Self::store) if the interval has elapsed.
+    /// Calls [`store`](Self::store) if the next periodic write of the anchors is due.
     pub(super) fn store_if_due(&mut self, cx: &Context, tasks: &mut Tasks) {
         if self.due <= Instant::now() {
             self.due = Instant::now() + INTERVAL;
@@ -55,7 +57,8 @@ impl Anchors {
         self.due
     }
 
-    /// Returns `current` if it needs to be written. A node without neighbors retains its previous anchors.
+    /// Returns the `current` anchors if they differ from the stored ones and so need to be written. An empty
+    /// list is never written, so that a node without neighbors retains its previous anchors.
     fn update(&mut self, current: Vec<Candidate>) -> Option<Vec<Candidate>> {
         if current.is_empty() || current == self.stored {
             return None;

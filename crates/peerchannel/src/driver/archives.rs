@@ -1,5 +1,4 @@
-//! Finds the other archives in the member table, and determines which of them may store a given channel. No
-//! I/O.
+//! Lookup of the other archives in the member table, and of the channels that each may store. No I/O.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -7,16 +6,17 @@ use std::num::NonZeroU64;
 use peerchannel_mesh::Node;
 use peerchannel_wire::{Channels, Epoch, MemberRecord, MemberStatus, NodeId};
 
-/// Maximum number of archives that this node reads from regardless of the channels that they advertise. An
-/// archive may still hold messages of channels that it stored in the past.
+/// Threshold up to which this node reads from all archives, regardless of the channels that they advertise.
+/// Reading from all is useful because an archive may still hold messages of channels that it stored in the
+/// past.
 pub(super) const FEW_ARCHIVES: usize = 16;
 
 /// A snapshot of the archives that are alive, or were until recently.
 #[derive(Debug, Default)]
 pub(super) struct Archives {
     live: Vec<Archive>,
-    /// Archives that have failed, left or suspended. An archive is omitted if its store is back under another
-    /// node id.
+    /// Archives that have failed, left or suspended. An archive is omitted if its store has since reappeared
+    /// under another node id.
     absent: Vec<Archive>,
 }
 

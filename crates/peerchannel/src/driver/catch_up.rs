@@ -1,4 +1,5 @@
-//! Refills lossless subscriptions from retention, and reports to the core how far behind they are.
+//! Catch-up for lossless subscriptions that lag: they are refilled from retention, and their positions are
+//! reported to the core.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! Loads this node's certificate and the trusted authorities from files, and reloads them when they change.
+//! Loading and reloading of the files that hold this node's certificate and the trusted authorities.
 
 use std::collections::BTreeSet;
 use std::fs::Metadata;
@@ -19,15 +19,15 @@ use crate::dispatch::Registry;
 use crate::platform::blocking;
 use crate::types::{CertificateFileError, MeshEvent, log_target};
 
-/// Interval between checks of the files. A revocation should take effect within seconds, and a check is
-/// cheap.
+/// Interval at which the certificate files are checked for changes. A revocation should take effect within
+/// seconds, and a check is cheap.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The files of a member of a mesh that requires certificates: see
-/// [`Join::certificate`](crate::Join::certificate).
+/// The paths of the certificate, key, CA and CRL files that a node needs to join a mesh with certificates;
+/// see [`Join::certificate`](crate::Join::certificate).
 ///
-/// They are checked every 2 s while the mesh is joined. Changes take effect at once: a renewed certificate is
-/// presented to peers, and members whose certificate was revoked are expelled.
+/// The files are checked for changes every 2 s while the mesh is joined. Changes take effect at once: a
+/// renewed certificate is presented to peers, and members whose certificate was revoked are expelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFiles {
     authorities: PathBuf,
@@ -38,7 +38,7 @@ pub struct CertificateFiles {
     history: Vec<PathBuf>,
 }
 
-/// The contents of the files, as loaded for a join.
+/// The contents of the certificate files, as loaded when joining a mesh.
 pub(crate) struct Loaded {
     pub(crate) holder: CertificateHolder,
     pub(crate) history: HistoryTrust,
@@ -48,7 +48,8 @@ pub(crate) struct Loaded {
     store: TrustStore,
 }
 
-/// The content of the files. Each file is parsed on its own, so that one bad file delays no revocation.
+/// The parsed contents of the certificate files. Each file is parsed separately, so that one bad file does
+/// not delay a revocation in another.
 struct Contents {
     authorities: Authorities,
     /// The problems with the CA and CRL files.
@@ -59,9 +60,9 @@ struct Contents {
 }
 
 impl CertificateFiles {
-    /// Creates the set from three paths. The first file holds the certificates of one or more authorities of
-    /// the mesh. The second holds this member's certificate and any of its issuers, in any order. The third
-    /// holds the private key.
+    /// Creates a set of certificate files from three paths. The first file holds the certificates of one or
+    /// more authorities of the mesh. The second holds this member's certificate and any of its issuers, in
+    /// any order. The third holds the private key.
     ///
     /// The files are in PEM, DER or, with the `key-formats` feature, PKCS#12. If one file holds both
     /// certificate and key, name it twice.
@@ -100,16 +101,17 @@ impl CertificateFiles {
         self
     }
 
-    /// Keeps the stored messages of former members readable, without admitting them. The file holds either a
-    /// replaced CA, or the revoked certificate of a member whose key is not compromised. The node reads the
-    /// file once, when joining. May be given repeatedly. Default: none.
+    /// Keeps the stored messages of former members readable, without admitting those members again. The file
+    /// holds either a replaced CA, or the revoked certificate of a member whose key is not compromised. The
+    /// node reads the file once, when joining. May be given repeatedly. Default: none.
     #[must_use]
     pub fn trust_history(mut self, path: impl Into<PathBuf>) -> Self {
         self.history.push(path.into());
         self
     }
 
-    /// Parses one file with certificates, CRLs or a key as joining does, without validating them. Blocks.
+    /// Parses one file that holds certificates, CRLs or a key, without validating them. It accepts the same
+    /// formats as a join. Blocks on file I/O.
     ///
     /// # Errors
     /// [`CertificateFileError`] if the file is unreadable, or any part of it is damaged.
@@ -130,7 +132,7 @@ impl CertificateFiles {
         read_chain(certificate, key, key_password_file.map(bytes_of).transpose()?.as_ref())
     }
 
-    /// Reads all files for a join. Any problem is an error.
+    /// Reads all certificate files when joining a mesh. Fails if any file has a problem.
     pub(crate) async fn load(&self) -> Result<Loaded, CertificateFileError> {
         let files = self.clone();
         blocking(move || {
@@ -150,7 +152,8 @@ impl CertificateFiles {
         .map_err(|error| CertificateFileError::Unreadable { path: self.certificate.clone(), error })?
     }
 
-    /// Reads the certificate, the key and the CRLs into a store that has the CAs. Blocks.
+    /// Reads this node's certificate, its key and the CRLs into `store`, which must already hold the CAs.
+    /// Blocks on file I/O.
     fn contents(
         &self,
         store: &mut TrustStore,
@@ -320,7 +323,7 @@ impl Reloader {
         &self.certification
     }
 
-    /// Reloads the files whenever they change. Never completes.
+    /// Reloads the certificate files whenever they change. Never completes.
     pub(crate) async fn watch(self: Arc<Self>) {
         // Unreadable files are retried, because a read error can clear without a change to the file.
         let mut unread: Vec<PathBuf> = Vec::new();
@@ -347,12 +350,12 @@ impl Reloader {
         }
     }
 
-    /// Reads the files now and applies what is usable. Returns the first problem.
+    /// Reloads the certificate files now, and applies those that are usable. Returns the first error.
     pub(crate) async fn reload(self: &Arc<Self>) -> Result<(), CertificateFileError> {
         self.reload_all().await.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Reloads the files, and returns the first problem of each.
+    /// Reloads the certificate files, and returns the first error in each file.
     async fn reload_all(self: &Arc<Self>) -> Vec<CertificateFileError> {
         let (reloader, path) = (self.clone(), self.files.certificate.clone());
         let errors = blocking(move || reloader.reload_blocking()).await;
@@ -386,7 +389,8 @@ impl Reloader {
         self.stamps.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Presents a renewed certificate from now on.
+    /// Switches to a renewed certificate, which this node presents to peers from now on. Fails if the
+    /// certificate has a different name.
     fn present(&self, holder: CertificateHolder) -> Result<(), CertificateFileError> {
         let path = || self.files.certificate.clone();
         let (Delegate { mesh, node, epoch, name }, presented) =

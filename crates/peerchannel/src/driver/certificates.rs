@@ -1,4 +1,4 @@
-//! Validates members' certificates on arrival, and again when one expires or the certificate files change.
+//! Validation of members' certificates: on arrival, at expiry, and whenever the certificate files change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,19 +16,20 @@ use super::context::Context;
 use crate::platform::unix_time;
 use crate::types::{CertificateRefusal, MeshEvent};
 
-/// Maximum number of members revalidated per wakeup. That adds about 5 ms to the wakeup's other work (a
-/// guess).
+/// Maximum number of member certificates that the driver revalidates per wakeup. The limit corresponds to
+/// about 5 ms of extra work (a guess).
 const RECHECKS_PER_WAKE: usize = 32;
 
-/// Maximum interval between expiry checks. It bounds how late an expiry is noticed if the wall clock was set.
+/// Maximum interval between checks for expired certificates. It bounds how late an expiry is noticed after a
+/// jump of the wall clock.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// Delay before rechecking a certificate that is still accepted at its expiry time. Certificate times have a
 /// resolution of one second.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// Slack in the size limit of the expiry table, as a number of entries. It absorbs member churn, so that the
-/// table is rarely rebuilt (a guess).
+/// Number of extra entries allowed in the table of certificate expiry times before it is rebuilt. The slack
+/// absorbs member churn, so that rebuilds are rare (a guess).
 const EXPIRIES_SPARE: usize = 1024;
 
 /// The time at which this node stops accepting each member's certificate, as a duration since the Unix epoch.
@@ -73,7 +74,7 @@ pub(super) struct Certificates {
     /// Member records that await revalidation. The queue holds at most the member table, plus the records
     /// that expired in the meantime.
     rechecks: VecDeque<MemberRecord>,
-    /// Number of records that may still be revalidated in this wakeup.
+    /// Number of member records whose certificates may still be revalidated in the driver's current wakeup.
     budget: usize,
     /// The certificate in this node's member record.
     own: Arc<MemberCertificate>,
@@ -109,8 +110,8 @@ impl Certificates {
         if fault.is_plain() { Input::Verified { job, valid: false } } else { Input::Unwelcome { job } }
     }
 
-    /// Applies reloaded files: passes a renewed certificate of this node to the core, and queues all members
-    /// for revalidation.
+    /// Applies reloaded certificate files. Passes this node's certificate to the core if it was renewed, and
+    /// queues all members for revalidation.
     pub(super) fn apply_reload(&mut self, cx: &Context) {
         let own = self.reloader.certification().own();
         if !Arc::ptr_eq(&own, &self.own) {
@@ -120,8 +121,8 @@ impl Certificates {
         self.queue_all(cx);
     }
 
-    /// Queues the members whose certificates have expired, and renews the budget of
-    /// [`next_expelled`](Self::next_expelled). Called once per wakeup.
+    /// Queues the members whose certificates have expired, and resets the number of revalidations that
+    /// [`next_expelled`](Self::next_expelled) may perform. The driver calls this once per wakeup.
     pub(super) fn start_rechecks(&mut self, cx: &Context) {
         self.budget = RECHECKS_PER_WAKE;
         if self.expiries.len() > self.expiries_max {
@@ -134,8 +135,8 @@ impl Certificates {
         }
     }
 
-    /// Revalidates queued members within the budget. Reports and returns the first whose certificate has
-    /// expired or was revoked.
+    /// Revalidates the certificates of queued members, up to the limit per wakeup. Returns the first member
+    /// whose certificate is no longer accepted, and reports its expulsion to the application.
     pub(super) fn next_expelled(&mut self, cx: &Context) -> Option<NodeId> {
         loop {
             self.budget = self.budget.checked_sub(1)?;
@@ -202,7 +203,8 @@ impl Certificates {
         self.rechecks.make_contiguous().sort_by_key(|record| !neighbors.contains(&record.facts().node));
     }
 
-    /// Checks a record against the authorities and the admission rule, and schedules its next check.
+    /// Checks the certificate in a member record against the trusted CAs and the application's admission
+    /// rule. Also schedules a recheck for the time when the certificate expires.
     fn validate(&mut self, cx: &Context, record: &MemberRecord) -> Result<(), CertificateFault> {
         let authorities = self.reloader.certification().authorities();
         let (now, node) = (unix_time(), record.facts().node);

@@ -33,7 +33,7 @@ pub(crate) enum Command {
         largest: usize,
         lossless: bool,
         history: History,
-        /// Whether the cursor belongs to a subscription to latest values.
+        /// Whether the cursor to resume from belongs to a subscription to latest values.
         resumes_latest: bool,
         reply: oneshot::Sender<Started>,
     },
@@ -67,7 +67,8 @@ pub(crate) enum Command {
     Resume,
     /// Sets the metadata that all members see for this node.
     SetMetadata { metadata: Bytes, reply: oneshot::Sender<Result<(), MetadataTooLong>> },
-    /// Leaves the mesh, after which the driver ends. The duration overrides the maximum wait for a custodian.
+    /// Leaves the mesh, after which the driver ends. If a duration is given, it replaces the configured
+    /// timeout for handing messages to a custodian.
     Leave(Option<Duration>),
     /// Lists the members.
     Members(oneshot::Sender<Vec<MemberInfo>>),
@@ -111,10 +112,11 @@ pub(crate) async fn ask<T>(
 
 /// A subscription that waits for its history.
 pub(crate) struct Started {
-    /// The history items to yield before live messages. Used if the history is replayed from other members.
+    /// The history items to yield before live messages. Used only if a replay task streams the history from
+    /// other members.
     pub(crate) prelude: Prelude<Incoming>,
     pub(crate) receiver: QueueReceiver<Incoming>,
-    /// The read position before the first item. It is set by the time that item is available.
+    /// The subscription's read position before its first item. It is set before that item becomes available.
     pub(crate) start: Arc<OnceLock<Reader>>,
 }
 
@@ -124,14 +126,15 @@ pub(crate) struct PublishRequest {
     pub(crate) payload: Bytes,
     pub(crate) lane: PublishLane,
     pub(crate) when_busy: WhenBusy,
-    /// Closed when the caller no longer waits: the message is then not published.
+    /// The channel for the result. If the caller stops waiting, the channel closes and the message is not
+    /// published.
     pub(crate) reply: oneshot::Sender<Result<Accepted, PublishError>>,
 }
 
 /// The delivery mode of a message.
 #[derive(Debug, Clone)]
 pub(crate) enum PublishLane {
-    /// An empty key means that the message has no key.
+    /// Delivery in order and exactly once. An empty `key` means that the message has no key.
     Reliable {
         key: Bytes,
     },
@@ -157,7 +160,8 @@ pub(crate) enum WhenBusy {
 #[derive(Debug, Clone)]
 pub(crate) struct Accepted {
     pub(crate) published: peerchannel_mesh::Published,
-    /// The message's number in its channel, counted across rejoins. Commitments and delivery counts use it.
+    /// The message's number in its channel. Unlike the sequence number, it does not restart when the node
+    /// rejoins. Commit tracking and delivery counts identify the message by this number.
     pub(crate) position: Sequence,
     /// The commit progress of this node's messages in the channel; `None` outside the reliable lane.
     pub(crate) commitment: Option<watch::Receiver<Commitment>>,
@@ -174,7 +178,8 @@ impl Accepted {
         Self { position: published.sequence, published, commitment: None, synced: None, queued: None }
     }
 
-    /// Returns the message as the core accepted it, waiting while it is queued in the outbox. Cancel safe.
+    /// Returns the result of the core accepting this message. If the message is still queued in the outbox,
+    /// waits until the core accepts it. Cancel safe.
     pub(crate) async fn sent(&self) -> Result<Cow<'_, Self>, Left> {
         let Some(mut queued) = self.queued.clone() else { return Ok(Cow::Borrowed(self)) };
         let sent = queued.wait_for(Option::is_some).await.map_err(|_| Left)?.clone();

@@ -15,7 +15,7 @@ use crate::net::{Listeners, LocalNode, MeshEntry, PeerRoute, Reservation};
 pub(super) struct Context {
     pub(super) core: Arc<SharedCore>,
     pub(super) node: LocalNode,
-    /// Prevents the node from joining this mesh a second time.
+    /// A guard that prevents the node from joining this mesh a second time.
     pub(super) reservation: Reservation,
     pub(super) entry: Arc<MeshEntry>,
     pub(super) info: Arc<MeshInfo>,

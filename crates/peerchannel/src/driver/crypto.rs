@@ -1,4 +1,4 @@
-//! Signing and verification jobs that the core requests.
+//! Execution of the signing and verification jobs that the core requests.
 //!
 //! The driver executes the jobs before it waits for more input, so messages that are published in the
 //! meantime share the next signature. It spreads a backlog of verifications over the runtime's workers, and
@@ -65,7 +65,7 @@ impl Claim {
 }
 
 /// Executes up to `count_max` verifications from the front of the queue in parallel, and returns their
-/// results. Leaves the queue unchanged if it has too few verifications for two workers.
+/// results. Does nothing if the queue has too few verifications to be worth splitting between two workers.
 pub(super) async fn verify_backlog(jobs: &mut VecDeque<Job>, count_max: usize) -> Vec<Input> {
     let count = jobs.iter().take(count_max).take_while(|job| matches!(job, Job::Verify { .. })).count();
     let parts = match count / PART_MIN {

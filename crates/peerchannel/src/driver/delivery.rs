@@ -1,4 +1,4 @@
-//! Passes the messages that the core delivers to the application's subscriptions.
+//! Delivery of messages from the core to the application's subscriptions.
 
 use peerchannel_mesh::{Deliveries, Delivery, DeliveryLane};
 
@@ -8,8 +8,8 @@ use super::queues::Queues;
 use crate::dispatch::Messages;
 use crate::types::{Incoming, Message};
 
-/// Delivers `first`, and any messages of the same stream that directly follow it in `queues`. Subscribers are
-/// then woken only once.
+/// Delivers `first`, and any messages of the same stream that directly follow it in `queues`. Delivering them
+/// together wakes the subscribers only once.
 pub(super) fn deliver(cx: &Context, first: Delivery, queues: &mut Queues) {
     let stream = first.stream.clone();
     if first.sequence.get() == 1 && first.lane == DeliveryLane::Reliable {

@@ -1,4 +1,4 @@
-//! Routes the commands of handles to the core and to the parts of the driver.
+//! Dispatch of the handles' commands to the core and to the driver's components.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Keeps a panic of the application's propagation filter from ending the mesh.
+//! Panic isolation for the application's propagation filter, so that a panic does not end the mesh.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use peerchannel_mesh::{Filter, FilterView, Verdict};
 #[derive(Default)]
 pub(super) struct FilterPanics {
     count: Arc<AtomicU64>,
-    /// The count when it was last reported.
+    /// The number of panics at the time of the last report to the application.
     reported: u64,
 }
 
@@ -20,7 +20,7 @@ impl FilterPanics {
         Box::new(Guarded { filter, panics: self.count.clone() })
     }
 
-    /// Returns the total count if it has grown since the last call.
+    /// Returns the total number of filter panics, if it has grown since the last call.
     pub(super) fn take_unreported(&mut self) -> Option<u64> {
         let count = self.count();
         (std::mem::replace(&mut self.reported, count) != count).then_some(count)

@@ -55,8 +55,8 @@ pub(super) struct Shared {
 struct Inner {
     shared: Shared,
     publishers: Semaphore,
-    /// Permits for publishes in background channels. They are separate so that other publishers never queue
-    /// behind background ones.
+    /// Permits for publishes in channels with background priority. These publishes have their own semaphore,
+    /// so that other publishes never queue behind them.
     background: Semaphore,
     turns: Turns,
 }
@@ -84,8 +84,8 @@ impl DriverHandle {
         answer.await.map_err(|_| Left)
     }
 
-    /// Replaces the filter of a channel or of the mesh, and waits until the driver has applied it. The wait
-    /// is needed because a later publish may bypass the command queue.
+    /// Replaces the filter of a channel or of the mesh, and waits until the driver has applied it. Without
+    /// the wait, a later publish could call the core directly and overtake the queued filter change.
     pub(crate) async fn replace_filter(
         &self,
         channel: Option<ChannelName>,
@@ -182,7 +182,8 @@ impl DriverHandle {
         self.shared().commands.downgrade()
     }
 
-    /// Returns a member's name: `None` while it may still arrive, or an empty name if it will not.
+    /// Returns a member's display name. Returns `None` if the name is unknown but may still arrive, and an
+    /// empty name if it will never arrive.
     pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {
         let Some(core) = self.shared().core.upgrade() else { return Some(MemberName::default()) };
         core.name_of(node).or_else(|| (!core.members_complete()).then(MemberName::default))

@@ -1,5 +1,5 @@
-//! Starts the background tasks of subscriptions. A [`Replay`] streams a subscription's history, and a
-//! [`Follower`] reads from archives what live delivery has missed.
+//! The background tasks of subscriptions. A [`Replay`] streams a subscription's history, and a [`Follower`]
+//! reads from archives what live delivery has missed.
 //!
 //! If a replay is not possible, the core gathers the history from the neighbors instead; see [`can_replay`].
 
@@ -24,12 +24,12 @@ pub(super) struct Request {
     pub(super) largest: usize,
     pub(super) lossless: bool,
     pub(super) history: History,
-    /// Whether the cursor belongs to a subscription to latest values.
+    /// Whether the cursor to resume from belongs to a subscription to latest values.
     pub(super) resumes_latest: bool,
 }
 
-/// The subscriptions whose history the core is gathering, keyed by the core's token. Only the local application
-/// can add entries.
+/// The subscriptions whose history the core is gathering, keyed by the token that the core assigned to each
+/// request. Only the local application can add entries, so peers cannot grow the map.
 #[derive(Debug, Default)]
 pub(super) struct Histories(HashMap<u64, Pending>);
 
@@ -42,7 +42,8 @@ struct Pending {
     inlet: Weak<Inlet>,
     start: Arc<OnceLock<Reader>>,
     reports: Vec<Incoming>,
-    /// The history that the core has gathered. It is held until the member table arrives.
+    /// The history that the core has gathered. It is held here until this node has received the member table,
+    /// which has the publishers' names.
     past: Option<Past>,
 }
 
@@ -191,8 +192,9 @@ pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
     }
 }
 
-/// Returns whether a replay can stream this history. If not, the core gathers it from the neighbors.
-/// Gathering also works with release 0.1.0, and sends no request for a history of zero messages.
+/// Returns whether a replay task can stream this history. If not, the core gathers the history from the
+/// neighbors. Unlike a replay, gathering works with members of release 0.1.0, and needs no request for a
+/// history of zero messages.
 fn can_replay(cx: &Context, ReplayStart { channels, history, .. }: &ReplayStart) -> bool {
     let host = cx.durable.host();
     let needs_replay = matches!(history, History::From(cursor)

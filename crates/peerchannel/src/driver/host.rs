@@ -1,4 +1,4 @@
-//! Gives background tasks access to their mesh, without keeping the mesh joined.
+//! [`Host`], the handle through which background tasks access their mesh without keeping it joined.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -22,8 +22,8 @@ use crate::types::Left;
 pub(super) struct Disruptions {
     /// Number of times this node came online.
     pub(super) connects: u64,
-    /// Number of other such events: an archive appeared or changed, this node was paused, or it lost track of
-    /// a stream.
+    /// Number of events other than coming online that may have made this node miss messages: an archive
+    /// appeared or changed, this node was paused, or it lost track of a stream.
     pub(super) others: u64,
 }
 
@@ -100,8 +100,8 @@ impl Host {
         self.archive.iter().flat_map(|store| store.rules().channels()).any(|kept| kept.may_overlap(channels))
     }
 
-    /// Returns this node's position in each stream of `channels`. The subscriptions have been handed all
-    /// messages up to these positions by the time it returns.
+    /// Returns this node's position in each stream of `channels`. When this method returns, all messages up
+    /// to these positions have been passed to the subscriptions.
     pub(super) async fn delivered(&self, channels: &Channels) -> Result<HashMap<StreamId, Sequence>, Left> {
         ask(&self.commands, |reply| Command::Positions { channels: channels.clone(), reply }).await
     }
@@ -119,7 +119,8 @@ impl Host {
         self.readiness.borrow().members_known
     }
 
-    /// Waits until this node knows the members and the baseline of the streams. Cancel safe.
+    /// Waits until this node has received the member table and its baseline, which is the position of each
+    /// stream when it joined. Cancel safe.
     pub(super) async fn settled(&self) -> Result<(), Left> {
         // The core has no event for the baseline, which arrives shortly after the first neighbor connects.
         const POLL: std::time::Duration = std::time::Duration::from_millis(10);

@@ -8,12 +8,12 @@ use super::command::Command;
 use super::tasks::Joined;
 use crate::net::Arrival;
 
-/// Capacity of the command channel; further callers wait. It is about as many commands as the driver handles
-/// per wakeup (a guess).
+/// Capacity of the command channel. When the channel is full, callers wait. The value is about the number of
+/// commands that the driver handles per wakeup (a guess).
 const COMMANDS_MAX: usize = 256;
 
-/// Capacity of the arrival channel; further link readers wait. Each event holds a permit from the transport,
-/// and these permits bound the queued bytes.
+/// Capacity of the channel that carries link events to the driver. When the channel is full, link readers
+/// wait. Queued bytes are bounded separately, by the transport permit that each event holds.
 const ARRIVALS_MAX: usize = 1024;
 
 /// The reason for a wakeup of the driver.
@@ -42,7 +42,7 @@ pub(super) struct Inbox {
     arrivals: mpsc::Receiver<Arrival>,
     /// Whether the last handle has been dropped.
     is_abandoned: bool,
-    /// Whether the latest `try_recv` preferred arrivals.
+    /// Whether the latest `try_recv` tried the arrival channel before the command channel.
     arrivals_first: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Creates tickets: contact addresses of a mesh, signed by the inviter, with an optional grant that replaces
-//! the password.
+//! Creation of tickets. A ticket holds contact addresses of a mesh, is signed by the inviter, and may include
+//! a grant that replaces the password.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -23,8 +23,8 @@ const _: () = assert!(NODES_MAX <= TICKET_NODES_MAX);
 pub(crate) enum Invitation {
     /// A ticket that only locates the mesh. Holds the ticket's lifetime, or `None` if it never expires.
     Find(Option<Duration>),
-    /// A ticket that admits its holder without the password. If `uses` is set, the ticket has that many uses,
-    /// and only this node accepts it.
+    /// A ticket that admits its holder without the password. If `uses` is set, it limits the number of nodes
+    /// admitted, and only this node accepts the ticket.
     Join { lifetime: Duration, uses: Option<NonZeroU32> },
 }
 

@@ -8,22 +8,23 @@ use tokio::time::{Instant, timeout_at};
 use crate::net::LocalNode;
 use crate::platform::addresses;
 
-/// Maximum time that a leave may take in addition to the wait for a custodian. With the default
-/// `leave_timeout`, this lets a process exit within 2 s of a shutdown request.
+/// Maximum time that leaving a mesh may take after the wait for a custodian (`leave_timeout`) has ended. With
+/// the default `leave_timeout`, a process can exit within 2 s of a shutdown request.
 const LEAVE_GRACE: Duration = Duration::from_millis(800);
 
 /// The part of [`LEAVE_GRACE`] that is reserved for closing the node's connections.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Maximum time that a leave waits for registrations to be withdrawn. An unavailable directory must not delay
-/// it; a registration that remains expires with its lease.
+/// Maximum time that a leaving node waits for its resolver registrations to be withdrawn. An unavailable
+/// directory must not delay leaving. A registration that is not withdrawn expires with its lease.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Decides when a driver stops. Also closes the node if it was created for this mesh alone.
+/// The shutdown state of a driver, which determines when the driver stops. It also closes the node, if the
+/// node was created for this mesh alone.
 pub(super) struct Shutdown {
     /// Whether the node was created for this mesh alone and closes with it.
     owns_node: bool,
-    /// Maximum wait for a custodian.
+    /// Maximum time that a leaving node waits for a custodian to take its messages.
     leave_timeout: Duration,
     /// When the application asked to leave.
     started: Option<Instant>,
@@ -36,7 +37,8 @@ impl Shutdown {
         Self { owns_node, leave_timeout, started: None, core_left: false }
     }
 
-    /// Starts a leave, with `timeout` in place of the configured one. Returns `false` if one was already started.
+    /// Starts leaving the mesh. `timeout`, if set, replaces the configured wait for a custodian. Returns
+    /// `false` if leaving has already started.
     pub(super) fn start(&mut self, timeout: Option<Duration>) -> bool {
         if self.is_leaving() {
             return false;

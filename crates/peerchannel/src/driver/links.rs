@@ -20,8 +20,8 @@ use super::context::Context;
 use super::tasks::{Done, Purpose, Tasks};
 use crate::net::{Arrival, LinkEvent, Opened, Use};
 
-/// Maximum number of bytes that the encoder adds to a frame when it includes the definition of the frame's
-/// stream.
+/// Maximum number of bytes that the encoder adds to a data frame for a stream definition, which tells the
+/// receiver the stream's full id.
 const HEAD_MAX: usize = CHANNEL_NAME_MAX + 128;
 
 /// Datagram size that every path supports from the start: the payload of a 1200-byte QUIC packet (measured:
@@ -38,7 +38,7 @@ pub(super) struct Links {
     bytes_in: u64,
     bytes_out: u64,
     datagrams_dropped: u64,
-    /// Number of links opened so far, which is also the latest id.
+    /// Number of links opened so far. It is also the id of the newest link.
     opened: u64,
     /// Inputs that the core has not received yet: changes of send queue levels and of peer addresses.
     inputs: VecDeque<Input>,
@@ -93,7 +93,8 @@ impl Links {
         }
     }
 
-    /// Opens the data lanes. If that fails, closes the link, which its reader then reports.
+    /// Opens the data lanes of a link. If that fails, closes the link; the link's reader task then reports
+    /// the closure.
     pub(super) fn establish(&mut self, id: LinkId, number: LinkNumber) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.number = number;
@@ -174,8 +175,8 @@ impl Links {
         }
     }
 
-    /// Closes the connections whose source address the machine no longer has. Closes none if `present` is
-    /// empty, which means that the addresses could not be read.
+    /// Closes the connections whose local IP address is not in `present`, the machine's current addresses. An
+    /// empty `present` means that the addresses could not be read, so nothing is closed.
     pub(super) fn close_stranded(&self, present: &[IpAddr]) {
         for entry in self.entries.values() {
             let connection = entry.link.connection();
@@ -197,8 +198,8 @@ impl Links {
         }
     }
 
-    /// Checks for peers that have migrated to a new address, if `frames` contains an `Introduce` frame.
-    /// Returns whether it does.
+    /// If `frames` contains an `Introduce` frame, checks whether any peer has migrated to a new address.
+    /// Returns whether `frames` contains such a frame.
     ///
     /// An introduction forwards a neighbor's address, so that address must be current.
     pub(super) fn refresh_addresses_for(&mut self, frames: &[ControlFrame]) -> bool {
@@ -305,8 +306,8 @@ impl Entry {
     /// Returns whether a frame of `size` bytes fits into the lane's send queue. If not, reports the full
     /// queue to the core.
     ///
-    /// A queue that cannot take a frame is more than half full, so the link is certain to report later that
-    /// the queue has drained.
+    /// The core then waits until the link reports that the queue has drained. That report is certain to come,
+    /// because a queue that cannot take a frame is more than half full.
     fn has_capacity(&mut self, id: LinkId, lane: Lane, size: usize, inputs: &mut VecDeque<Input>) -> bool {
         if self.link.room(lane) >= size {
             return true;

@@ -1,4 +1,4 @@
-//! Opens a control stream to a member, at its advertised address or through hole punching.
+//! Connection setup to a member, at its advertised address or through hole punching.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use super::command::{Command, ask};
 use crate::net::{AdmittedStream, PeerRoute};
 use crate::types::StreamError;
 
-/// Delay between the direct dial and the start of hole punching; direct messages use the same delay. A member
-/// that has not answered by then may be behind a NAT.
+/// Delay between dialing a member's advertised address and starting hole punching. A member that has not
+/// answered by then may be behind a NAT. Direct messages use the same delay.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// Opens a control stream to a member, over an existing connection or a new one.

@@ -1,4 +1,4 @@
-//! Exports a node's statistics to the recorder that the application installed for the `metrics` crate.
+//! Export of a node's statistics to the recorder that the application installed for the `metrics` crate.
 //!
 //! One table defines all metrics; docs/observability.md lists them. They have the labels `mesh` and `node`,
 //! which distinguish several meshes in a process, and several nodes of one mesh. Without a recorder, nothing
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::info::MeshInfo;
 use crate::types::{MeshStats, log_target};
 
-/// Maximum age of the recorded values: a third of Prometheus's default scrape interval.
+/// Maximum age of the metric values in the recorder: a third of Prometheus's default scrape interval.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The definition of a metric: its name, its description and the source of its value.
@@ -209,7 +209,7 @@ impl Recording {
         self.due
     }
 
-    /// Returns whether it is time to record. Schedules a recording if none is scheduled.
+    /// Returns whether it is time to record the metrics. If no recording is scheduled, schedules one.
     pub(crate) fn is_due(&mut self) -> bool {
         let now = Instant::now();
         let is_due = *self.due.get_or_insert(now + INTERVAL) <= now;

@@ -114,8 +114,8 @@ pub(crate) use self::replay::report;
 pub(crate) use self::start::{Plan, Secret, start, stretch};
 pub(crate) use self::writes::KeyedWrite;
 
-/// Maximum number of inputs handled per wakeup. It bounds the delay of signature jobs and timeouts (a guess:
-/// about 1 ms of work).
+/// Maximum number of inputs that the driver handles per wakeup. The limit bounds the delay of signature jobs
+/// and timeouts (a guess: about 1 ms of work).
 const INPUTS_PER_WAKE: usize = 256;
 
 /// Time to sleep when no deadline is set.
@@ -223,7 +223,7 @@ impl Driver {
         }
     }
 
-    /// Handles the inputs that are already queued, up to the budget of one wakeup.
+    /// Handles the commands and link events that are already queued, up to the limit of inputs per wakeup.
     fn handle_backlog(&mut self) {
         for _ in 1..INPUTS_PER_WAKE {
             // Backpressure: link events stay in the inbox, where their bytes are bounded and block their senders.
@@ -408,7 +408,8 @@ impl Driver {
         has_address
     }
 
-    /// Disconnects a peer whose credential is no longer valid. `reason` makes the core close its links.
+    /// Disconnects a peer whose credential is no longer valid. `reason` is the input that makes the core
+    /// close the peer's links.
     fn reject(&mut self, node: NodeId, reason: Input) {
         self.feed(reason);
         access::disconnect(&self.cx, node);

@@ -1,5 +1,5 @@
-//! Reports the core's events: to the application as [`MeshEvent`]s, and to handles and background tasks through
-//! watch channels.
+//! Reporting of the core's events: to the application as [`MeshEvent`]s, and to handles and background tasks
+//! through watch channels.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ pub(super) struct Notifier {
 }
 
 impl Notifier {
-    /// Updates the watch channels and the store for an event. Returns whether the event concerns an archive.
+    /// Applies an event of the core to the watch channels and the message store. Returns whether the event
+    /// concerns a member that is an archive.
     pub(super) fn observe(&self, cx: &Context, event: &Event) -> bool {
         match event {
             Event::NeighborUp { node, .. }

@@ -1,5 +1,5 @@
-//! Holds the batches that this node's outbox offers for archives to fetch. They cannot be left in retention,
-//! which may be full. No I/O.
+//! Storage for the batches that this node's outbox offers for archives to fetch. The batches are held
+//! separately from retention, because retention may be full. No I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,8 +13,8 @@ const RECORDS_MAX: usize = 4096;
 
 /// The batches that the outbox offers to archives, and the member records of their publishers.
 ///
-/// The outbox bounds the memory: it offers at most a quarter of the retention limit, and withdraws each batch
-/// once an archive has stored it.
+/// This type has no size limit for batches, because the outbox enforces one. The outbox offers at most a
+/// quarter of the retention limit, and withdraws each batch once an archive has stored it.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     /// The batches of each stream, keyed by their last sequence number.

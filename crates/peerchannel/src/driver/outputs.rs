@@ -1,4 +1,4 @@
-//! Feeds inputs to the core, and routes its outputs and events to the parts of the driver.
+//! The driver's exchange with the core: feeding it inputs, and dispatching its outputs and events.
 
 use peerchannel_mesh::{Batched, Candidate, DialId, Event, Input, Node, Output};
 use tracing::field::display;

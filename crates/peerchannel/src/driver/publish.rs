@@ -1,4 +1,4 @@
-//! Handles publish commands, and queues those that are blocked by backpressure.
+//! Handling of publish commands, including the queue for those that backpressure blocks.
 
 use std::collections::VecDeque;
 
@@ -15,12 +15,12 @@ use super::info::MeshInfo;
 use super::shared::SharedCore;
 use crate::types::PublishError;
 
-/// Maximum number of publishes that wait in the driver (a guess). Further ones wait for a permit. Each
-/// waiting publish holds one payload, which its caller has already allocated.
+/// Maximum number of blocked publishes that the driver queues (a guess). Further callers wait for a semaphore
+/// permit. Each queued publish holds one payload, which its caller has already allocated.
 pub(super) const PUBLISHERS_MAX: usize = 1024;
 
-/// Generous upper bound on the bytes that a volatile message adds to its key and payload. A message that fits
-/// with this overhead needs no exact size calculation.
+/// Generous upper bound on the encoding overhead of a volatile message, in bytes. If the key, the payload and
+/// this overhead fit into a datagram, the exact size need not be calculated.
 const VOLATILE_OVERHEAD: usize = 384;
 
 /// The blocked publishes, in call order.

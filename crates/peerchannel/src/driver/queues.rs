@@ -62,7 +62,7 @@ impl Queues {
         !self.jobs.is_empty()
     }
 
-    /// Returns whether the queued jobs use up the budget of one wakeup.
+    /// Returns whether at least as many signature jobs are queued as the driver executes in one wakeup.
     pub(super) fn is_saturated(&self) -> bool {
         self.jobs.len() >= JOBS_PER_WAKE
     }

@@ -1,4 +1,4 @@
-//! Rejoins the mesh with a higher, persisted epoch when the core finds that this node's epoch is stale.
+//! Recovery from a stale epoch: this node persists a higher epoch and rejoins the mesh with it.
 
 use peerchannel_wire::Epoch;
 
@@ -21,7 +21,8 @@ pub(super) fn raise_epoch(cx: &Context, tasks: &mut Tasks, known: Epoch) {
     });
 }
 
-/// Moves this node to `epoch`. Returns whether the core rejoined, in which case it has outputs.
+/// Moves this node to `epoch`. Returns whether the core rejoined the mesh. If so, the caller must execute the
+/// core's outputs.
 pub(super) fn rejoin(cx: &Context, credentials: &mut Credentials, epoch: Epoch) -> bool {
     let certificate = match credentials.delegate_for(epoch) {
         Ok(certificate) => certificate,

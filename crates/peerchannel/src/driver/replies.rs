@@ -1,4 +1,4 @@
-//! Callers that wait for an operation of the core to complete, keyed by the core's token.
+//! Reply channels of the callers that wait for an operation of the core, keyed by the operation's token.
 //!
 //! The core limits how many operations run at a time, which bounds these maps. Send errors are ignored
 //! throughout: they only mean that the caller stopped waiting.

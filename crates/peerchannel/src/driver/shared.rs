@@ -60,7 +60,8 @@ impl SharedCore {
         &self.clock
     }
 
-    /// Advances the core's time to the clock, and returns it. Later calls of the core use this time.
+    /// Reads the clock, sets the core's current time from it, and returns that time. Later calls into the
+    /// core use this time.
     pub(super) fn wake(&self) -> Time {
         self.lock_now().now
     }
@@ -199,7 +200,7 @@ impl SharedCore {
         }
     }
 
-    /// Continues in a higher epoch, in which the core renumbers uncommitted messages.
+    /// Moves this node to a higher epoch, in which the core renumbers the uncommitted messages.
     pub(super) fn rejoin(&self, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {
         let state = &mut *self.lock();
         let rejoined = state.core.rejoin(state.now, epoch, certificate);
@@ -230,8 +231,8 @@ impl SharedCore {
         state
     }
 
-    /// Locks the state, ignoring poisoning: after a filter's panic, the core's invariants hold again with its
-    /// next input.
+    /// Locks the state, ignoring poisoning. A panic of the propagation filter can poison the lock, but the
+    /// core restores its invariants when it handles the next input.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,4 @@
-//! Starts a driver. Every step of a join that can fail happens here, before the driver's task runs.
+//! Startup of a driver. Every step of a join that can fail happens here, before the driver's task runs.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ pub(crate) struct Plan {
     pub(crate) store: Option<StoreOptions>,
     /// Whether the node only dials: it registers with no resolver and admits no incoming peer.
     pub(crate) dials_only: bool,
-    /// Whether the node closes with the mesh.
+    /// Whether the node was created for this mesh alone, and so closes when the mesh is left.
     pub(crate) private: bool,
 }
 

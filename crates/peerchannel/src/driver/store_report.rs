@@ -63,7 +63,8 @@ fn rule_diagnostics(rule: &RuleUsage) -> RuleDiagnostics {
     report
 }
 
-/// Returns the sum over all rules, or `None` without rules.
+/// Returns the sum of one usage figure, selected by `read`, over the store's archiving rules. Returns `None`
+/// if there are no rules.
 fn total(health: &Health, read: fn(&RuleUsage) -> u64) -> Option<u64> {
     health.rules.iter().map(read).reduce(u64::saturating_add)
 }

@@ -1,5 +1,5 @@
-//! Informs the core of the application's subscriptions: the subscribed channels, the resulting role of this
-//! node, and the position of the slowest reader.
+//! The subscription state that the driver reports to the core: the subscribed channels, the resulting role of
+//! this node, and the position of the slowest reader.
 
 use peerchannel_mesh::{Interest, Role};
 use peerchannel_wire::Channels;

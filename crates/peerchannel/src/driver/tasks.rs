@@ -112,8 +112,8 @@ impl Tasks {
     }
 
     /// Waits up to [`WRITE_TIMEOUT`] for the tasks that write the anchors and the epoch, and discards all
-    /// task results. The wait is needed because a write cannot be aborted, and the identity stays in use
-    /// until it ends.
+    /// task results. The wait is needed because a file write cannot be aborted, and the identity file stays
+    /// in use until the write ends.
     pub(super) async fn await_writes(&mut self) {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         while self.contains(Purpose::StoreAnchors) || self.contains(Purpose::StoreEpoch) {

@@ -1,4 +1,5 @@
-//! Reports each unreachable dial target only once, because an isolated node retries it indefinitely.
+//! Deduplication of `Unreachable` events. An isolated node retries its dial targets indefinitely, but should
+//! report each one only once.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,8 +8,9 @@ use peerchannel_wire::NodeId;
 
 use crate::types::MeshEvent;
 
-/// Maximum number of unreachable targets to remember as reported. It equals the core's limit on candidates.
-/// At the limit, the whole map is cleared, so targets may be reported again.
+/// Maximum number of dial targets that are remembered as already reported unreachable. It equals the core's
+/// limit on dial candidates. When the limit is reached, all entries are cleared, so targets may be reported
+/// again.
 const REPORTED_MAX: usize = 256;
 
 /// The node id and address of a dial, as far as they are known.

@@ -2,8 +2,8 @@
 //!
 //! One task accepts connections, one per connection accepts control streams, and one per control stream runs
 //! a `Responder`. The transport bounds the connections in handshake and the control streams per connection,
-//! and the gate bounds concurrent admissions. Until a peer is admitted, only admission frames are read from
-//! it.
+//! and the admission gate bounds the concurrent admission handshakes. Until a peer is admitted, only
+//! admission frames are read from it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,9 +30,9 @@ use crate::types::{MeshEvent, Refusal, log_target};
 /// meshes, plus the same number of unauthenticated peers. A connection costs about 36 KB (measured).
 const CONNECTIONS_MAX: usize = 1024;
 
-/// Maximum number of connections from unauthenticated peers. One source network may use at most half of the
-/// slots that other networks are not using. Peers that keep retrying therefore cannot lock out other
-/// newcomers or members.
+/// Maximum number of connections from unauthenticated peers. One source subnet may use at most half of the
+/// slots that other subnets leave free. Peers that keep retrying from one subnet therefore cannot lock out
+/// newcomers or members elsewhere.
 const UNAUTHENTICATED_MAX: usize = CONNECTIONS_MAX / 4 * 3;
 
 /// Accepts connections for as long as the node lives.
@@ -81,7 +81,8 @@ fn is_for_relay(connection: &Connection) -> bool {
     connection.protocol().as_deref() == Some(MEMBER_RELAY_ALPN)
 }
 
-/// Serves one connection until it is closed or has been idle for the linger time.
+/// Accepts the control streams of one connection, until the connection is closed or has been unused for
+/// `LINGER`.
 pub(crate) async fn serve(node: Arc<NodeState>, connection: Connection, uses: Arc<Uses>) {
     // These tasks end with this one. The transport's stream limit bounds their number.
     let mut admissions = JoinSet::new();

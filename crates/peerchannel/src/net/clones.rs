@@ -1,8 +1,8 @@
-//! Distinguishes a node that dialed itself from one that dialed a clone: another process with the same
-//! identity.
+//! Detection of clones, which are other processes with this node's identity.
 //!
-//! TLS cannot distinguish the two cases, and there may be no third member to notice the conflict. The two
-//! ends therefore exchange a random token in place of admission (docs/protocol.md section 3.12).
+//! A dial that reaches this node's own id has reached either this process or a clone. TLS cannot distinguish
+//! the two cases, and there may be no third member to notice the conflict. The two ends therefore exchange a
+//! random token in place of admission (docs/protocol.md section 3.12).
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -15,10 +15,11 @@ use tokio::time::{Instant, timeout};
 use super::state::NodeState;
 use crate::types::MeshEvent;
 
-/// The prefix of a probe. No protobuf message starts with a zero byte.
+/// The prefix of a clone probe. It cannot be confused with an admission frame, because no protobuf message
+/// starts with a zero byte.
 const MAGIC: &[u8; 6] = b"\0clone";
 
-/// Bytes of a probe: the magic, the token and a mesh id.
+/// Length of a clone probe in bytes: `MAGIC`, the process's random token and a mesh id.
 const PROBE_BYTES: u8 = 6 + 16 + 32;
 
 /// Timeout for a probe exchange (a guess: several round trips).
@@ -38,12 +39,13 @@ impl CloneProbe {
         Self { token: rand::random(), reported: Mutex::default() }
     }
 
-    /// Whether the first frame of a control stream is a probe.
+    /// Returns whether `body`, the first frame of a control stream, is a clone probe.
     pub(crate) fn matches(body: &[u8]) -> bool {
         body.starts_with(MAGIC)
     }
 
-    /// Probes a connection whose peer has this node's id. Cancel safe.
+    /// Sends a probe over a connection whose peer has this node's id, to find out whether the peer is another
+    /// process. Cancel safe.
     pub(crate) async fn ask(&self, node: &NodeState, connection: &Connection, mesh: &MeshId) {
         let exchange = async {
             let mut control = connection.open_control().await.ok()?;

@@ -6,8 +6,9 @@
 //!                      ◄ a DiagnosticsReply frame        repeated
 //! ```
 //!
-//! A session sleeps after every reply and holds its slot until the delay is over, even if the reader
-//! disconnects. The slot limits therefore bound the rate of reports, per member and in total.
+//! The number of concurrent sessions is limited. A session sleeps after every reply, and counts against the
+//! limit until the sleep ends, even if the reader disconnects. The session limits therefore bound the rate of
+//! reports, per member and in total.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,27 +26,29 @@ use super::listeners::Builtin;
 use super::stream::{self, MemberStream};
 use crate::types::{DiagnosticsError, Left, StreamError};
 
-/// Delay after each reply. A dashboard polls once a second.
+/// Delay after each diagnostics reply, which limits the rate of reports. It is short enough for a dashboard
+/// that polls once a second.
 const REPLY_DELAY: Duration = Duration::from_millis(250);
 
 /// Maximum number of sessions (a guess at the number of concurrently open dashboards).
 const SESSIONS_MAX: usize = 16;
 
-/// Maximum number of sessions per member. It allows for one session in use, and one that the member has just
-/// abandoned.
+/// Maximum number of concurrent diagnostics sessions per requesting member. It allows for one session in use,
+/// and one that the member has just abandoned.
 const SESSIONS_PER_MEMBER_MAX: usize = 2;
 
-/// Maximum number of refusals in flight. Further streams are reset.
+/// Maximum number of refusals of diagnostics sessions that are being sent at a time. Beyond it, a stream is
+/// reset without a reply.
 const REFUSALS_MAX: usize = 16;
 
 /// Timeout for sending a refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum session duration. The reader must then be admitted again, so a revoked certificate or a changed
-/// password ends its access.
+/// Maximum duration of a diagnostics session. The requesting member must then pass admission again, so a
+/// revoked certificate or a changed password ends its access.
 const LIFETIME: Duration = Duration::from_secs(60);
 
-/// The reader's end of a session.
+/// The requesting member's end of a diagnostics session.
 pub(crate) struct Session {
     stream: MemberStream,
     decoder: FrameDecoder,

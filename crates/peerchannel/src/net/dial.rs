@@ -31,8 +31,9 @@ const STAGGER: Duration = Duration::from_millis(250);
 /// Head start of direct addresses over relays, slightly longer than `STAGGER`.
 const RELAY_DELAY: Duration = Duration::from_millis(300);
 
-/// Minimum timeout for admission on an existing connection (a guess). When it expires, the dial tries a new
-/// connection, because the peer may have restarted without this node noticing yet.
+/// Minimum timeout for admission on a reused connection (a guess). When the timeout expires, the dial opens a
+/// new connection. The old one may be dead, because the peer may have restarted without this node noticing
+/// yet.
 const REUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Why a dial failed, and the last address tried.

@@ -29,7 +29,8 @@ use crate::types::{RequestError, log_target};
 /// larger data.
 pub const REQUEST_MAX: usize = 1 << 20;
 
-/// The first byte of a request's first frame: ASCII ENQ, which no channel name starts with.
+/// The byte that precedes the channel name to mark a stream as a request. It is ASCII ENQ, which no channel
+/// name starts with.
 pub(super) const ENQUIRY: u8 = 5;
 
 /// The status byte of a response: `REPLIED` or `FAILED`. It follows the `TAKEN` frame that accepts the

@@ -1,4 +1,4 @@
-//! What admission tasks and link readers send to the driver of a mesh.
+//! The messages that admission tasks and link readers send to the driver of a mesh.
 
 use std::net::SocketAddr;
 use std::time::Duration;

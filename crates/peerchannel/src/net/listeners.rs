@@ -1,4 +1,4 @@
-//! Which channels of a mesh accept byte streams and requests.
+//! The registry of listeners, which accept the byte streams and requests of a mesh's channels.
 //!
 //! A stream or a request cannot be shared, so each channel has at most one listener of each kind, and a
 //! later one replaces the earlier one.
@@ -118,7 +118,7 @@ impl Listeners {
             || tables.streams.values().any(|listener| !listener.is_closed())
     }
 
-    /// Returns the number of requests refused because no permit was free.
+    /// Returns the number of incoming requests that were refused because too many were pending.
     pub(crate) fn requests_refused(&self) -> u64 {
         self.requests_refused.load(Ordering::Relaxed)
     }
@@ -142,8 +142,9 @@ impl RequestListener {
         self.permits.take(from, bytes)
     }
 
-    /// Queues a request. The queue has a slot for every permit, so this fails only if the receiver is
-    /// gone. The request is then dropped, and the caller sees its stream end.
+    /// Queues a request for the application. The queue is large enough for the maximum number of pending
+    /// requests, so this fails only if the receiver was dropped. The request is then dropped, and the
+    /// requester sees its stream end.
     pub(super) fn hand_over(&self, arrived: Arrived) {
         let _ = self.arrived.try_send(arrived);
     }

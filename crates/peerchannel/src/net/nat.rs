@@ -59,7 +59,8 @@ impl Nat {
         }
     }
 
-    /// Starts port mapping. The returned task keeps the exposure current.
+    /// Starts requesting a port mapping from the gateway. Returns a task that copies each change of the
+    /// mapped address into this node's `Exposure`.
     #[cfg(feature = "port-mapping")]
     pub(super) fn map_port(
         &self,
@@ -90,7 +91,8 @@ impl Nat {
         self.exposure.subscribe()
     }
 
-    /// Updates the exposure from an incoming connection.
+    /// Records that this node is reachable, if `connection` is an unsolicited connection from another
+    /// network.
     pub(super) fn note_accepted(&self, connection: &Connection) {
         let ip = connection.remote_address().ip();
         // Hosts behind one firewall share a link, also with global IPv6 addresses.

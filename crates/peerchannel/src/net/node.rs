@@ -28,7 +28,8 @@ struct Owner {
     state: Arc<NodeState>,
     /// Whether the identity has a file.
     has_file: bool,
-    /// Locked while the identity file is written and synced, so only blocking tasks may lock it.
+    /// The source of this node's epochs. The mutex is held while the identity file is written and synced, so
+    /// only blocking tasks may lock it.
     epochs: Arc<Mutex<EpochSource>>,
 }
 

@@ -83,8 +83,8 @@ pub(crate) async fn prove(node: &NodeState, admission: &Admission, connection: &
     }
 }
 
-/// Opens a control stream and proves the mesh's credential on it. Falls back to the previous password or
-/// another spelling of it, in case the peer uses those.
+/// Opens a control stream and proves the mesh's credential on it. If that fails, retries with the mesh's
+/// previous password or with another spelling of the password, in case the peer uses one of them.
 pub(super) async fn run_admission(
     node: &NodeState,
     admission: &Admission,

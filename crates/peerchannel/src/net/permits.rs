@@ -1,4 +1,4 @@
-//! Limits the concurrent requests of a channel by count and by bytes, in total and per member.
+//! Limits on the concurrent incoming requests of a channel, by count and by bytes, in total and per member.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

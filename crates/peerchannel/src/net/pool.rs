@@ -12,8 +12,8 @@ use peerchannel_transport::{Connection, Path};
 use peerchannel_wire::NodeId;
 use tokio::sync::Notify;
 
-/// How long an unused connection stays open (a guess). It is long enough for a retry after a refusal, or the
-/// replacement of a closed link, to reuse the connection.
+/// How long an unused connection stays open (a guess). The delay lets a new dial reuse the connection, for
+/// example to retry after a refusal or to replace a closed link.
 pub(crate) const LINGER: Duration = Duration::from_secs(2);
 
 /// Maximum number of connections per peer. Simultaneous dials create one in each direction, and those of the
@@ -39,7 +39,7 @@ pub(crate) struct Uses {
     changed: Notify,
 }
 
-/// Keeps a connection from being closed as unused.
+/// A guard that keeps a pooled connection from being closed as unused.
 #[derive(Debug)]
 pub(crate) struct Use {
     uses: Arc<Uses>,

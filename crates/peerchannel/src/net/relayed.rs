@@ -1,4 +1,4 @@
-//! Opens relay sessions, and reaches a peer through them.
+//! Relayed dialing: opening sessions with relays, and connecting to a peer through them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -11,14 +11,15 @@ use peerchannel_nat::{Relay, RelayLimits, RelaySession, WeakRelaySession};
 use peerchannel_wire::{MeshKey, RelayAddress};
 use tokio::sync::{mpsc, watch};
 
-/// Limits of the relay that a member runs: the number of clients, the bytes per second for each client (20
-/// Mbit/s), and the total bytes per second (50 Mbit/s). They are a guess at what an ordinary machine, not a
-/// dedicated server, can spare.
+/// Limits of the relay that a member runs. `CLIENTS_MAX` is the number of clients, `BYTES_PER_SECOND` the
+/// rate per client (20 Mbit/s), and `TOTAL_BYTES_PER_SECOND` the total rate (50 Mbit/s). They are a guess at
+/// what an ordinary machine, not a dedicated server, can spare.
 const CLIENTS_MAX: usize = 256;
 const BYTES_PER_SECOND: u64 = 2_500_000;
 const TOTAL_BYTES_PER_SECOND: u64 = 6_250_000;
 
-/// Maximum number of queued home relay candidates. Further ones are dropped.
+/// Maximum number of queued addresses of members that this node might use as its relays. Further addresses
+/// are dropped.
 const SUGGESTIONS_MAX: usize = 16;
 
 /// The session with the relay at one address. A dial holds the lock while it opens the session, so that
@@ -29,7 +30,8 @@ pub(crate) struct Relays {
     pub(super) mesh: MeshKey,
     /// The relay that this node runs for other members.
     pub(crate) own: Relay,
-    /// Whether a directory service is expected to become a home relay.
+    /// Whether the mesh has a directory service that this node expects to use as a home relay (a relay that
+    /// it advertises).
     has_service: bool,
     slots: Mutex<HashMap<SocketAddr, Slot>>,
     homes: watch::Sender<Vec<Home>>,
@@ -104,8 +106,9 @@ impl Relays {
         self.homes.borrow().iter().any(|home| !home.session.is_websocket())
     }
 
-    /// Proposes a home relay. The address must come from an admitted member, because home relays are trusted
-    /// to report observed addresses.
+    /// Proposes a member's address as a home relay, which is a relay that this node advertises. The address
+    /// must come from an admitted member, because this node trusts its home relays to report its public
+    /// address.
     pub(super) fn suggest(&self, address: SocketAddr) {
         let _ = self.suggestions.try_send(address);
     }

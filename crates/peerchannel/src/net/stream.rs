@@ -22,9 +22,9 @@ use crate::types::StreamError;
 /// application.
 const ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// The replies to the channel name that opens a stream. `TAKEN` is an empty frame, which accepts the stream;
-/// data follows it. The other replies hold one byte with the reason for refusal. A refusal does not reset the
-/// stream, because the reset could overtake the last admission frame.
+/// The possible replies when a peer opens a byte stream: `TAKEN`, `NO_LISTENER` and `BUSY`. `TAKEN` is an
+/// empty frame that accepts the stream, and data follows it. The other two refuse the stream, with a one-byte
+/// reason. Refusal uses a frame because a stream reset could overtake the last admission frame.
 pub(super) const TAKEN: &[u8] = &[0];
 pub(super) const NO_LISTENER: &[u8] = &[1, 0];
 pub(super) const BUSY: &[u8] = &[1, 1];

@@ -1,5 +1,5 @@
-//! Limits concurrent outgoing requests per member. Excess requests queue here instead of using up the
-//! connection's streams, which links also need.
+//! A per-member limit on concurrent outgoing requests. Excess requests queue here instead of using up the
+//! connection's QUIC streams, which links also need.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -11,8 +11,8 @@ use super::permits::REQUESTS_PER_MEMBER_MAX;
 
 /// Maximum number of concurrent requests to one member.
 ///
-/// A member accepts twice as many from one peer. The margin is needed because the member frees a request's
-/// permit slightly after this node has read the reply.
+/// It is half of what a member accepts from one peer. The margin is needed because the member frees a
+/// request's permit slightly after this node has read the reply.
 const IN_FLIGHT_MAX: usize = REQUESTS_PER_MEMBER_MAX / 2;
 
 /// The per-member semaphores for this node's outgoing requests.

@@ -1,4 +1,4 @@
-//! Selects the addresses at which this node can be dialed.
+//! Selection of the addresses at which this node can be dialed.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
@@ -8,7 +8,8 @@ use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 
 use crate::types::log_target;
 
-/// Documentation addresses (RFC 5737, RFC 3849), which only the default route matches.
+/// Addresses reserved for documentation (RFC 5737, RFC 3849). Only the default route matches them, so they
+/// serve to find that route's source address.
 const OUTSIDE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
@@ -43,8 +44,8 @@ enum Rank {
     Ordinary,
     /// A bridge for containers or virtual machines, whose address is often the same on every host.
     HostInternal,
-    /// An interface that is down. It stays a candidate, because the OS sends no event when it gets its
-    /// carrier.
+    /// An interface that is down. Its address may still be advertised, because the OS sends no event when the
+    /// interface regains its carrier.
     Down,
 }
 
@@ -86,7 +87,8 @@ pub(crate) fn is_on_link(ip: IpAddr) -> bool {
 /// narrower scope than `before`.
 ///
 /// A node never falls back to loopback, because peers would then dial themselves. Nor does it fall back from
-/// routable to link-local addresses, because virtual interfaces always have those.
+/// routable to link-local addresses. Virtual interfaces always have link-local addresses, so these do not
+/// show that the machine is connected.
 pub(crate) fn moved(before: &[SocketAddr], found: Vec<SocketAddr>) -> Option<Vec<SocketAddr>> {
     (!found.is_empty() && widest_scope(&found) >= widest_scope(before)).then_some(found)
 }

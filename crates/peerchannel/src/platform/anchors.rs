@@ -1,4 +1,4 @@
-//! Persists a node's anchors (its longest-lived neighbors) next to its identity file.
+//! The anchor file, which stores a node's longest-lived neighbors (anchors) next to its identity file.
 //!
 //! After a restart, anchors lead back to the same mesh regardless of what resolvers return (protocol.md
 //! section 3). The file is text with one line per anchor: mesh id, node id and addresses. It is best effort:
@@ -18,10 +18,11 @@ use crate::types::log_target;
 /// The extension of the file next to the identity: `PATH.anchors`.
 const FILE: &str = "anchors";
 
-/// The first line, with the version of the format.
+/// The first line of the anchor file, which includes the format version.
 const HEAD: &str = "peerchannel anchors 1";
 
-/// Maximum number of lines: two for each of 64 meshes (a guess). The oldest are dropped first.
+/// Maximum number of lines in the anchor file: two anchors for each of 64 meshes (a guess). The oldest lines
+/// are dropped first.
 const LINES_MAX: usize = 128;
 
 /// Maximum file size in bytes: per line, two ids in hex and 16 addresses of at most 47 bytes.

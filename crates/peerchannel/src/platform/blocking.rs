@@ -1,4 +1,4 @@
-//! Running file I/O and other blocking work off the executor.
+//! Helpers that move file I/O and other blocking work off the async executor.
 
 /// Runs blocking work on tokio's blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(

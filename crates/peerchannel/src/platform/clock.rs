@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use peerchannel_mesh::Time;
 use tokio::time::Instant;
 
-/// The driver's clock, which measures the core's time from its own creation.
+/// The driver's monotonic clock. It supplies the core's time, measured from the creation of the clock.
 pub(crate) struct Clock {
     start: Instant,
 }

@@ -14,9 +14,9 @@ const FILE_MAX: u64 = 2 << 20;
 
 /// An address book that maps locally chosen names to node ids.
 ///
-/// A member can claim any name, but only it holds its key. After verifying a node id once, for example in
-/// person, give it a name here to recognize the member in every mesh for as long as it keeps its identity
-/// ([`Join::identity`](crate::Join::identity)).
+/// A member can claim any name, but cannot claim another member's key. After verifying a node id once, for
+/// example in person, give it a name here to recognize the member in every mesh for as long as it keeps its
+/// identity ([`Join::identity`](crate::Join::identity)).
 ///
 /// The file is plain text with one `NODEID NAME` line per contact, and can be edited by hand. Reading and
 /// writing it blocks the calling thread.

@@ -1,9 +1,9 @@
-//! Detects changes of the machine's network, such as a new Wi-Fi network, cable or VPN.
+//! Detection of changes to the machine's network, such as a new Wi-Fi network, cable or VPN.
 //!
-//! One task per node listens for OS events, and reads the interfaces after each burst. Without OS events, it
-//! polls every ten seconds. If the last address disappears, the report is delayed in case it returns:
-//! connections survive a short outage, and peers need not learn of it. Each mesh's driver decides how to
-//! react to a change.
+//! One task per node listens for OS events, and reads the interfaces after each burst of events. Without OS
+//! events, it polls every ten seconds. If the last address disappears, the report is delayed in case the
+//! address returns: connections survive a short outage, and peers need not learn of it. Each mesh's driver
+//! decides how to react to a change.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,11 +19,12 @@ use crate::types::log_target;
 /// Quiet period that ends a burst of address events (a guess: less than a DHCP round trip).
 const QUIET: Duration = Duration::from_millis(500);
 
-/// Maximum wait for the end of a burst.
+/// Maximum wait for the end of a burst of address events from the OS.
 const BURST_MAX: Duration = Duration::from_secs(3);
 
-/// How long the machine must have no address before the watcher reports that. Connections survive 6 s of
-/// silence (docs/protocol.md section 1), and replugging a cable takes two seconds.
+/// How long the machine must be without any address before the network watcher reports the loss. Shorter
+/// outages need no report: connections survive 6 s of silence (docs/protocol.md section 1), and replugging a
+/// cable takes two seconds.
 const AWAY: Duration = Duration::from_secs(5);
 
 /// Minimum interval between reported changes. It limits how often a flapping interface makes each mesh query
@@ -161,7 +162,8 @@ impl<R: FnMut() -> Option<BTreeSet<IpAddr>>> Interfaces<R> {
         Self { read, known, away_since: None, changes }
     }
 
-    /// Returns when to poll again even without an event.
+    /// Returns when the machine will have been without an address for `AWAY`, or `None` if it has an address.
+    /// The watcher must poll the interfaces at that time, even without an OS event.
     fn away_until(&self) -> Option<Instant> {
         self.away_since.map(|since| since + AWAY)
     }

@@ -1,12 +1,13 @@
-//! Detects that the driver did not run because the machine slept or the process was stopped.
+//! Detection of pauses: periods in which the driver did not run because the machine slept or the process was
+//! stopped.
 //!
 //! If the monotonic clock keeps running (a stopped process; sleep on Windows), the driver wakes long after
 //! its deadline. If that clock stands still (sleep on Linux and macOS), the wall clock runs ahead of it. The
 //! core decides how to react.
 //!
-//! The driver can measure only the part of a stop that extends past its deadline, and an idle core's deadline
-//! can be seconds away. The driver therefore wakes every [`TICK`], which lets it detect every stop of at
-//! least [`STOPPED`] plus one tick.
+//! The driver notices a stop only by waking late, so it cannot measure the part of a stop before its
+//! deadline. The deadline of an idle core can be seconds away. The driver therefore wakes every [`TICK`],
+//! which lets it detect every stop of at least [`STOPPED`] plus one tick.
 
 use std::time::{Duration, SystemTime};
 
@@ -15,8 +16,8 @@ use tokio::time::Instant;
 
 use super::WallClock;
 
-/// Maximum interval between wakeups of the driver. A stop of the process is underestimated by at most this
-/// much.
+/// Maximum interval between wakeups of the driver. It bounds the error with which the driver measures how
+/// long the process was stopped.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Detects pauses by comparing the monotonic clock and the wall clock between wakeups of the driver.

@@ -1,4 +1,4 @@
-//! Measures how long the machine slept: the time that the monotonic clock did not count.
+//! Measurement of how long the machine slept, which is the time that the monotonic clock did not count.
 //!
 //! The wall clock is unsuitable, because a clock step looks like sleep and would make messages seem older
 //! than they are. Systems without a separate clock that counts sleep always report zero.

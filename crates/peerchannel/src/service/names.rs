@@ -1,4 +1,5 @@
-//! Waits for callers' display names, since a member's first messages may arrive before its record.
+//! Lookup of callers' display names. A lookup may have to wait, because a member's first messages can arrive
+//! before its member record.
 //!
 //! The wait usually takes a few milliseconds. The total wait is budgeted, so that a member whose record never
 //! arrives cannot stall the handler.
@@ -14,10 +15,11 @@ use crate::driver::DriverHandle;
 /// (docs/protocol.md section 5.3).
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The wait budget refills by the elapsed time divided by this number.
+/// Divisor for the refill rate of the time budget for name lookups. The budget grows by the elapsed time
+/// divided by this number.
 const REFILL_DIVISOR: u32 = 10;
 
-/// Polling interval. Each poll is only a table lookup.
+/// Interval at which a lookup checks whether a caller's name has arrived. Each check is only a table lookup.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A token bucket of the time that may be spent waiting for names.

@@ -153,7 +153,7 @@ pub enum JoinError {
          words, or another resolver"
     )]
     WeakPasswordInPublic,
-    /// Only a ticket was given, but a resolver needs the password.
+    /// The node has only a ticket as its credential, but one of the chosen resolvers needs the mesh password.
     #[error("a DHT lookup needs the password: join with the ticket and without this resolver")]
     TicketInPublic,
     /// Not enough memory to stretch the password.
@@ -168,7 +168,7 @@ pub enum JoinError {
     /// The text is not a valid ticket.
     #[error("the ticket cannot be used: {0}")]
     Ticket(#[from] ParseTicketError),
-    /// The ticket's signature is not its inviter's.
+    /// The ticket's signature does not match the node that the ticket names as its inviter.
     #[error("the ticket was not signed by the inviter it names: ask for a new one")]
     TicketForged,
     /// The ticket has expired.
@@ -385,7 +385,7 @@ pub enum RequestError {
     /// The member's application has too many pending requests.
     #[error("the member is handling too many requests: try again later")]
     Busy,
-    /// The member was lost before its reply arrived.
+    /// The connection to the member was lost before its reply arrived.
     #[error("lost the member or the connection to it: {0}; it may have handled the request")]
     Gone(String),
     /// The timeout expired.
@@ -403,7 +403,7 @@ pub enum RequestError {
     /// The quorum was not reached in time.
     #[error("{replied} members replied, but the quorum is {quorum}")]
     NoQuorum {
-        /// How many members had replied by then.
+        /// How many members had replied when the request failed.
         replied: usize,
         /// How many replies were required.
         quorum: usize,

@@ -39,10 +39,11 @@ pub enum MeshEvent {
     /// A member joined or came back. A member that was only unreachable comes back with the same epoch, and
     /// is reported no sooner than 10 s after its [`MemberDown`](Self::MemberDown).
     ///
-    /// In a mesh of more than `members_max` members, this node tracks only a sample, and events cover only
-    /// the sample. When the mesh grows or shrinks, members enter or leave the sample. That causes neither
-    /// this event nor `MemberDown`, but [`Mesh::members`](crate::Mesh::members) reflects it. For five minutes
-    /// after the sample widens, joins in the added part are not reported either.
+    /// In a mesh of more than `members_max` members, this node tracks only a sample of the members, and
+    /// reports events only for those. When the mesh grows or shrinks, members enter or leave the sample. That
+    /// causes neither this event nor `MemberDown`, but [`Mesh::members`](crate::Mesh::members) reflects it.
+    /// When the sample widens, the node cannot at first distinguish newly sampled members from new ones. For
+    /// five minutes it therefore does not report joins in the added part of the sample.
     MemberUp {
         /// The node.
         node: NodeId,
@@ -50,8 +51,8 @@ pub enum MeshEvent {
         name: MemberName,
         /// Its epoch.
         epoch: Epoch,
-        /// Whether the member is suspended. If it suspended before this node joined, no separate event
-        /// reports that.
+        /// Whether the member is suspended. A member that suspended before this node joined is reported as
+        /// suspended only by this field, not by a separate event.
         suspended: bool,
         /// Its metadata; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
         metadata: Bytes,
@@ -82,9 +83,9 @@ pub enum MeshEvent {
         /// Whether it left, failed or was expelled.
         reason: MemberLoss,
     },
-    /// This node left the mesh before a custodian acknowledged these messages, which it had published. They
-    /// are lost unless a member received them without acknowledging. Reported once per channel, at the end of
-    /// the leave.
+    /// This node left the mesh before a custodian acknowledged a range of its own messages. The messages are
+    /// lost, unless a member received them without acknowledging them. Reported once per channel, when
+    /// leaving completes.
     Uncommitted {
         /// The channel.
         channel: ChannelName,
@@ -149,8 +150,8 @@ pub enum MeshEvent {
     /// This node did not run for a while: the machine slept, or the process was stopped. It reconnects to
     /// neighbors that dropped it meanwhile.
     Paused {
-        /// The estimated length of the pause: at least 2 s. If the process was stopped, the estimate is up to
-        /// 1 s too short, or more if the node was suspended.
+        /// The estimated length of the pause, which is at least 2 s. If the process was stopped, the estimate
+        /// may be up to 1 s too short. The error can be larger if the node was suspended at the time.
         lasted: Duration,
     },
     /// The machine's addresses changed, or the machine has had no address for 5 s. The node checks its links
@@ -177,8 +178,8 @@ pub enum MeshEvent {
         /// Why the certificate is no longer accepted.
         reason: CertificateRefusal,
     },
-    /// This node now uses a new password, and also accepts the previous one during the overlap:
-    /// see [`Mesh::change_password`](crate::Mesh::change_password).
+    /// This node now uses a new password, and also accepts the previous one for a limited period: see
+    /// [`Mesh::change_password`](crate::Mesh::change_password).
     PasswordChanged {
         /// How long both passwords are accepted.
         overlap: Duration,
@@ -208,8 +209,9 @@ pub enum MeshEvent {
     Left,
     /// The number of oldest events that were dropped because this subscription was read too slowly.
     Lagged(u64),
-    /// This node left the mesh, and no other custodian took over these messages. Members that lack them may
-    /// never get them. The last member to leave a mesh reports every message that it had in custody.
+    /// This node left the mesh, and no other custodian took over a range of messages that it held as a
+    /// custodian. Members that lack them may never get them. The last member to leave a mesh reports every
+    /// message that it had in custody.
     HandoffFailed {
         /// The channel.
         channel: ChannelName,
@@ -222,9 +224,9 @@ pub enum MeshEvent {
         /// The sequence number of the last message.
         last: Sequence,
     },
-    /// The mesh remembered a later join of this identity, so this node moved to a higher epoch. This
-    /// follows a restore from a backup, a corrected clock, or the end of an identity conflict.
-    /// Subscriptions continue, and uncommitted messages are sent in the new epoch.
+    /// Other members knew a higher epoch for this node's identity, so this node moved to an epoch above that
+    /// one. This can happen after a restore from a backup, a corrected clock, or the end of an identity
+    /// conflict. Subscriptions continue, and uncommitted messages are sent in the new epoch.
     Rejoined {
         /// The epoch until now.
         previous: Epoch,

@@ -1,4 +1,4 @@
-//! The `tracing` and `metrics` targets that differ from the path of the module that uses them.
+//! The `tracing` and `metrics` target names that differ from the path of the module that uses them.
 //!
 //! Applications filter by target, as in `peerchannel::admit=debug`, so a target must not change when
 //! its code moves. Modules without a constant here use the default, their module path.

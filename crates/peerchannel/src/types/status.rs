@@ -52,8 +52,8 @@ pub struct NeighborInfo {
     pub path: Path,
     /// The link's round-trip time: the minimum of the latest few samples.
     pub rtt: Duration,
-    /// Whether this is a far link: a link to a randomly chosen node. In a large mesh, half of the links are
-    /// far. The others are near links, to the nodes with the lowest round-trip times.
+    /// Whether this is a far link: a link to a randomly chosen node. In a large mesh, half of a node's links
+    /// are far links. The others are near links, to the nodes with the lowest round-trip times.
     pub far: bool,
     /// The number of messages whose first copy arrived from this neighbor.
     pub useful: u64,
@@ -67,8 +67,8 @@ pub struct NeighborInfo {
 pub struct MeshSize {
     /// Active members, including this node.
     pub members: usize,
-    /// Whether this node knows every member. If not, it knows a sample, and the number is an estimate: within
-    /// 15 % in nineteen of twenty cases.
+    /// Whether this node knows every member. If not, it knows only a sample of the members, and `members` is
+    /// an estimate. The estimate is within 15 % in nineteen of twenty cases.
     pub complete: bool,
 }
 
@@ -155,7 +155,7 @@ pub struct MeshStats {
 pub struct Ban {
     /// The node.
     pub node: NodeId,
-    /// The remaining time.
+    /// The time until the ban ends.
     pub left: Duration,
 }
 
@@ -163,11 +163,12 @@ pub struct Ban {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reached {
-    /// The number of members whose nodes have the message, excluding the publisher. It is a lower bound if
-    /// all members are honest, and zero while the message is not committed.
+    /// The number of members whose nodes have the message, excluding the publisher. If all members are
+    /// honest, the true number is at least this high. The count is zero until the message is committed.
     pub members: usize,
     /// The number of members that should have the message: those that have been active since before the
-    /// query, excluding the publisher. It is an estimate if the mesh has more than `members_max` members.
+    /// delivery count began, excluding the publisher. It is an estimate if the mesh has more than
+    /// `members_max` members.
     pub of: usize,
 }
 

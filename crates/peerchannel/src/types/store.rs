@@ -65,9 +65,9 @@ impl StoreOptions {
         }
     }
 
-    /// Archives the channels that match a pattern, within limits that they share. May be given
-    /// repeatedly: the first match applies, and other channels are not archived. Default: every channel,
-    /// with the default [`Limits`].
+    /// Archives the channels that match `pattern`. These channels share the given `limits`. May be called
+    /// repeatedly: the first matching pattern applies, and channels that match none are not archived.
+    /// Default: every channel, with the default [`Limits`].
     pub fn keep(mut self, pattern: ChannelPattern, limits: Limits) -> Self {
         self.rules = self.rules.keep(pattern, limits);
         self
@@ -93,9 +93,10 @@ impl StoreOptions {
         }
     }
 
-    /// Stops the outbox from waiting for an archive that was shut down for good. In this run, the outbox
-    /// ignores the archive even if it is a member. [`Mesh::awaited_archives`](crate::Mesh::awaited_archives)
-    /// gives the id. May be called repeatedly. Default: none.
+    /// Stops the outbox from waiting for an archive that was shut down for good. Until the program restarts,
+    /// the outbox ignores the archive even if it is a member.
+    /// [`Mesh::awaited_archives`](crate::Mesh::awaited_archives) gives the id. May be called repeatedly.
+    /// Default: none.
     ///
     /// If a channel has no other archive, the outbox then republishes the messages that no reachable member
     /// has.
@@ -130,9 +131,9 @@ pub struct StoreStatus {
     pub failure: Option<StoreError>,
     /// The number of times that the store went from working to failing.
     pub failures: u64,
-    /// Commits that were written and synced.
+    /// The number of write transactions that the store has synced to disk.
     pub syncs: u64,
-    /// The total duration of the synced commits.
+    /// The total time that the store has spent writing and syncing transactions.
     pub sync_time: Duration,
     /// How long the store has been catching up with the other live archives; zero if it has every message
     /// that they listed.
@@ -163,9 +164,9 @@ pub struct StoreStats {
     pub damaged_values: u64,
     /// Whether the store has lost data that it cannot identify; see [`Health::has_unidentified_loss`].
     pub has_unidentified_loss: bool,
-    /// Commits that were written and synced.
+    /// The number of write transactions that the store has synced to disk.
     pub syncs: u64,
-    /// The total duration of the synced commits.
+    /// The total time that the store has spent writing and syncing transactions.
     pub sync_time: Duration,
     /// See [`StoreStatus::lag`]; `None` unless it is an archive.
     pub lag: Option<Duration>,

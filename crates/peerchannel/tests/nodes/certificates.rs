@@ -1,4 +1,4 @@
-//! Meshes with certificates: verified member names, revocation and expulsion.
+//! Tests of meshes with certificates: verified member names, revocation and expulsion.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};

@@ -1,4 +1,4 @@
-//! Messages between nodes on loopback: what a program sees.
+//! Tests of sending and receiving messages between nodes on loopback.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -245,7 +245,7 @@ async fn filter_drops_messages_and_its_panic_is_contained() {
     assert_eq!(bob.stats().await.unwrap().filter_panics, 1);
 }
 
-/// Uses a single thread, so that the driver runs only while one of the calls awaits it.
+/// The test runs on a single thread, so that the driver runs only while the test awaits a call.
 #[tokio::test]
 async fn new_filter_applies_to_later_publishes() {
     let ann = join("new filter").await.unwrap();

@@ -1,4 +1,4 @@
-//! Typed channels with serde codecs.
+//! Tests of typed channels with serde codecs.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

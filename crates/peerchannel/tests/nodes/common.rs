@@ -1,4 +1,4 @@
-//! Nodes on loopback for the tests.
+//! Test helpers that start nodes on loopback and wait for their messages and events.
 
 use std::io::Write as _;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Members report their links and counters to each other.
+//! Tests of the diagnostics reports that members request from each other.
 
 use std::time::Duration;
 

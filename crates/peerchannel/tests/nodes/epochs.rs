@@ -1,4 +1,4 @@
-//! Restored and cloned identities.
+//! Tests of node identities that are restored from a backup or used by two processes at once.
 
 use peerchannel::{Identity, Join, Mesh, MeshEvent};
 use peerchannel_security::{IdentityFile, mesh_id};

@@ -1,4 +1,5 @@
-//! Recovery from a partition and from a stopped process, with the promised times asserted in virtual time.
+//! Tests of recovery from a network partition and from a stopped process. They assert the documented time
+//! limits in virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,16 +15,16 @@ use peerchannel_simnet::{Conditions, Network, Socket};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::{advance, sleep};
 
-/// Duration of the partition, or of a node's stop.
+/// How long a test partitions the network or stops a node's process.
 const OUTAGE: Duration = Duration::from_secs(60);
 
-/// Time to join, and to deliver a message in a healthy mesh.
+/// Time limit for joining, and for delivering a message in a healthy mesh.
 const ONLINE: Duration = Duration::from_secs(10);
 
 /// Time until all members report an unreachable neighbor as failed.
 const FAILURE_DETECTION_MAX: Duration = Duration::from_secs(15);
 
-/// The step by which the clocks advance together.
+/// The step by which the test advances the virtual clocks of its two runtimes in lockstep.
 const TICK: Duration = Duration::from_millis(10);
 
 #[test]
@@ -120,7 +121,8 @@ enum Clock {
     Stoppable,
 }
 
-/// Nodes on a simulated network. Two paused runtimes advance in lockstep, so one can be stopped.
+/// Nodes on a simulated network. They run on two tokio runtimes whose virtual clocks advance in lockstep. A
+/// test simulates a stopped process by not running one of the runtimes.
 struct World {
     members: Vec<Member>,
     network: Network,
@@ -145,7 +147,7 @@ impl World {
         }
     }
 
-    /// Starts a node on one side of the partition, with the node `seed` as its resolver entry.
+    /// Starts a node on the given side of the partition. Its resolver returns the node with index `seed`.
     fn start(&mut self, side: usize, seed: usize, clock: Clock) {
         let address = SocketAddr::from(([10, self.members.len() as u8, side as u8, 1], 4000));
         let seed = self.members.get(seed).map_or(address, |seed| seed.mesh.local_address());

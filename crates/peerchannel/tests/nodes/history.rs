@@ -1,4 +1,4 @@
-//! Subscriptions that begin with history: what a program sees.
+//! Tests of subscriptions that begin with history.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ async fn simulated_pair() -> (Network, Mesh, Mesh) {
     (network, ann, bob)
 }
 
-/// Prepares a node whose resolver points to the previous host.
+/// Prepares a node at address `10.0.0.host`, whose resolver returns the address of host number `host - 1`.
 fn simulated(network: &Network, host: u8) -> Join {
     Mesh::join("history")
         .open()
@@ -149,7 +149,8 @@ async fn set_values(mesh: &Mesh, count: u32) {
     }
 }
 
-/// Resuming from a cursor taken mid-listing would skip the remaining values.
+/// A cursor taken while the latest values are still being read would skip the remaining values on resuming,
+/// so the subscription must not return one.
 #[tokio::test(flavor = "multi_thread")]
 async fn cursor_is_none_while_listing_latest_values() {
     let (ann, bob) = pair("values").await;

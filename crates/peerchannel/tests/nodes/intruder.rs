@@ -1,4 +1,5 @@
-//! Raw transport clients that violate the protocol are closed with a reason, without affecting the members.
+//! Tests with raw transport clients that violate the protocol. A node must disconnect them with a reason, and
+//! the members must be unaffected.
 
 use std::sync::Arc;
 use std::time::Duration;

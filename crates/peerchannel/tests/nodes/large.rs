@@ -1,4 +1,4 @@
-//! Large messages through the full stack, including the crash of a forwarder.
+//! Tests of large messages with full nodes, including the crash of a forwarder.
 
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ async fn nodes(count: usize, mut join: impl FnMut() -> Join) -> Vec<Mesh> {
     nodes
 }
 
-/// Returns a 20 MiB payload. Its period is prime, so that chunks differ from each other.
+/// Returns a 20 MiB payload with a repeating byte pattern. The pattern's length is prime, so that the
+/// payload's chunks differ from each other.
 fn body() -> Vec<u8> {
     const PERIOD: usize = 32_749;
     let period: Vec<u8> = (0..PERIOD).map(|at| (at >> 7) as u8 ^ at as u8).collect();

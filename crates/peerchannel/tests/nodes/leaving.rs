@@ -1,4 +1,4 @@
-//! Leaving a mesh: how peers learn of it, and what the leaving node reports.
+//! Tests of leaving a mesh: how peers learn of it, and what the leaving node reports.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ async fn member(network: &Network, name: &str, at: &str) -> (Node, Mesh) {
     (node, mesh)
 }
 
-/// Returns when and why the only other member went down, or `None` if it never appeared.
+/// Waits for the only other member to leave or fail, and returns the time and the reason. Returns `None` if
+/// that member was never reported as up.
 async fn departure(events: &mut Events) -> Option<(Instant, MemberLoss)> {
     let mut is_there = false;
     // A failure would be detected within ten seconds.
@@ -56,8 +57,8 @@ async fn member_that_leaves_during_link_setup_is_not_reported_as_failed() {
     assert!(departures > 0);
 }
 
-/// The message, the leave notice and the reply to `Connect` reach the peer together, regardless of which node
-/// dialed.
+/// The peer receives three things at once: the published message, the notice that the publisher leaves, and
+/// the reply to `Connect`. The message must be delivered regardless of which node dialed.
 #[tokio::test(start_paused = true)]
 async fn message_sent_just_before_leave_arrives() {
     for first_leaves in [true, false] {
@@ -74,8 +75,8 @@ async fn message_sent_just_before_leave_arrives() {
     }
 }
 
-/// A filter blocks the driver to simulate a stopped process. The stall outlasts both the leave timeout and
-/// its grace period.
+/// The test blocks the driver in a propagation filter to simulate a stopped process. The stall outlasts both
+/// the leave timeout and the grace period after it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaving_node_reports_uncommitted_messages_even_if_its_driver_stalls() {
     const LEAVE: Duration = Duration::from_millis(500);

@@ -1,4 +1,5 @@
-//! Full nodes in one process, tested through the public API on loopback or on a simulated network.
+//! Integration tests that run full nodes in one process, through the public API, on loopback or on a
+//! simulated network.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "helpers of tests")]
 
 mod certificates;

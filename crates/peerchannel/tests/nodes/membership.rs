@@ -1,4 +1,4 @@
-//! Membership: credentials, leaving, rejoining, multiple meshes and handle lifetimes.
+//! Tests of membership: credentials, leaving, rejoining, multiple meshes and handle lifetimes.
 
 use std::time::{Duration, Instant};
 

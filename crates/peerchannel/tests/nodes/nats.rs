@@ -1,4 +1,4 @@
-//! Members behind NATs without port forwarding, over a simulated network in virtual time.
+//! Tests of members behind NATs without port forwarding, on a simulated network in virtual time.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,8 @@ const HUB: &str = "192.0.2.1:4000";
 /// Time limit for any direct message, including one that needs a new path.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts a member that links only to the hub. The caller must keep the `Node` alive.
+/// Starts a member that links only to the publicly reachable node at `HUB`. The caller must keep the `Node`
+/// alive.
 async fn member(network: &Network, name: &str, at: &str, features: Features) -> (Node, Mesh) {
     let seed = [name.len() as u8 + name.as_bytes()[0]; 32];
     let socket = network.socket(at.parse().unwrap());
@@ -41,7 +42,8 @@ async fn behind_two_nats(features: Features) -> (Network, [(Node, Mesh); 3]) {
     (network, [hub, ann, bob])
 }
 
-/// Time limit for an introduction: one second of dialing Bob's advertised address, plus a few round trips.
+/// Time limit for reaching a member behind a NAT by hole punching: one second of dialing its advertised
+/// address, plus a few round trips.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[tokio::test(start_paused = true)]
@@ -91,7 +93,8 @@ async fn requests_across_nats_need_one_introduction() {
     }
 }
 
-/// QUIC migrates the connection to the hub, which then observes Bob's new address.
+/// After Bob's NAT assigns him a new address, QUIC migrates his connection to the public hub node. The hub
+/// thereby learns the new address.
 #[tokio::test(start_paused = true)]
 async fn member_is_reachable_after_nat_rebinding() {
     let (network, [(_h, hub), (_a, ann), (_b, bob)]) = behind_two_nats(Features::SUPPORTED).await;
@@ -103,7 +106,7 @@ async fn member_is_reachable_after_nat_rebinding() {
     timeout(INTRODUCTION_TIMEOUT, ann.send_direct(bob.node_id(), "psst")).await.unwrap().unwrap();
 }
 
-/// Silencing a node's private address also drops its traffic through the NAT.
+/// The test drops all traffic of a node's private address, which includes its traffic through the NAT.
 #[tokio::test(start_paused = true)]
 async fn silent_member_behind_nat_is_disconnected() {
     let (network, [(_h, hub), _ann, _bob]) = behind_two_nats(Features::SUPPORTED).await;

@@ -1,4 +1,4 @@
-//! Presence: member lists, metadata and suspension.
+//! Tests of presence: member lists, metadata and suspension.
 
 use peerchannel::{Features, MemberInfo, MemberStatus, Mesh, MeshEvent, MetadataError};
 

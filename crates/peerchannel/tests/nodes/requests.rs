@@ -1,4 +1,4 @@
-//! Requests: replies, failures, cancellation, limits and quorums.
+//! Tests of requests: replies, failures, cancellation, limits and quorums.
 
 use std::time::Duration;
 

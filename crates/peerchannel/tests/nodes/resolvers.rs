@@ -1,4 +1,5 @@
-//! Resolvers that return false records: a node still finds its mesh, and links to no outsider.
+//! Tests with resolvers that return false records. A node must still find its mesh, and must not link to an
+//! outsider.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

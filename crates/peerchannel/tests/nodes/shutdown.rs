@@ -1,4 +1,5 @@
-//! Runtime shutdown while a mesh is joined, as happens when a program returns early from `main`.
+//! Tests of shutting down the runtime while a mesh is joined, as happens when a program returns early from
+//! `main`.
 
 use std::fmt::Debug;
 use std::future::IntoFuture as _;
@@ -75,8 +76,9 @@ fn in_own_process(name: &str) -> bool {
     false
 }
 
-/// Blocks the driver during runtime shutdown, using the filter for local messages, which runs on the driver's
-/// task. The driver then always finds its tasks cancelled. Without the filter, that would be a race.
+/// The test blocks the driver while the runtime shuts down, so that the driver always finds its helper tasks
+/// cancelled. Otherwise the outcome would depend on a race. It blocks the driver in the propagation filter,
+/// which runs on the driver's task for hop-limited messages.
 #[test]
 fn runtime_shutdown_while_joined_logs_no_error() {
     // The subscriber and the panic hook are global, and would record other tests' errors.

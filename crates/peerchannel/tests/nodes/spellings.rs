@@ -1,5 +1,5 @@
-//! Equivalent spellings of names and passwords are normalized, and meshes with unnormalized names stay
-//! joinable.
+//! Tests that equivalent spellings of names and passwords are normalized, and that meshes with unnormalized
+//! names stay joinable.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Byte streams between two members.
+//! Tests of byte streams between two members.
 
 use peerchannel::{Features, Identity, MemberStream, StreamError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

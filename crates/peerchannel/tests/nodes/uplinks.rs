@@ -1,4 +1,5 @@
-//! A fast publisher on residential links: 20 Mbit/s uplinks and an RTT of 80 ms, in virtual time.
+//! Tests of a fast publisher on residential links, with 20 Mbit/s uplinks and an RTT of 80 ms, in virtual
+//! time.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -35,8 +36,8 @@ impl Homes {
         Self { network, members }
     }
 
-    /// Publishes a stream from the first member. The task returns how long the next `receivers` members take
-    /// to get all of it in order.
+    /// Publishes a series of messages from the first member. The returned task yields the time until the next
+    /// `receivers` members have received all messages in order.
     fn stream(&self, receivers: usize) -> JoinHandle<Duration> {
         let mut receiving = JoinSet::new();
         for mesh in &self.members[1..=receivers] {

@@ -1,4 +1,4 @@
-//! A few nodes of one open mesh on a simulated network.
+//! A test fixture that starts a few nodes of one open mesh on a simulated network.
 
 use std::net::SocketAddr;
 use std::time::Duration;

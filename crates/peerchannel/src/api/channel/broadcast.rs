@@ -1,4 +1,4 @@
-//! Publishing to a channel and subscribing to it.
+//! The methods of [`Channel`] that publish and subscribe.
 
 use std::time::Duration;
 
@@ -13,14 +13,15 @@ use crate::types::{Incomplete, PublishError};
 
 /// Publishing and subscribing.
 impl Channel {
-    /// Publishes a message to every member of the mesh. Each receives it exactly once and in this node's
-    /// order, or gets a loss report.
+    /// Publishes a message to every member of the mesh. Each member receives it exactly once and in this
+    /// node's order, or gets a loss report.
     ///
-    /// Returns when the message is *accepted*: numbered, retained and queued for sending. Under backpressure,
-    /// the call waits for any member of the mesh that is too far behind, provided that the member reads at
-    /// least 64 KiB/s. Waiting callers are served in order. While this node has no neighbor, it buffers
-    /// messages up to `held_alone_bytes`. A node with a [store](crate::Join::store) syncs them to its outbox
-    /// instead.
+    /// Returns when the message is *accepted*: numbered, retained and queued for sending. If a member of the
+    /// mesh is too far behind, the call waits for it to catch up (backpressure). It does not wait for a
+    /// member that reads less than 64 KiB/s. Waiting callers are served in order.
+    ///
+    /// While this node has no neighbor, it buffers messages up to `held_alone_bytes`. A node with a
+    /// [store](crate::Join::store) syncs them to its outbox instead.
     ///
     /// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
     ///
@@ -46,7 +47,8 @@ impl Channel {
     }
 
     /// Subscribes to the channel: yields every message from now on, in its publisher's order. Messages that
-    /// arrived within a second of the join and had no subscriber go to the first matching subscription.
+    /// arrive without a subscriber in the first second after this node joins are buffered. The first matching
+    /// subscription receives them.
     ///
     /// Use [`Subscription::history`] to start earlier.
     ///
@@ -99,25 +101,27 @@ impl Channel {
         Ok(Published::new((accepted, None), &self.driver))
     }
 
-    /// Publishes the value of a key. It is an ordinary message, but members also retain the last message of
-    /// each key. Late joiners get these values with [`History::Latest`](crate::History::Latest). An empty
-    /// payload deletes the value.
+    /// Publishes the value of a key. The value is delivered as an ordinary message. In addition, members
+    /// retain the last message of each key, and late joiners get these values with
+    /// [`History::Latest`](crate::History::Latest). An empty payload deletes the value.
     ///
     /// If two members set the same key, the later publish time wins. Keys have 1 to 64 bytes; an empty key
-    /// means no key. Values use at most 5/8 of the mesh's retention (40 MiB by default), beyond which the
-    /// least recently changed are evicted.
+    /// means no key. Values use at most 5/8 of the mesh's retention (40 MiB by default). Beyond that limit,
+    /// the least recently changed values are evicted.
     ///
-    /// The new value gets a later timestamp than the value it replaces, even if that timestamp is ahead of
-    /// this node's clock. To learn the existing timestamps, this node queries the archives and neighbors on
-    /// its first call in each channel after connecting. A call within 3 s of the join first waits up to 3 s
-    /// for a neighbor. [`stored`](Published::stored) and [`committed`](Published::committed) verify the
-    /// timestamp, and republish the value if it lost to one that existed before this call. Subscribers to all
-    /// messages then receive it twice.
+    /// The key's previous value may come from a node whose clock is ahead. The new value must still win, so
+    /// this node gives it a later timestamp than the previous value. For that, this node needs the existing
+    /// timestamps. It requests them from the archives and neighbors on the first call in each channel after
+    /// it connects. If this node joined less than 3 s ago, the call first waits up to 3 s for a neighbor.
+    /// This node may nevertheless be unaware of a previous value with a later timestamp.
+    /// [`stored`](Published::stored) and [`committed`](Published::committed) check for such a value. If they
+    /// find one that existed before this call, they republish the new value with a later timestamp. A
+    /// subscription that yields every message then receives the new value twice.
     ///
-    /// Cancel safe, as [`publish`](Self::publish).
+    /// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
     ///
     /// # Errors
-    /// As [`publish`](Self::publish).
+    /// The same errors as [`publish`](Self::publish).
     ///
     /// # Examples
     /// ```
@@ -157,11 +161,12 @@ impl Channel {
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
     /// while other publishers wait, and always with an outbox. Fall back to `publish_keyed` in that case.
     ///
-    /// The call does not wait to learn the timestamps of other members' values. If an existing value turns
-    /// out to have a later timestamp, the node republishes the new value.
+    /// Of two values of a key, the one with the later timestamp wins. This call does not wait to learn the
+    /// timestamp of the key's existing value. If that timestamp turns out to be later, the node republishes
+    /// the new value.
     ///
     /// # Errors
-    /// As [`publish`](Self::publish).
+    /// The same errors as [`publish`](Self::publish).
     pub fn publish_now(&self, key: &Bytes, payload: &Bytes) -> Result<Option<Published>, PublishError> {
         let channel = self.checked_name(payload)?;
         if self.driver.durable().outbox().is_some() {
@@ -175,9 +180,11 @@ impl Channel {
         Ok(written.map(|written| Published::new(written, &self.driver)))
     }
 
-    /// Publishes a message only to the nodes within `hops` links, at most 64. With 0 it reaches only this
-    /// node, if echo is on. Best effort: the message is outside the reliable sequence and is not repaired.
-    /// At most 32 KiB.
+    /// Publishes a message only to the nodes that are at most `hops` links away. `hops` may be up to 64. With
+    /// 0 hops, the message reaches only this node, and only if echo is on.
+    ///
+    /// Delivery is best effort: the message is not ordered with reliable messages, and is not retransmitted
+    /// if it is lost. The payload may have at most 32 KiB.
     ///
     /// Cancel safe: if the future is dropped, the message was either sent or is not sent at all.
     ///
@@ -217,10 +224,12 @@ impl Channel {
         self.publish_hop_limited(hops, payload).await
     }
 
-    /// Publishes a short-lived value, such as a pointer position or a meter reading: at most once, unordered
-    /// and never queued. Only the latest value of a key is delivered, and it is forwarded for at most a
-    /// second. It must fit into a datagram, about 1 KiB; keys have at most 64 bytes. Cancel safe: if the
-    /// future is dropped, the value was either sent or is not sent at all.
+    /// Publishes a short-lived value, such as a pointer position or a meter reading. The value is delivered
+    /// at most once, is unordered, and is never queued. Only the latest value of a key is delivered, and
+    /// nodes forward it for at most a second. The value must fit into a datagram, about 1 KiB; keys have at
+    /// most 64 bytes.
+    ///
+    /// Cancel safe: if the future is dropped, the value was either sent or is not sent at all.
     ///
     /// # Errors
     /// [`PublishError::DatagramTooLarge`] names the limit.

@@ -1,4 +1,4 @@
-//! The settings of a channel, and its typed and send-only handles.
+//! The methods of [`Channel`] that change its settings, or convert it to a typed or send-only handle.
 
 use peerchannel_mesh::{Filter, Priority};
 use peerchannel_wire::{ChannelName, NameError};
@@ -18,11 +18,11 @@ impl Channel {
         self.name.as_ref()
     }
 
-    /// Sets the maximum message size of this handle, in bytes. It publishes no larger messages, and its
-    /// subscriptions report each larger one as a [`Gap`](crate::Gap) (larger volatile and local messages,
-    /// which are best effort, are skipped). Other handles of the channel are not affected. Default:
-    /// [`max_message`](crate::MeshConfig::max_message) for publishing,
-    /// [`hold_back_bytes`](crate::MeshConfig::hold_back_bytes) for receiving.
+    /// Sets the maximum message size of this handle, in bytes. The handle refuses to publish a larger
+    /// message, and its subscriptions report each larger incoming message as a [`Gap`](crate::Gap). Larger
+    /// volatile and hop-limited messages are skipped without a report, because they are best effort. Other
+    /// handles of the channel are not affected. Default: [`max_message`](crate::MeshConfig::max_message) for
+    /// publishing, [`hold_back_bytes`](crate::MeshConfig::hold_back_bytes) for receiving.
     ///
     /// # Examples
     /// ```
@@ -95,7 +95,7 @@ impl Channel {
     /// ([`Mesh::set_filter`](crate::Mesh::set_filter)), and both apply: a message is delivered here only if
     /// both allow it, and forwarded only if both allow it.
     ///
-    /// Returns once it is in effect.
+    /// Returns once the filter is in effect.
     ///
     /// Cancel safe: it takes full effect or none.
     ///
@@ -136,10 +136,11 @@ impl Channel {
 
     /// Sets the priority of this node's messages in the channel relative to its other channels, from the next
     /// message on. [`Priority::Background`] yields to other traffic, on this node and on every link to the
-    /// subscribers, so a backup does not delay a chat. It does not yield to messages above 32 KiB, which use
-    /// the same lane. Each publisher sets the priority of its own messages.
+    /// subscribers, so a backup does not delay a chat. Background messages do not yield to messages above 32
+    /// KiB, because both use the same traffic class on a link. Each publisher sets the priority of its own
+    /// messages.
     ///
-    /// Returns once it is in effect.
+    /// Returns once the priority is in effect.
     ///
     /// Cancel safe: it takes full effect or none.
     ///

@@ -1,4 +1,4 @@
-//! Requests and byte streams in a channel.
+//! The methods of [`Channel`] for requests and byte streams.
 
 use bytes::Bytes;
 use peerchannel_wire::NodeId;
@@ -16,9 +16,10 @@ impl Channel {
     /// Sends a request to one member and returns its reply: at most 1 MiB each way, with a timeout of 10 s
     /// unless [`within`](Request::within) sets another.
     ///
-    /// The member's application must accept [`requests`](Self::requests) in this channel. It is reached as
-    /// by [`open_stream`](Self::open_stream). This node has at most 8 requests in flight per member; further
-    /// ones wait. Dropping the future cancels the request and notifies the responder.
+    /// The member's application must accept [`requests`](Self::requests) in this channel. This node connects
+    /// to the member in the same way as [`open_stream`](Self::open_stream) does. This node has at most 8
+    /// requests in flight per member; further ones wait. Dropping the future cancels the request and notifies
+    /// the responder.
     ///
     /// # Errors
     /// [`RequestError`](crate::RequestError); its
@@ -45,7 +46,7 @@ impl Channel {
 
     /// Sends a request to the known members, one after the other in random order, until one replies. Use it
     /// for requests that any member can answer. The next member is tried when one fails or is silent for a
-    /// quarter of the timeout, so several may handle the request.
+    /// quarter of the request's timeout, so several members may handle the same request.
     ///
     /// # Errors
     /// [`RequestError`](crate::RequestError): the most informative one, if all fail.
@@ -63,8 +64,9 @@ impl Channel {
     }
 
     /// Sends a request to every other known member, 32 at a time, and returns the replies and failures. With
-    /// a [`quorum`](RequestAll::quorum) it returns as soon as that many have replied. It needs a connection
-    /// to each member, so with hundreds of members prefer publishing a message.
+    /// a [`quorum`](RequestAll::quorum) the call returns as soon as the required number of members has
+    /// replied. It needs a connection to each member, so with hundreds of members prefer publishing a
+    /// message.
     ///
     /// # Errors
     /// [`RequestError`](crate::RequestError): the quorum was not reached, or this node left the mesh.
@@ -81,8 +83,8 @@ impl Channel {
         RequestAll::new(self.request_spec(payload))
     }
 
-    /// Accepts other members' requests in this channel. Until this is called, they are refused. A later call
-    /// replaces an earlier one.
+    /// Accepts other members' requests in this channel. Until this method is called, such requests are
+    /// refused. If it is called again, only the newest listener receives requests.
     ///
     /// # Examples
     /// ```
@@ -109,9 +111,9 @@ impl Channel {
     /// Opens a byte stream to one member, for a file, a call or a custom protocol. Returns once the member's
     /// application has accepted it from its [`streams`](Self::streams) of this channel.
     ///
-    /// It uses the existing connection, or opens one. Reaching a member behind a NAT needs an introduction,
-    /// which takes a second and a few round trips through the mesh. At most 32 links and streams share a
-    /// connection.
+    /// The stream uses the existing connection to the member, or opens one. If the member is behind a NAT,
+    /// the two nodes first exchange their addresses through the mesh for hole punching. That takes a second
+    /// and a few round trips. At most 32 links and streams share a connection.
     ///
     /// Cancel safe: a stream that was opened meanwhile is closed.
     ///
@@ -140,8 +142,8 @@ impl Channel {
         stream::open(connect_to_member(&self.driver.weak_commands(), member).await?, &channel).await
     }
 
-    /// Accepts the streams that other members open to this node in this channel. Until this is called, they
-    /// are refused. A later call replaces an earlier one.
+    /// Accepts the streams that other members open to this node in this channel. Until this method is called,
+    /// such streams are refused. If it is called again, only the newest listener receives streams.
     pub fn streams(&self) -> Streams {
         let opened = match &self.name {
             Ok(name) => self.driver.listeners().accept_streams(name),

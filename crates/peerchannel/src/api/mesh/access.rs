@@ -1,4 +1,4 @@
-//! Access control in a joined mesh: tickets, bans, passwords and certificates.
+//! The methods of [`Mesh`] for access control: tickets, bans, passwords and certificates.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -39,8 +39,8 @@ impl Mesh {
     /// most 30 days, or until it is [revoked](Self::revoke_ticket).
     ///
     /// `uses` limits how many distinct nodes the ticket admits, and is at most 1000. Each of those nodes may
-    /// use the ticket repeatedly. This node counts the uses, so no other member accepts the ticket, and it
-    /// ends when this node leaves. Without `uses`, every member accepts it.
+    /// use the ticket repeatedly. Only this node counts the uses. Therefore no other member accepts the
+    /// ticket, and the ticket becomes invalid when this node leaves. Without `uses`, every member accepts it.
     ///
     /// A node that joins by ticket is a full member, and can invite others.
     ///
@@ -155,15 +155,17 @@ impl Mesh {
     }
 
     /// Changes the mesh password without leaving the mesh. Every member must do so within `overlap` of the
-    /// first member's change. During the overlap this node uses the new password and also accepts the
-    /// previous one. Afterwards every linked node must prove the new one, or loses its links.
+    /// first member's change. `overlap` is the period during which this node uses the new password but also
+    /// accepts the previous one. Afterwards every linked node must prove the new password, or it loses its
+    /// links.
     ///
-    /// A second change during the overlap ends the first: only the last two passwords are accepted.
+    /// A second change during that period ends the first change's overlap: only the last two passwords are
+    /// accepted.
     ///
     /// Calling this method with the current password can shorten a running overlap to `overlap`, but not
     /// extend it. Zero ends the overlap at once, to expel a member immediately.
     ///
-    /// Takes about 0.2 s. Dropping the future before that changes nothing.
+    /// Deriving the new key takes about 0.2 s. Dropping the future during that time changes nothing.
     ///
     /// # Errors
     /// [`ChangePasswordError`], and nothing changes.
@@ -201,8 +203,8 @@ impl Mesh {
     /// Reloads the certificate files now rather than within the next 2 s:
     /// see [`CertificateFiles`](crate::CertificateFiles). Has no effect in a mesh without certificates.
     ///
-    /// Once it returns, members that the files revoke are no longer admitted. Those that are linked are
-    /// expelled right afterwards.
+    /// Once it returns, members whose certificates the files revoke are no longer admitted. If such a member
+    /// has a link to this node, it is expelled right afterwards.
     ///
     /// Dropping the future may leave the reload to the next check, within 2 s.
     ///

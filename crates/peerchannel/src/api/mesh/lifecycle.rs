@@ -1,4 +1,4 @@
-//! Joining, suspending and leaving a mesh.
+//! The methods of [`Mesh`] that join, suspend and leave a mesh.
 
 use std::time::Duration;
 
@@ -77,10 +77,14 @@ impl Mesh {
         self.driver.wait_for(|readiness| readiness.online).await
     }
 
-    /// Leaves the mesh gracefully, within 2 s. It spends up to one second (`leave_timeout`) looking for a
-    /// custodian for this node's messages and for other publishers' messages in its custody;
-    /// [`events`](Self::events) reports the messages that no custodian took. Leaving ends every handle,
-    /// channel and subscription. Leaving twice is harmless. Dropping the future does not cancel leaving.
+    /// Leaves the mesh gracefully, within 2 s.
+    ///
+    /// The node first spends up to one second (`leave_timeout`) looking for a custodian, a long-running
+    /// member that takes over its messages. These are its own messages and those that it holds as a custodian
+    /// for other publishers. [`events`](Self::events) reports the messages that no custodian took.
+    ///
+    /// Leaving ends every handle, channel and subscription. Leaving twice is harmless. Dropping the future
+    /// does not cancel leaving.
     ///
     /// # Examples
     /// ```
@@ -120,8 +124,8 @@ impl Mesh {
     }
 
     /// Suspends this node without leaving the mesh: it disconnects from every neighbor and looks for none
-    /// until [`resume`](Self::resume). Other members list it as suspended. Messages published meanwhile are
-    /// held, up to a limit. Has no effect if the node is already suspended.
+    /// until [`resume`](Self::resume). Other members list it as suspended. Messages that this node publishes
+    /// while suspended are buffered, up to a limit. Has no effect if the node is already suspended.
     ///
     /// Returns once suspending has begun. If the node was online,
     /// [`MeshEvent::Offline`](crate::MeshEvent::Offline) follows when the last link is closed.
@@ -142,8 +146,9 @@ impl Mesh {
         self.driver.command(Command::Suspend).await
     }
 
-    /// Resumes a suspended node. Messages published meanwhile are recovered if a member still retains them,
-    /// and reported as gaps otherwise. Has no effect if the node is not suspended.
+    /// Resumes a suspended node. Messages that other members published during the suspension are recovered if
+    /// a member still retains them, and reported as gaps otherwise. Has no effect if the node is not
+    /// suspended.
     ///
     /// Returns once resuming has begun; [`wait_online`](Self::wait_online) waits for a neighbor.
     ///

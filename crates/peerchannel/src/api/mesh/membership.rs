@@ -1,4 +1,4 @@
-//! The members of a mesh, and this node's identity in it.
+//! The methods of [`Mesh`] that report its members and this node's identity.
 
 use std::net::SocketAddr;
 
@@ -71,7 +71,8 @@ impl Mesh {
         self.driver.ask(Command::Size).await
     }
 
-    /// Subscribes to the mesh's events. The first subscription starts at the join, later ones at the call.
+    /// Subscribes to the mesh's events. The first subscription also yields the events since this node joined.
+    /// Later subscriptions yield only the events after this call.
     ///
     /// # Examples
     /// ```
@@ -92,12 +93,13 @@ impl Mesh {
         Events::new(self.driver.registry().events(), self.driver.clone(), Ok(Channels::All))
     }
 
-    /// Replaces this node's metadata, such as a role, a presence text or a version. It is limited to 512
-    /// bytes, because every member stores it; members of the first release do not see it. Changes within 100
-    /// ms are coalesced, and changes that come faster than one per second may take seconds to spread.
+    /// Replaces this node's metadata, such as a role, a presence text or a version. Every member stores the
+    /// metadata, so it is limited to 512 bytes. Members that run the first release do not see it. Changes
+    /// within 100 ms are coalesced, and changes that come faster than one per second may take seconds to
+    /// spread.
     ///
-    /// Other members get [`MeshEvent::MemberChanged`](crate::MeshEvent::MemberChanged), and find it in
-    /// [`members`](Self::members). Cancel safe: it takes full effect or none.
+    /// Other members get [`MeshEvent::MemberChanged`](crate::MeshEvent::MemberChanged), and find the metadata
+    /// in [`members`](Self::members). Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`MetadataError`], and nothing changes.

@@ -1,4 +1,4 @@
-//! Channels, subscriptions, direct messages and filters of a mesh.
+//! The methods of [`Mesh`] for channels, subscriptions, direct messages and filters.
 
 use bytes::Bytes;
 use peerchannel_mesh::Filter;
@@ -118,9 +118,9 @@ impl Mesh {
         Ok(Subscription::new(receiver, self.driver.clone(), Ok(channels)))
     }
 
-    /// Sends a message of at most 32 KiB to one member, and waits until its node has acknowledged it. A
-    /// member behind a NAT is reached by an introduction through the mesh. Dropping the future does not
-    /// recall the message.
+    /// Sends a message of at most 32 KiB to one member, and waits until that member's node has acknowledged
+    /// the message. A member behind a NAT is reached by hole punching, which is coordinated through the mesh.
+    /// Dropping the future does not recall the message.
     ///
     /// # Errors
     /// [`DirectError`], whose cause indicates whether the message may have arrived anyway.

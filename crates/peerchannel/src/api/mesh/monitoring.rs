@@ -1,4 +1,4 @@
-//! The state of a mesh's message store, links and counters.
+//! The methods of [`Mesh`] that report on its message store, links and counters.
 
 use peerchannel_store::{StoreError, Usage};
 use peerchannel_wire::NodeId;
@@ -11,9 +11,9 @@ use crate::types::{Left, MeshStats, NetworkReport, Status};
 /// The message store and diagnostics.
 impl Mesh {
     /// Waits until the [outbox](crate::Join::store) is empty: each of its messages has reached a custodian,
-    /// and also an archive if the mesh has one for the channel. Returns at once without a store. Messages
-    /// that are deferred to a later run are not awaited; [`store_usage`](Self::store_usage) counts them.
-    /// Cancel safe.
+    /// and also an archive if the mesh has one for the channel. Returns at once without a store. The call
+    /// does not wait for messages that the outbox has deferred to a later run of the program;
+    /// [`store_usage`](Self::store_usage) counts them. Cancel safe.
     ///
     /// # Errors
     /// [`Left`]. The next run sends the remaining messages.
@@ -84,7 +84,7 @@ impl Mesh {
         self.driver.ask(Command::Status).await
     }
 
-    /// Returns the counters since the mesh was joined. Cancel safe.
+    /// Returns this node's statistics, counted since it joined the mesh. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].

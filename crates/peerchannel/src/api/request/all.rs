@@ -1,4 +1,4 @@
-//! Requests to all members, with an optional quorum.
+//! [`RequestAll`], a request that goes to all members and may wait for a quorum of replies.
 
 use std::fmt;
 use std::time::Duration;
@@ -55,9 +55,10 @@ impl<T> RequestAll<T> {
         self
     }
 
-    /// Sets the number of replies to wait for. Once that many have arrived, the request returns and cancels
-    /// the outstanding requests. It fails with [`RequestError::NoQuorum`] as soon as the number can no longer
-    /// be reached. Default: no quorum, so it waits for all members and does not fail if some do not answer.
+    /// Sets the number of replies to wait for. Once `quorum` replies have arrived, the request returns and
+    /// cancels the outstanding requests. It fails with [`RequestError::NoQuorum`] as soon as the quorum can
+    /// no longer be reached. Default: no quorum, so it waits for all members and does not fail if some do not
+    /// answer.
     ///
     /// # Examples
     /// ```

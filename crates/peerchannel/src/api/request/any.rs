@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{InFlight, Reply, RequestFuture, RequestSpec};
 use crate::types::RequestError;
 
-/// The request timeout is divided by this number to get the delay before the next member is tried. Three
-/// unresponsive members then do not use up the whole timeout (a guess).
+/// Divisor for the hedging delay: a request waits for its timeout divided by this number before it tries the
+/// next member. With this value, three unresponsive members do not use up the whole timeout (a guess).
 const HEDGE_DIVISOR: u32 = 4;
 
 /// A request to any member: set options, then `.await` the first reply and its sender.

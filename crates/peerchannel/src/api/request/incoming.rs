@@ -14,7 +14,7 @@ use crate::driver::DriverHandle;
 use crate::net::{Arrived, MemberStream, Permit, REQUEST_MAX, exchange};
 use crate::types::ReplyError;
 
-/// A request from another member. The requester waits until it is answered or dropped.
+/// A request from another member. The requester waits until this value is used to reply, or is dropped.
 #[must_use = "dropping a request notifies the requester that there is no reply"]
 pub struct IncomingRequest {
     /// The requester, authenticated by its key.
@@ -109,7 +109,8 @@ impl fmt::Debug for IncomingRequest {
     }
 }
 
-/// Requests of other members in one channel. Counts as a handle of the mesh.
+/// A listener that yields other members' requests in one channel. Like every handle, it keeps the mesh
+/// joined.
 #[must_use = "requests are refused once it is dropped"]
 pub struct Requests {
     arrived: mpsc::Receiver<Arrived>,
@@ -121,8 +122,8 @@ impl Requests {
         Self { arrived, driver }
     }
 
-    /// Waits for the next request; `None` once this node has left the mesh, or a later listener has replaced
-    /// this one. Cancel safe.
+    /// Waits for the next request; `None` once this node has left the mesh, or a newer listener for the same
+    /// channel has replaced this one. Cancel safe.
     ///
     /// At most 64 requests totaling 32 MiB may be pending at a time. One member may have at most 16 of them,
     /// totaling 16 MiB. Further ones are refused as busy.

@@ -2,9 +2,9 @@
 //!
 //! A [`Request`] goes to one member, a [`RequestAny`] to one member after another until one replies, and a
 //! [`RequestAll`] to all members. The responder reads them from
-//! [`Channel::requests`](crate::Channel::requests), with concurrency limited by permits. Each request has its
-//! own byte stream (`exchange.rs`; docs/protocol.md section 5.9), so a long reply or a slow peer blocks no
-//! other request, and closing the stream signals cancellation.
+//! [`Channel::requests`](crate::Channel::requests), which limits how many are pending at a time. Each request
+//! has its own byte stream (`exchange.rs`; docs/protocol.md section 5.9), so a long reply or a slow peer
+//! blocks no other request, and closing the stream signals cancellation.
 
 mod all;
 mod any;

@@ -1,4 +1,4 @@
-//! Validates the application's choice of resolvers and constructs them.
+//! Validation and construction of the resolvers that the application chose.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

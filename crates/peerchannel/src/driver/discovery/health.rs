@@ -1,4 +1,4 @@
-//! Tracks whether each resolver answers, and reports changes as events.
+//! Health tracking for resolvers: whether each one answers, and the events that report a change.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};

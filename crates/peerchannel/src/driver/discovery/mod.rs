@@ -27,8 +27,8 @@ use crate::types::{JoinError, ResolverInfo};
 
 pub(crate) use self::choice::{CheckedChoice, Local, Rendezvous, ResolverChoice, Service};
 
-/// Timeout for a lookup across all resolvers. It exceeds their own timeouts, so that their errors are
-/// reported.
+/// Timeout for a peer lookup across all resolvers. It is longer than each resolver's own timeout, so that a
+/// resolver's error is reported before this timeout expires.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of nodes requested per lookup: twice the target number of neighbors.
@@ -83,7 +83,7 @@ impl Discovery {
         Ok((discovery, rendezvous))
     }
 
-    /// Starts the tasks that keep this node registered. They log within `span`.
+    /// Starts the tasks that keep this node registered with the resolvers. The tasks log within `span`.
     pub(super) fn register(&mut self, node: NodeId, addresses: &[SocketAddr], span: &Span) {
         let (sender, receiver) = watch::channel(Announcement { addresses: addresses.to_vec(), wakes: 0 });
         let registration = Registration { mesh: self.key, node, addresses: addresses.to_vec() };
@@ -96,7 +96,7 @@ impl Discovery {
         self.announcement = Some(sender);
     }
 
-    /// Refreshes the registrations now, with new addresses if any are given.
+    /// Refreshes this node's registrations with the resolvers now, with new addresses if any are given.
     pub(super) fn announce(&self, addresses: Option<&[SocketAddr]>) {
         let Some(announcement) = &self.announcement else { return };
         announcement.send_modify(|announcement| {
@@ -137,7 +137,7 @@ impl Discovery {
         &self.found
     }
 
-    /// Starts to withdraw the registrations.
+    /// Starts to withdraw this node's registrations from the resolvers.
     pub(super) fn unregister(&mut self) {
         self.announcement = None;
     }

@@ -18,12 +18,13 @@ use crate::net::{Exposure, Home, MeshEntry, NodeState};
 /// Interval between refreshes of NAT mappings and holes: half of the shortest common UDP timeout.
 const REFRESH: Duration = Duration::from_secs(10);
 
-/// Minimum and maximum interval between lookups. Within these bounds, the interval is a quarter of the time
-/// since joining. Early lookups are frequent because peers that plan to meet start at about the same time.
+/// Minimum and maximum interval between DHT lookups of other members. Within these bounds, the interval is a
+/// quarter of the time since joining. Lookups are therefore frequent at first, which helps because peers
+/// often start at about the same time.
 const LOOKUP_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 
-/// Maximum number of nodes requested in one DHT lookup. It is sized to the capacity of the DHT items (slots)
-/// in which a mesh's nodes register.
+/// Maximum number of nodes requested in one DHT lookup. The value is based on how many registrations a mesh's
+/// DHT items can hold.
 const FOUND_MAX: usize = 32;
 
 pub(super) struct Meeting {

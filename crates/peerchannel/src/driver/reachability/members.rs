@@ -1,4 +1,4 @@
-//! Maintains relay sessions with reachable members while this node cannot be dialed directly.
+//! Relay sessions with reachable members, which this node maintains while it cannot be dialed directly.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -20,7 +20,8 @@ const HOMES_WANTED: usize = 2;
 /// Maximum number of relay candidates. The oldest is evicted.
 const KNOWN_MAX: usize = 16;
 
-/// Initial and maximum delay before a relay is retried. The delay doubles with each attempt.
+/// Initial and maximum delay before this node dials a relay candidate again. The delay doubles with each
+/// attempt.
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(600));
 
 struct Known {
@@ -91,8 +92,8 @@ async fn when_due(next: Option<(Instant, usize)>) -> Option<usize> {
     Some(index)
 }
 
-/// Adds a relay candidate. Skips members on the local network, because they are behind the same NAT as this
-/// node, if there is one.
+/// Adds a member's address as a relay candidate. Skips members on the local network: they are behind the same
+/// NAT as this node, and so cannot relay for it.
 fn remember(known: &mut VecDeque<Known>, address: SocketAddr) {
     let Some(address) = RelayAddress::new(address) else { return };
     if let Some(relay) = known.iter_mut().find(|relay| relay.address == address) {

@@ -1,6 +1,7 @@
-//! Keeps this node reachable in one mesh, and determines which addresses to advertise.
+//! This node's reachability in one mesh: the tasks that maintain it, and the choice of addresses to
+//! advertise.
 //!
-//! Its tasks maintain sessions with the directory services and, while the node cannot be dialed, with a
+//! The tasks maintain sessions with the directory services and, while the node cannot be dialed, with a
 //! reachable member. With the DHT they also keep NAT holes open for registered nodes.
 
 #[cfg(feature = "dht")]
@@ -63,7 +64,8 @@ impl Changes {
 }
 
 impl Reachability {
-    /// Starts the tasks, which log within `span`. `suggested` are addresses of possible relays.
+    /// Starts the tasks that keep this node reachable. They log within `span`. `suggested` supplies the
+    /// addresses of possible relays.
     pub(super) fn start(
         (node, mesh): (&Arc<NodeState>, &Arc<MeshEntry>),
         rendezvous: Rendezvous,
@@ -135,7 +137,7 @@ impl Reachability {
         self.rendezvous.directories()
     }
 
-    /// Prepares a test of the paths to the services, the relays and `peers`.
+    /// Prepares a test of UDP connectivity to the directory services, the relays and `peers`.
     pub(super) fn probe(&self, local: &[SocketAddr], peers: Vec<SocketAddr>) -> NetworkProbe {
         NetworkProbe {
             node: self.node.clone(),

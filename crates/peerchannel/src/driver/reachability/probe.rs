@@ -1,4 +1,4 @@
-//! Tests UDP between this node and the hosts that it knows, for diagnostics.
+//! A diagnostic test of UDP connectivity between this node and the hosts that it knows.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use crate::net::NodeState;
 use crate::types::{NetworkReport, PathReport};
 
-/// Maximum number of hosts tested. The tests run concurrently.
+/// Maximum number of hosts in one UDP connectivity test. The hosts are probed concurrently.
 const HOSTS_MAX: usize = 8;
 
 /// A UDP connectivity test that is ready to run.

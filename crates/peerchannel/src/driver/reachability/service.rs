@@ -1,4 +1,4 @@
-//! Maintains a relay session with one directory service, using whichever of its instances answers.
+//! The relay session with one directory service, which uses whichever instance of the service answers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -13,14 +13,16 @@ use tokio::time::{Instant, sleep};
 use crate::driver::discovery::Service;
 use crate::net::{Home, MeshEntry, NodeState, RelayTarget, first, relay_session};
 
-/// Maximum numbers of hosts to try, and of addresses per host.
+/// Limits on connection attempts to a directory service: `HOSTS_MAX` hosts, and `ADDRESSES_MAX` addresses per
+/// host.
 const HOSTS_MAX: usize = 4;
 const ADDRESSES_MAX: usize = 4;
 
-/// Head start of each host and address over the next (RFC 8305 section 5).
+/// Delay between the starts of connection attempts to successive hosts or addresses (RFC 8305 section 5).
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// Initial and maximum delay before the next attempt. The delay doubles while sessions fail.
+/// Initial and maximum delay before this node reconnects to a directory service. The delay doubles while
+/// sessions keep failing.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
 
 /// Interval at which a session over a WebSocket tests whether UDP works.

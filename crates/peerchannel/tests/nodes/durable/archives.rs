@@ -1,4 +1,4 @@
-//! Storage, receipts and replay by archives.
+//! Tests of archives: storing messages, confirming them to publishers, and replaying them to readers.
 
 use std::time::Duration;
 

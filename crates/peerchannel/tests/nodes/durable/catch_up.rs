@@ -22,8 +22,8 @@ fn small() -> Config {
     config
 }
 
-/// Starts an archive, a publisher and a reader. Also returns a lagging subscription of the reader. It is so
-/// far behind that no node retains its backlog in memory.
+/// Starts an archive, a publisher and a reader, and also returns a subscription of the reader. The
+/// subscription lags so far behind that no node still has its unread messages in memory.
 async fn stalled(
     world: &mut World,
     disk: &SimulatedDisk,
@@ -44,7 +44,8 @@ async fn stalled(
     ([archive, ann, reader], subscription)
 }
 
-/// Reads up to the report of an unreachable archive. Returns the number of messages before it.
+/// Reads messages until the subscription reports that a history request went unanswered. Returns the number
+/// of messages read.
 async fn read_to_report(subscription: &mut Subscription) -> u32 {
     for read in 0..MANY {
         match within(subscription.next()).await.unwrap() {

@@ -1,4 +1,5 @@
-//! Cursors stay small regardless of the number of publishers, and neither skip nor repeat messages.
+//! Tests that cursors stay small regardless of the number of publishers, and neither skip nor repeat
+//! messages.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -23,7 +24,8 @@ const DAY: Duration = Duration::from_hours(24);
 /// How many streams the tests store. An archive cannot list this many in one response.
 const MANY: u32 = 1300;
 
-/// Base time shared by all disks, so that they get identical stream ids.
+/// The base time for the messages that the tests write to simulated disks. All disks use the same time, so
+/// that they get identical stream ids.
 static NOW: LazyLock<SystemTime> = LazyLock::new(SystemTime::now);
 
 fn unsigned(world: &mut World, name: &str) -> Join {
@@ -32,7 +34,8 @@ fn unsigned(world: &mut World, name: &str) -> Join {
     world.join(name).config(config)
 }
 
-/// Stores each number as the only message of a separate publisher, published `age` ago.
+/// Writes one message for each of `numbers` to an archive's disk. Each message has its own publisher and was
+/// published `age` ago.
 fn fill(disk: &SimulatedDisk, numbers: Range<u32>, age: Duration) {
     fill_runs(disk, numbers, age, |_| None);
 }
@@ -126,7 +129,7 @@ async fn cursor_stays_small_with_many_chained_outbox_runs() {
     assert!(settled(all).await.to_string().len() < 500);
 }
 
-/// The first number of the backlog in [`check_run_order`].
+/// The payload number of the first message in the backlog that [`check_run_order`] stores.
 const LATER: u32 = 50_000;
 
 /// Checks that history delivers each outbox run after its predecessor, if the predecessor is stored. The

@@ -1,4 +1,5 @@
-//! Archives, receipts, the outbox and patterns, on a simulated network with disks that fail.
+//! Tests of archives, storage receipts, the outbox and channel patterns, on a simulated network with failing
+//! disks.
 
 mod archives;
 mod catch_up;
@@ -57,7 +58,7 @@ fn kill(world: &World, mesh: Mesh) {
     drop(mesh);
 }
 
-/// Publishes numbers, and waits until `copies` archives have stored each one.
+/// Publishes each of `numbers` as a message, and waits until `copies` archives have stored each message.
 async fn publish(mesh: &Mesh, channel: &str, numbers: Range<u32>, copies: usize) {
     let mut published = Vec::new();
     for number in numbers {
@@ -72,7 +73,7 @@ async fn history(mesh: &Mesh, channel: &str, history: History) -> Subscription {
     mesh.channel(channel).subscribe().history(history).await.unwrap()
 }
 
-/// Asserts that the next items are exactly these numbers.
+/// Asserts that the subscription's next items are messages whose payloads are `numbers`, in order.
 async fn expect(subscription: &mut Subscription, numbers: impl IntoIterator<Item = u32>) {
     for number in numbers {
         assert_eq!(next_message(subscription).await.text().trim(), number.to_string());

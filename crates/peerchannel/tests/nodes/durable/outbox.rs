@@ -1,4 +1,4 @@
-//! How a publisher's outbox accepts, persists and sends messages.
+//! Tests of how a publisher's outbox accepts, persists and sends messages.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Subscriptions with wildcards.
+//! Tests of subscriptions to channel patterns with wildcards.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! How a node uses its store: grouped syncs, expiry, clock steps and damage.
+//! Tests of a node's message store: grouped syncs, expiry, clock jumps and damaged data.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,8 +13,8 @@ use super::{ALL, Time, crash, expect, expect_nothing, history, join_via, kill, o
 use crate::common::event;
 use crate::world::{World, within};
 
-/// The first of a series of payload numbers. Their digits occur nowhere else on a disk, so a test can search
-/// for them.
+/// The first of the consecutive numbers that the tests publish as payloads. The digits of these numbers occur
+/// nowhere else on a disk, so a test can find a payload by searching for them.
 const FIRST: u32 = 777_777_000;
 
 /// Finds the decimal text of `number` on the disk, and inverts the byte `before` bytes earlier.
@@ -113,7 +113,8 @@ async fn damaged_batch_is_reported_as_a_gap_until_another_archive_repairs_it() {
     assert_eq!((health.messages, health.damaged_messages, health.damage_count), (3, 0, 2));
 }
 
-/// Asserts that the reader's history covers the three stored numbers, with a gap in place of `damaged`.
+/// Asserts that the reader's history consists of the three messages numbered from `FIRST`, except that
+/// message `damaged` is reported as a gap.
 async fn expect_damage(reader: &Mesh, damaged: u32) {
     let mut all = history(reader, "c", ALL).await;
     expect(&mut all, FIRST..damaged).await;
@@ -191,7 +192,8 @@ async fn archive_reports_and_refetches_a_batch_that_is_too_damaged_to_identify()
     assert_eq!((health.messages, health.has_unidentified_loss), (3, true), "only the operator can tell");
 }
 
-/// Starts a new archive that copies `original`, then stops both. Restarts the new archive and returns it.
+/// Replaces the archive `original` with a new archive that copies its data. Stops both archives after the
+/// copy, then restarts the new one and returns it.
 async fn replace(world: &mut World, original: Mesh) -> Mesh {
     let disk = SimulatedDisk::default();
     let copy = join_via(&original, world.join("copy").store_with(on(&disk))).await;

@@ -1,4 +1,5 @@
-//! An in-memory directory that implements `Resolver` and behaves like the simulator's resolver.
+//! An in-memory directory for the full-stack test. It implements `Resolver` and behaves like the simulator's
+//! resolver.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

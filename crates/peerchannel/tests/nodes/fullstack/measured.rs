@@ -1,4 +1,4 @@
-//! Metrics collected from both the full stack and the simulator.
+//! The metrics by which the full-stack test compares real nodes with the simulator.
 
 /// The metrics of one run. Each field name ends in its unit.
 #[derive(Debug, Clone, Default)]

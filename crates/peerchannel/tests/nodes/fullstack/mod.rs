@@ -1,4 +1,5 @@
-//! Sixty-four full nodes over a simulated UDP network, in virtual time.
+//! A test that runs sixty-four full nodes over a simulated UDP network in virtual time, and compares them
+//! with the simulator.
 //!
 //! `PEERCHANNEL_SEED` seeds node positions, joins, traffic, crashes and the network's RNG (docs/testing.md
 //! lists what it does not determine).
@@ -19,7 +20,7 @@ use measured::{Measured, mean, percentile};
 use rig::Rig;
 use schedule::{CRASHES, IDLE, JOINING, PAYLOAD, PUBLISHERS, RATE, SETTLED, TRAFFIC};
 
-/// Maximum relative difference between the model and the full stack.
+/// Maximum relative difference between a metric in the simulator and the same metric with full nodes.
 const MODEL_TOLERANCE: f64 = 0.15;
 
 /// Maximum bytes per second that an idle node with eight neighbors may send, including IP and UDP headers.
@@ -37,7 +38,7 @@ fn seed() -> u64 {
     }
 }
 
-/// Runs the full stack through the schedule.
+/// Runs the test scenario with full nodes, and returns the measured metrics.
 async fn run_full_stack(seed: u64) -> Measured {
     let mut rig = Rig::start(seed).await;
     rig.until(SETTLED).await;

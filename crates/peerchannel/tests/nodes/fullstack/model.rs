@@ -1,4 +1,5 @@
-//! Runs the full-stack scenario in the simulator, with the same map, joins, traffic and crashes.
+//! The simulator's version of the full-stack test scenario, with the same node positions, joins, traffic and
+//! crashes.
 
 use std::time::Duration;
 

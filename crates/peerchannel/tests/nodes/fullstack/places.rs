@@ -1,4 +1,5 @@
-//! Node positions: eight regions on a plane of 120 by 60 ms, plus a last-mile delay for each node.
+//! The latency model of the full-stack test. Nodes lie in eight regions on a two-dimensional map, where
+//! distance is one-way delay. The map measures 120 by 60 ms, and each node adds a last-mile delay.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,7 +7,8 @@ use std::time::Duration;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
-/// Centres of regions, in ms of one-way delay.
+/// The coordinates of each region's center on the latency map. Distances on the map are milliseconds of
+/// one-way delay.
 const REGIONS: [(f64, f64); 8] = [
     (8.0, 22.0),
     (26.0, 14.0),

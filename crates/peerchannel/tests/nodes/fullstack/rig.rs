@@ -188,8 +188,8 @@ impl Rig {
         self.seen().published.len()
     }
 
-    /// Crashes a random node. Returns its id, its number of neighbors and the time at which they were
-    /// counted.
+    /// Crashes a random node. Returns its id, the number of nodes that still list it as a neighbor, and the
+    /// time of that count.
     pub(crate) async fn kill_one(&mut self) -> (NodeId, usize, Instant) {
         let up = (0..NODES).filter(|index| self.members[*index].is_some());
         let index = up.choose(&mut self.rng).unwrap();

@@ -1,4 +1,5 @@
-//! The schedule and parameters of a run, shared by the full stack and the model.
+//! The schedule and parameters of the full-stack test, shared by the run with full nodes and the run in the
+//! simulator.
 
 use std::time::Duration;
 
@@ -19,16 +20,17 @@ pub(crate) const RATE: f64 = 2.0;
 pub(crate) const PUBLISHERS: usize = 16;
 pub(crate) const PAYLOAD: usize = 256;
 
-/// Disables broadcast trees. Flooding latency depends only on the network, which is what the test compares,
-/// whereas tree latency depends on where the few roots happen to be.
+/// Whether the nodes use broadcast trees. They do not, because the test compares latencies. With flooding,
+/// latency depends only on the network. With trees, it would also depend on where the few roots happen to be.
 pub(crate) const TREES: bool = false;
 
 /// Time at which the topology is stable, in seconds from the start.
 pub(crate) const SETTLED: u64 = 45;
 /// Start and end of publishing, in seconds.
 pub(crate) const TRAFFIC: (u64, u64) = (50, 70);
-/// Start and end of the idle period, in seconds. Nodes exchange digests at their longest interval during this
-/// period. It is long enough for a representative average of tasks that run every five or ten minutes.
+/// Start and end of the period without publishing, in seconds from the start of the run. By then, nodes
+/// exchange digests at their longest interval. The period is long enough to average the traffic of tasks that
+/// run every five or ten minutes.
 pub(crate) const IDLE: (u64, u64) = (190, 790);
-/// Time of the first crash and interval between crashes in seconds, and the number of crashes.
+/// The crash schedule: (time of the first crash in seconds, seconds between crashes, number of crashes).
 pub(crate) const CRASHES: (u64, u64, u64) = (IDLE.1, 15, 4);

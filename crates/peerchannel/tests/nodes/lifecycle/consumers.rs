@@ -1,4 +1,4 @@
-//! Lossless subscriptions whose readers are slow or stall.
+//! Tests of lossless subscriptions whose readers are slow or stall.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Full nodes under churn, on a simulated network in virtual time.
+//! Tests of full nodes under churn, on a simulated network in virtual time.
 //!
 //! `PEERCHANNEL_SEEDS=FIRST..END` selects the runs. See [`seeds`] for what a seed determines.
 

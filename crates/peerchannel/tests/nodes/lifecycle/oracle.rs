@@ -1,4 +1,5 @@
-//! The delivery guarantee, checked from what the public API reported.
+//! The test oracle for live delivery, which checks the delivery guarantee against what the public API
+//! reported.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! Operations that do not achieve their goal report the failure.
+//! Tests that an operation reports a failure if it does not achieve its goal.
 
 use peerchannel::{Incoming, IncompleteReason};
 use tokio::time::timeout;

@@ -1,4 +1,4 @@
-//! Runs one random scenario with subscribers that pause, members that restart, and waves of one-shot
+//! A randomized test scenario with subscribers that pause, members that restart, and waves of one-shot
 //! publishers.
 
 use std::time::Duration;
@@ -12,14 +12,15 @@ use tokio::time::{Instant, sleep, timeout};
 use super::oracle::{CHANNEL, Oracle, Publish, Verdict};
 use super::world::{World, address, ms};
 
-/// How long a publisher waits for a commit, as on the command line.
+/// How long a publisher waits for its message to be committed. The command-line tool uses the same timeout.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout for handing messages to a custodian on leave. It exceeds the sum of a subscriber's pauses, so that
 /// a handoff can always succeed.
 const HANDOFF_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Seconds to wait for the last deliveries: two rounds of the slowest resolver queries.
+/// Maximum wait for outstanding deliveries at the end of a test run, in seconds. It covers two resolver
+/// queries at their longest interval.
 const SETTLE_MAX: u64 = 750;
 
 pub(crate) async fn run(seed: u64) -> Verdict {

@@ -1,4 +1,4 @@
-//! Runs each seed in a separate process, in which all randomness derives from that seed.
+//! A test harness that runs each seed in a separate process, in which all randomness derives from that seed.
 //!
 //! The schedule, the network and the clocks are seeded directly. Keys, the cores' seeds, hash map order and
 //! tokio's `select!` all use `getrandom`, which libfaketime replaces. Without that library they differ from
@@ -112,8 +112,8 @@ impl FormatTime for VirtualTime {
     }
 }
 
-/// Maps a seed to a large odd number of at most 63 bits. libfaketime uses its seed as the increment of a Weyl
-/// sequence, and returns only zeros for a small one.
+/// Maps a test seed to a large odd number of at most 63 bits, for seeding libfaketime. That library uses its
+/// seed as the increment of a Weyl sequence, so a small seed would make it return only zeros.
 const fn weyl_constant(seed: u64) -> u64 {
     (2 * seed + 1).wrapping_mul(0x5851_f42d_4c95_7f2d) & (u64::MAX >> 1)
 }

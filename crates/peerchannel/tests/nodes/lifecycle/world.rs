@@ -1,4 +1,4 @@
-//! A simulated network whose hosts discover each other in a seeded order.
+//! A simulated network for the lifecycle tests, whose hosts discover each other in a seeded order.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

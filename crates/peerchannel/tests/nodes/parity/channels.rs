@@ -1,4 +1,4 @@
-//! Channels: publisher and subscriber halves, size limits and filters.
+//! Tests of channel features: send-only and receive-only handles, size limits and filters.
 
 use std::sync::{Arc, Mutex};
 

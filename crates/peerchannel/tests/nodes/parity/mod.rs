@@ -1,5 +1,5 @@
-//! Claims of docs/parity.md that no other test covers, checked through the public API with full nodes on a
-//! simulated network in virtual time.
+//! Tests for the claims in docs/parity.md that no other test covers. They use the public API, with full nodes
+//! on a simulated network in virtual time.
 
 mod channels;
 mod people;

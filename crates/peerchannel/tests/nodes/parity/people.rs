@@ -1,4 +1,4 @@
-//! Contacts: local names for node ids.
+//! Tests of contacts, which are local names for node ids.
 
 use peerchannel::{Contacts, ContactsError};
 

@@ -1,4 +1,4 @@
-//! Mesh topology, and how resolvers and settings control it.
+//! Tests of how resolvers and settings control the topology of a mesh.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A node's status: online state, resolver queries, identity and listen address.
+//! Tests of a node's online state, resolver queries, identity and listen address.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! The writers and readers of a run.
+//! The publishers and subscribers in the randomized test of durable channels.
 
 use peerchannel::{History, Mesh, Role, SimulatedDisk, StoreOptions};
 use tokio::time::{Instant, sleep, timeout};
@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::oracle::Reader;
 use super::{OUTBOXES, READERS, Site, ms};
 
-/// Starts readers that run until the end of the schedule, on one shared node or on one node each.
+/// Starts readers that run until the test scenario ends, on one shared node or on one node each.
 pub(super) async fn start_readers(site: &Site, readers: Vec<(Reader, Option<History>)>) {
     let mut mesh = site.join(READERS).await.unwrap();
     for (index, (reader, history)) in readers.into_iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The archives of a run, and fault injection for them.
+//! The archives in the randomized test of durable channels, and the faults injected into them.
 
 use std::sync::atomic::Ordering;
 
@@ -69,7 +69,8 @@ impl<'a> Archives<'a> {
         }
     }
 
-    /// Flips a nonzero byte in the first archive's store. That is the one store whose data the test may lose.
+    /// Corrupts a nonzero byte in the first archive's store. The test damages only this store, so that a
+    /// second copy of each confirmed message survives.
     fn flip_byte(&self) {
         let disk = &self.disks[0];
         let mut content = vec![0; usize::try_from(disk.size().unwrap()).unwrap()];

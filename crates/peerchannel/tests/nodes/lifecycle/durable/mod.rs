@@ -1,4 +1,4 @@
-//! Runs one random scenario with archives and every kind of writer and reader, while injecting disk, process
+//! A randomized test scenario with archives and every kind of writer and reader, under injected disk, process
 //! and network faults.
 
 mod clients;
@@ -21,7 +21,7 @@ use self::oracle::{Oracle, Reader};
 use super::oracle::Verdict;
 use super::world::{World, address, ms};
 
-/// Machines 0 to 2 have the archives, 3 and 4 the writers, and 5 the readers.
+/// Number of simulated machines. Machines 0 to 2 run the archives, 3 and 4 the writers, and 5 the readers.
 const MACHINES: u16 = 6;
 const OUTBOXES: u16 = 4;
 const READERS: u16 = 5;
@@ -34,8 +34,8 @@ const SKEW_MAX_S: u64 = 3 * 24 * 3600;
 
 const FAULTS_FOR: Duration = Duration::from_secs(45);
 
-/// Maximum wait for the last deliveries, in seconds. It is longer than readers wait for an archive whose
-/// store was wiped.
+/// Maximum wait for outstanding deliveries at the end of a test run, in seconds. It exceeds the time for
+/// which readers wait for an archive whose store was wiped.
 const SETTLE_MAX: u64 = 750;
 
 /// Seconds that must pass without a violation before a run ends. The wait lets duplicates and queued values
@@ -135,7 +135,8 @@ impl Site {
         self.rng.lock().unwrap().random_range(0..end)
     }
 
-    /// Sleeps for a random time below `most_ms`. Returns whether the schedule is still running.
+    /// Sleeps for a random time below `most_ms` milliseconds. Returns `false` if the test scenario has
+    /// reached its end time.
     async fn pause(&self, most_ms: u16) -> bool {
         sleep(ms(self.below(most_ms).into())).await;
         Instant::now() < self.end

@@ -1,4 +1,4 @@
-//! The guarantees of durable channels, checked from what the public API reported.
+//! The test oracle for durable channels, which checks their guarantees against what the public API reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -35,8 +35,8 @@ struct Records {
     payloads: u64,
     stored: Vec<String>,
     queued: Vec<String>,
-    /// A snapshot from when [`Reader::LatePlain`] subscribed. It holds the number of the last payload
-    /// published, and the payloads that had arrived well before that moment.
+    /// The state when [`Reader::LatePlain`] subscribed: the number of the last published payload, and the
+    /// payloads that had been delivered well before then.
     late_start: Option<(u64, Vec<String>)>,
     /// Whether the clock of the outbox's machine was stepped.
     outbox_dates_jump: bool,
@@ -72,8 +72,9 @@ impl Oracle {
         self.0.lock().unwrap().queued.push(payload);
     }
 
-    /// Records the loss of a store, and stops expecting the payloads that were queued in an outbox. An outbox
-    /// waits for only one archive, which may be the lost one.
+    /// Records that an archive's store was lost, and stops expecting the payloads that were sent through an
+    /// outbox. An outbox discards a message once a single archive has it, so the lost store may have held the
+    /// only copy.
     pub(super) fn store_lost(&self) {
         self.0.lock().unwrap().queued.clear();
     }

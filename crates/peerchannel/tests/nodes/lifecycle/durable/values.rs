@@ -1,4 +1,5 @@
-//! Writers and a resuming reader of latest values, and the consistency checks for their results.
+//! The writers and readers of keyed values in the randomized test of durable channels, and the consistency
+//! checks for their results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use super::clients::with_outbox;
 use super::oracle::Reader;
 use super::{READERS, Site, ms};
 
-/// One call of `publish_keyed`. An empty value is a deletion, and all others are unique.
+/// One call of `publish_keyed`. An empty value is a deletion, and every non-empty value is unique.
 #[derive(Debug)]
 pub(super) struct Write {
     key: String,
@@ -33,7 +34,7 @@ pub(super) struct Writes {
     pub(super) clocks_differ: bool,
 }
 
-/// Sets or deletes a random key, and waits for two archives.
+/// Sets or deletes a random key, and waits for two archives to store the write.
 pub(super) async fn write(site: &Site, mesh: &Mesh) {
     write_with(site, mesh, true).await;
 }
@@ -143,9 +144,9 @@ impl Writes {
 
     /// Returns the cases in which a reader got an older value after a newer one.
     ///
-    /// One case is allowed. If a writer did not know of an earlier write, its own write can lose to the
-    /// earlier one, and a reader may see the earlier value. This lasts until the new write is confirmed. The
-    /// writer then republishes it, unless a concurrent write has superseded both.
+    /// One case is allowed. A writer that does not know of an earlier write may give its new write a lower
+    /// timestamp. Readers may then see the earlier value until the writer checks the new write with the
+    /// archives. The writer then republishes the new value, unless a concurrent write has superseded both.
     fn check_order(&self, reader: Reader, messages: &[&Message], log: &[&Message]) -> Vec<String> {
         let write_of = |message: &Message| {
             self.all.iter().find(|write| !write.value.is_empty() && write.value == message.text())
