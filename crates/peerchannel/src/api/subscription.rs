@@ -271,12 +271,14 @@ impl Subscribed<Incoming> {
     /// History messages are marked ([`Message::history`](crate::Message::history)). They include this node's
     /// own, unless the subscription resumes from a cursor with echo off. History messages come first, in
     /// order of publish time but never against a publisher's own order. Live messages follow without a gap or
-    /// duplicate.  Fetching the history usually takes a few round trips. It can take up to 30 s with slow
-    /// neighbors, or 5 min while a long history keeps arriving. Nothing is yielded until this node has a
-    /// neighbor. If no node answers the request for history, or the subscription ends first, the subscription
-    /// yields [`Incoming::Incomplete`]. History and live messages share the subscription's queue. If the
-    /// queue exceeds its byte limit or [`subscription_items`](crate::Config::subscription_items), the oldest
-    /// items are dropped and reported as `Lagged`, unless the subscription is [`lossless`](Self::lossless).
+    /// duplicate.
+    ///
+    /// Fetching the history usually takes a few round trips. It can take up to 30 s with slow neighbors, or 5
+    /// min while a long history keeps arriving. Nothing is yielded until this node has a neighbor. If no node
+    /// answers the request for history, or the subscription ends first, the subscription yields
+    /// [`Incoming::Incomplete`]. History and live messages share the subscription's queue. If the queue
+    /// exceeds its byte limit or [`subscription_items`](crate::Config::subscription_items), the oldest items
+    /// are dropped and reported as `Lagged`, unless the subscription is [`lossless`](Self::lossless).
     ///
     /// With [`History::Latest`] it begins with the latest value of each key
     /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages. If history

@@ -113,6 +113,7 @@ impl Channel {
     /// this node gives it a later timestamp than the previous value. For that, this node needs the existing
     /// timestamps. It requests them from the archives and neighbors on the first call in each channel after
     /// it connects. If this node joined less than 3 s ago, the call first waits up to 3 s for a neighbor.
+    ///
     /// This node may nevertheless be unaware of a previous value with a later timestamp.
     /// [`stored`](Published::stored) and [`committed`](Published::committed) check for such a value. If they
     /// find one that existed before this call, they republish the new value with a later timestamp. A
