@@ -56,8 +56,8 @@ use passwords::Passwords;
 /// The label of the TLS exporter (RFC 8446 section 7.5) that admission is bound to.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-peerchannel-admission-1";
 
-/// Timeout for an admission. The handshake's three flights take 2 s on a slow satellite link. The rest is
-/// margin for a busy machine (protocol.md section 2).
+/// Timeout for a whole admission handshake. Its three flights take 2 s on a slow satellite link. The
+/// remaining time is a margin for a busy machine (protocol.md section 2).
 pub const ADMISSION_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The credential of one mesh, which a member uses both to join and to admit others.
@@ -151,7 +151,7 @@ impl Admission {
         passwords.is_some_and(|passwords| passwords.replace(password))
     }
 
-    /// Stops accepting the previous password.
+    /// Stops accepting the password that the mesh used before its last password change.
     pub fn forget_former_password(&self) {
         if let Some(passwords) = &self.password {
             passwords.forget_former();
@@ -169,8 +169,8 @@ impl Admission {
     /// Returns the admissions to try, in order, if a responder cannot prove the current password.
     ///
     /// A password can have two spellings: as typed, and Unicode-normalized. The first admission uses the
-    /// current password's [other spelling](StretchedPassword::other_spelling), if it has one. The rest use
-    /// each spelling of the previous password.
+    /// current password's [other spelling](StretchedPassword::other_spelling), if it has one. After a
+    /// password change, further admissions follow, one for each spelling of the previous password.
     #[must_use]
     pub fn fallbacks(&self) -> Vec<Self> {
         let Some(accepted) = self.password.as_ref().map(Passwords::accepted) else { return Vec::new() };
@@ -192,9 +192,11 @@ impl Admission {
         }
     }
 
-    /// Issues a grant for `terms`, whose `id` must be random. Any holder of the secret is admitted until the
-    /// grant expires or is revoked. A limited-use grant is accepted only by this node, and only while it is
-    /// in the mesh. `now_ms` and `expires_ms` are milliseconds since 1970.
+    /// Issues a grant, the part of a ticket that replaces the password. The `id` in `terms` must be random.
+    ///
+    /// Any node that holds the grant's secret is admitted until the grant expires or is revoked. A
+    /// limited-use grant is accepted only by this node, and only while this node is in the mesh. `now_ms` and
+    /// `expires_ms` are milliseconds since 1970.
     ///
     /// # Errors
     /// [`GrantError`].
@@ -335,7 +337,8 @@ pub enum RefusedBy {
     Peer,
 }
 
-/// Returns the maximum size of the next frame.
+/// Returns the maximum size in bytes of the next admission frame. The limit is higher while a certificate is
+/// expected.
 const fn frame_limit(awaits_certificate: bool) -> usize {
     if awaits_certificate { CERTIFICATE_FRAME_MAX } else { ADMISSION_FRAME_MAX }
 }

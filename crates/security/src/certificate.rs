@@ -37,7 +37,8 @@ pub use store::{TrustStore, TrustUpdate};
 /// validity period. The value is that of Kerberos (RFC 4120 section 8.2).
 pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
-/// The pseudo mesh id in a directory's delegation. It cannot collide with real mesh ids, which are hashes.
+/// The placeholder mesh id that a certificate holder signs when it delegates its certificate to a directory.
+/// It cannot collide with real mesh ids, which are hashes.
 const DIRECTORY: MeshId = MeshId::from_bytes(*b"peerchannel/1 directory service ");
 
 /// The name and expiry of an accepted certificate.
@@ -79,7 +80,8 @@ pub enum CertificateFault {
         "the certificate has no usable member name: it needs a common name or DNS name of up to 64 bytes"
     )]
     Nameless,
-    /// The delegation was not signed by the certificate's key for this node and mesh.
+    /// The delegation (the signature that lets a node use the certificate) was not made by the certificate's
+    /// key for this node and mesh.
     #[error("the certificate's key did not sign for this node in this mesh")]
     BadDelegation,
     /// The member record has no certificate, or one for another epoch.
@@ -122,7 +124,8 @@ impl CertificateFault {
     }
 
     /// Returns whether this fault is independent of the verifier's clock, CAs and CRLs. Every member detects
-    /// such a fault, so a peer that forwarded the certificate should have rejected it.
+    /// such a fault. A peer that forwards a certificate with such a fault is therefore to blame: it should
+    /// have rejected the certificate itself.
     #[must_use]
     pub const fn is_plain(&self) -> bool {
         matches!(self, Self::Nameless | Self::BadDelegation | Self::Missing | Self::OtherName)
@@ -148,8 +151,9 @@ impl From<webpki::Error> for CertificateFault {
     }
 }
 
-/// The `openssl` command that creates a signing request for an existing key. Error messages suggest it for
-/// reissuing a certificate. They append the missing extension, and then the `SIGN` command.
+/// The start of an `openssl` command that creates a signing request for an existing key. Error messages use
+/// it to explain how to reissue a certificate. Such a message appends the missing X.509 extension, and then
+/// the `SIGN` command.
 const REQUEST: &str = "openssl req -new -key KEY -subj /CN=NAME -addext";
 const SIGN: &str =
     "openssl x509 -req -copy_extensions copy -CA CA_CERT -CAkey CA_KEY -days 365 -out NEW_CERT";
@@ -202,10 +206,12 @@ pub enum CertificateError {
         /// The subject of the certificate.
         subject: String,
     },
-    /// A CRL of the named issuer was replaced by an older one. Both stay in force.
+    /// A CRL was replaced by an older CRL of the same issuer. Both CRLs stay in force. Holds the issuer's
+    /// name.
     #[error("the CRL of {0} is older than the one loaded before: restore the latest CRL")]
     CrlRollback(String),
-    /// A CRL of the named issuer was removed without a successor. It stays in force.
+    /// A CRL was removed, and no newer CRL replaces it. The removed CRL stays in force. Holds the issuer's
+    /// name.
     #[error("the CRL of {0} that was loaded before is missing: restore it, or restart to drop it")]
     CrlRemoved(String),
     /// A CRL is in a certificate or key file, where it would have no effect.
@@ -242,7 +248,7 @@ pub enum CertificateError {
          as in `{REQUEST} {extension}={usage} | {SIGN}`"
     )]
     MissingUsage {
-        /// The extension, as OpenSSL names it.
+        /// The X.509 extension that restricts the key usages, as OpenSSL names it.
         extension: &'static str,
         /// The required usage that the extension lacks.
         usage: &'static str,

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use peerchannel_wire::limits::SEQUENCE_MAX;
 use peerchannel_wire::{Epoch, MeshId};
 
-/// Maximum number of meshes whose last epoch is stored. Beyond this limit, the least recently joined mesh is
-/// evicted.
+/// Maximum number of meshes for which a node stores its last epoch. Beyond this limit, the entry of the least
+/// recently joined mesh is evicted.
 ///
-/// An evicted mesh takes its next epoch from the wall clock alone. This is safe unless the clock was set back
-/// to before the mesh's last join.
+/// If the node joins that mesh again, it takes the new epoch from the wall clock alone. This is safe unless
+/// the clock was set back to before the previous join.
 pub(crate) const MESHES_MAX: usize = 4096;
 
 /// The reason that no next epoch exists.

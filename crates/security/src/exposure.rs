@@ -2,11 +2,11 @@
 
 use std::fs::File;
 
-/// Returns the Unix mode of a secret file if the file is exposed: other users can access it, and its owner
-/// could prevent that with `chmod`.
+/// Returns the Unix permission bits of a secret file if the file is exposed. A file is exposed if other users
+/// can access it and its owner could prevent that with `chmod`.
 ///
 /// Returns `None` for mode 0440 and for files on a read-only mount, because orchestrators such as Kubernetes
-/// provide secrets that way. Always returns `None` on other systems, and for a pipe.
+/// provide secrets that way. Always returns `None` for a pipe, and on systems other than Unix.
 #[must_use]
 pub fn exposed_mode(file: &File) -> Option<u32> {
     #[cfg(unix)]

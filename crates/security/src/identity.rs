@@ -60,7 +60,7 @@ pub enum IdentityError {
         /// The file.
         path: PathBuf,
     },
-    /// Other users of the machine can read the secret.
+    /// Other users of the machine can read the secret key in the identity file.
     #[error(
         "other users of this machine can read the secret in {} (mode {mode:03o}): run `chmod 600 {}`",
         path.display(),
@@ -69,7 +69,7 @@ pub enum IdentityError {
     ReadableByOthers {
         /// The file.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's Unix permission bits.
         mode: u32,
     },
     /// The file is empty.
@@ -91,7 +91,7 @@ pub enum IdentityError {
     Malformed {
         /// The file.
         path: PathBuf,
-        /// The line, from 1.
+        /// The number of the malformed line, counted from 1.
         line: usize,
         /// A description of the problem.
         why: &'static str,
@@ -125,7 +125,7 @@ pub enum IdentityError {
     UnusableKey {
         /// The file.
         path: PathBuf,
-        /// The cause and the remedy.
+        /// A message that explains why the key is unusable and how to fix that.
         why: String,
     },
 }
@@ -239,7 +239,7 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// A parse error without the file's path.
+/// An error from parsing a key file or an epoch file, before the file's path is added to it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     Empty,

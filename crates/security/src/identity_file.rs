@@ -91,8 +91,9 @@ impl IdentityFile {
         Ok(Self { identity, key: key.to_owned(), state, epochs, _locks: locks })
     }
 
-    /// Returns whether state survives a restart. It does not if the key is in a read-only folder and there is
-    /// no state folder. Epochs then follow the clock, and [`write_beside`](Self::write_beside) does nothing.
+    /// Returns whether this identity's epochs and other state survive a restart. They do not if the key file
+    /// is in a read-only folder and no separate state folder was given. In that case, epochs are taken from
+    /// the wall clock, and [`write_beside`](Self::write_beside) does nothing.
     #[must_use]
     pub const fn is_persistent(&self) -> bool {
         self.state.is_some()
@@ -227,8 +228,9 @@ fn is_read_only(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
 }
 
-/// Locks an identity in a read-only folder, without writing anything. If the lock file exists, this function
-/// locks it to keep out processes that can write to the folder. On Unix, it also locks the key file itself.
+/// Locks an identity whose key file is in a read-only folder, without writing anything. Other processes may
+/// be able to write to that folder, so this function locks their lock file if one exists. On Unix, it also
+/// locks the key file itself.
 fn lock_read_only(key: &Path) -> Result<Vec<File>, IdentityError> {
     // On Windows a locked key could not be read.
     let files = [Some(durable::beside(key, "lock")), cfg!(unix).then(|| key.to_owned())];

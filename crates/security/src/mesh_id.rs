@@ -23,11 +23,12 @@ pub fn mesh_id(name: &MeshName, kind: CredentialKind) -> MeshId {
     MeshId::from_bytes(hasher.finalize().into())
 }
 
-/// Derives the tag that an opener sends instead of the mesh id: a hash of the id, keyed by a secret of the
-/// connection.
+/// Derives the tag that an opener sends instead of the mesh id. The tag is a hash of the mesh id, keyed by
+/// `exporter`, a secret of the TLS connection.
 ///
-/// Only the peer can check the tag, and only on this connection. The peer can also test names against it
-/// offline, so a low-entropy name is not hidden from the nodes that this node dials.
+/// Only the peer can check the tag, and only on this connection. However, the peer can also test guessed mesh
+/// names against the tag offline. A low-entropy mesh name is therefore not hidden from the nodes that this
+/// node dials.
 #[must_use]
 pub fn mesh_tag(mesh: &MeshId, exporter: &[u8; 32]) -> [u8; 32] {
     blake3::keyed_hash(exporter, mesh.as_bytes()).into()
@@ -42,8 +43,9 @@ pub fn resolver_key(mesh: &MeshId) -> [u8; 32] {
     blake3::derive_key(RESOLVER_KEY, mesh.as_bytes())
 }
 
-/// Returns the TLS exporter context for the mesh tag: (attempt, opener). It omits the mesh, which the
-/// responder does not know yet. It includes the opener's id, so that a reflected tag matches no mesh.
+/// Returns the TLS exporter context from which the mesh tag is derived: the attempt number and the opener's
+/// id. The context omits the mesh id, which the responder does not know yet. It includes the opener's id, so
+/// that a tag that is reflected back to the opener matches no mesh.
 pub(crate) fn tag_context(attempt: u32, opener: &NodeId) -> [u8; 36] {
     let mut context = [0; 36];
     context[..4].copy_from_slice(&attempt.to_be_bytes());

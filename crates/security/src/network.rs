@@ -1,4 +1,4 @@
-//! Address prefixes, and fair sharing of a limited resource so that no single network can exhaust it.
+//! Grouping of IP addresses by network prefix, and fair sharing of a limited resource among those networks.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};

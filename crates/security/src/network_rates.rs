@@ -7,8 +7,8 @@ use crate::network::Prefix;
 use crate::recent::Recent;
 use crate::token_bucket::TokenBucket;
 
-/// Maximum number of networks tracked (about 450 KB). An attacker with more networks can evict entries, and
-/// so gets a fresh burst for each of them.
+/// Maximum number of networks that have a token bucket (about 450 KB). An attacker with more networks can
+/// evict buckets. Each evicted network then starts again with a full bucket.
 const NETWORKS_MAX: usize = 4096;
 
 /// A token bucket for each network: /24 of IPv4, /48 of IPv6.

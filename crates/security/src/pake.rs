@@ -1,6 +1,6 @@
-//! The password proof: CPace, then a key confirmation in each direction.
+//! The password proof of admission: a CPace key exchange, followed by a key confirmation in each direction.
 //!
-//! Uses suite CPACE-RISTR255-SHA512 of draft-irtf-cfrg-cpace-21 in initiator-responder mode. The
+//! The exchange uses suite CPACE-RISTR255-SHA512 of draft-irtf-cfrg-cpace-21 in initiator-responder mode. The
 //! implementation is `pakery-cpace`, which is pinned and used only by this module. The tests check the
 //! draft's vectors. CPace's inputs are:
 //!
@@ -51,7 +51,7 @@ pub(crate) enum Role {
     Responder,
 }
 
-/// The context that both sides know in advance, and to which the exchange is bound.
+/// The values that both sides know before a CPace exchange, and to which the exchange binds its key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Binding<'a> {
     pub(crate) mesh: &'a MeshId,
@@ -108,8 +108,8 @@ impl OpenerPake {
     }
 }
 
-/// Runs the responder's side of the exchange. Returns its share and its key, which matches the opener's only
-/// if the passwords do.
+/// Runs the responder's side of the CPace exchange. Returns the share to send to the opener, and the derived
+/// key. The opener derives the same key only if both sides have the same password.
 pub(crate) fn respond(
     binding: &Binding<'_>,
     password: &[u8; 32],
@@ -130,8 +130,9 @@ pub(crate) fn respond(
     Ok((to_array(&own)?, SharedKey::new(&output)))
 }
 
-/// The confirmation keys from an exchange. Both sides have equal keys only if they agree on password, mesh,
-/// ids, roles and connection. Neither side knows whether they do until it has verified a confirmation.
+/// The keys that a CPace exchange yields for key confirmation. Both sides have equal keys only if they agree
+/// on password, mesh, node ids, roles and connection. A side learns whether the keys are equal only by
+/// verifying the other side's confirmation.
 pub(crate) struct SharedKey {
     opener: Zeroizing<[u8; 32]>,
     responder: Zeroizing<[u8; 32]>,

@@ -18,17 +18,18 @@ use crate::mesh_id::mesh_id;
 /// Maximum length of a password in UTF-8 bytes. This is far more than a six-word passphrase needs.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 
-/// Minimum password strength in bits (log2 of the estimated guesses). Guessing is only possible online, and
-/// is subject to per-network backoff (see [`Gate`](crate::Gate)). A botnet of 100,000 networks would need
-/// about 20 years for 2^40 guesses (protocol.md section 2).
+/// Minimum password strength in bits (log2 of the estimated guesses). An attacker can only guess online, and
+/// each of its networks is subject to backoff (see [`Gate`](crate::Gate)). A botnet of 100,000 networks would
+/// need about 20 years for 2^40 guesses (protocol.md section 2).
 pub const PASSWORD_BITS_MIN: f64 = 40.0;
 
 /// Maximum number of characters used to estimate strength. The cost of the estimate grows faster than
 /// linearly with the length.
 const ESTIMATED_CHARS_MAX: usize = 100;
 
-/// Argon2id memory in KiB. 64 MiB and three passes cost 0.2 to 0.6 s of one core (measured 2026-11). RFC 9106
-/// section 4 recommends these two values for machines that cannot spare 2 GiB.
+/// Memory cost of the Argon2id password stretch, in KiB. With 64 MiB and three passes, a stretch takes 0.2 to
+/// 0.6 s of one core (measured 2026-11). RFC 9106 section 4 recommends this memory cost and pass count for
+/// machines that cannot spare 2 GiB.
 const STRETCH_KIB: u32 = 64 * 1024;
 /// Argon2id passes.
 const STRETCH_PASSES: u32 = 3;
@@ -48,7 +49,7 @@ pub enum PasswordError {
     /// Longer than [`PASSWORD_BYTES_MAX`].
     #[error("the password has {length} bytes, the limit is {PASSWORD_BYTES_MAX}: use six random words")]
     TooLong {
-        /// Its length in UTF-8 bytes.
+        /// The password's length in UTF-8 bytes.
         length: usize,
     },
     /// Too easy to guess.
@@ -57,7 +58,7 @@ pub enum PasswordError {
          use six random words, or allow weak passwords explicitly"
     )]
     WeakPassword {
-        /// Its estimated strength: log2 of the guesses an informed attacker needs.
+        /// The password's estimated strength: log2 of the guesses that an informed attacker needs.
         bits: f64,
         /// The required strength, which is [`PASSWORD_BITS_MIN`].
         needed: f64,
@@ -162,8 +163,9 @@ impl fmt::Debug for Password {
 pub struct StretchedPassword {
     mesh: MeshId,
     key: Zeroizing<[u8; 32]>,
-    /// The key for the password's other spelling (raw or Unicode-normalized), if normalization changes the
-    /// password. Both keys are needed because release 0.1.0 stretches the raw bytes without normalizing them.
+    /// The stretched key of the password's other spelling (raw or Unicode-normalized). `None` if
+    /// normalization does not change the password. A node needs the keys of both spellings, because peers on
+    /// release 0.1.0 stretch the raw bytes without normalizing them.
     other_key: Option<Zeroizing<[u8; 32]>>,
     strong: bool,
 }
@@ -234,7 +236,8 @@ impl StretchedPassword {
         Ok(Self { mesh, key: stretch(&password.0)?, other_key, strong: password.check_strength().is_ok() })
     }
 
-    /// Wraps a key received from a member. Members send the key only if the password is strong.
+    /// Wraps the stretched password that a member sent when it admitted this node by ticket. The result
+    /// counts as strong, because members send only strong passwords.
     pub(crate) fn of_member(mesh: MeshId, key: &PasswordKey) -> Self {
         Self { mesh, key: Zeroizing::new(key.0), other_key: None, strong: true }
     }

@@ -48,8 +48,8 @@ pub fn node_id_from_spki(spki: &[u8]) -> Option<NodeId> {
     sound.then(|| NodeId::from_bytes(key))
 }
 
-/// The identity could not be turned into a TLS configuration, because the compiled-in crypto provider does
-/// not support Ed25519 or TLS 1.3. The peer is not at fault.
+/// An error from building a TLS configuration for this node's identity. It occurs if the compiled-in crypto
+/// provider does not support Ed25519 or TLS 1.3. The peer is not at fault.
 #[derive(Debug, Clone, PartialEq, ThisError)]
 #[non_exhaustive]
 pub enum TlsError {
@@ -163,7 +163,8 @@ pub(crate) fn provider() -> CryptoProvider {
     }
 }
 
-/// Accepts exactly one Ed25519 raw public key, and the proof that the peer holds it.
+/// A TLS verifier that requires the peer to present a single Ed25519 raw public key, and to prove that it
+/// holds the private key.
 #[derive(Debug)]
 struct PeerVerifier {
     provider: Arc<CryptoProvider>,

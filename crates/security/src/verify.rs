@@ -19,10 +19,11 @@ pub fn verify(node: &NodeId, transcript: &[u8], signature: &Signature) -> bool {
     verify_strict(node, transcript, signature)
 }
 
-/// Returns whether a point may have small order or a non-canonical encoding.
+/// Returns whether an encoded Ed25519 point may have small order or a non-canonical encoding.
 ///
-/// AWS-LC and `verify_strict` check the same cofactorless equation, range of S and encoding of R. They differ
-/// only on these points, so all other points are verified with AWS-LC, which is faster.
+/// These are the only points on which AWS-LC and `verify_strict` can disagree: both check the same
+/// cofactorless equation, range of S and encoding of R. Signatures without such points are therefore verified
+/// with AWS-LC, which is faster.
 #[cfg(feature = "aws-lc-rs")]
 fn is_edge_case(point: &[u8; 32]) -> bool {
     /// Bytes 1 to 8 of the two y-coordinates that points of order 8 have.
@@ -49,7 +50,8 @@ mod tests {
     use super::*;
     use crate::Identity;
 
-    /// Tries every small-order point as the public key and as R, both alone and added to an ordinary point.
+    /// Tries every small-order point as the public key and as the signature's R component. Each point is
+    /// tried both alone and added to an ordinary point.
     #[test]
     fn verification_agrees_with_the_strict_rule_on_every_torsion_component() {
         let secrets = [Scalar::ZERO, Scalar::from(12_345_u32)];

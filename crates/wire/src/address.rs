@@ -67,8 +67,8 @@ impl fmt::Debug for NodeAddress {
     }
 }
 
-/// Encodes the nodes of a directory's reply. A reply has dozens of ids and addresses, so they share one
-/// allocation.
+/// Encodes the list of nodes in a directory's reply. A reply has dozens of node ids and addresses, so their
+/// encodings share one allocation.
 pub(crate) fn nodes_to_proto(nodes: &[NodeAddress]) -> Vec<proto::NodeAddress> {
     let mut bytes = BytesMut::new();
     for node in nodes {

@@ -138,7 +138,8 @@ pub struct Hello {
     pub versions: VersionRange,
     /// The optional features that the opener offers.
     pub features: Features,
-    /// The mesh id keyed by the TLS exporter.
+    /// Identifies the requested mesh without revealing its id: a hash of the mesh id, keyed by a secret from
+    /// the TLS exporter.
     pub mesh_tag: [u8; 32],
     /// Distinguishes the attempts of one opener on one connection.
     pub attempt: u32,
@@ -155,7 +156,7 @@ pub enum ReplyCredential {
     Password {
         /// The responder's CPace share.
         share: [u8; 32],
-        /// The responder's proof that it derived the same key.
+        /// The responder's proof that its CPace exchange yielded the same key as the opener's.
         confirmation: [u8; 32],
         /// A second proof, for the previous password. Sent after a recent password change, because the opener
         /// may know either password.
@@ -168,7 +169,7 @@ pub enum ReplyCredential {
 pub struct FormerProof {
     /// The responder's CPace share.
     pub share: [u8; 32],
-    /// The responder's proof that it derived the same key.
+    /// The responder's proof that it derived the CPace key from the previous password.
     pub confirmation: [u8; 32],
 }
 
@@ -250,19 +251,20 @@ impl fmt::Debug for PasswordKey {
 /// A frame of the admission handshake on a control stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdmissionFrame {
-    /// Opener to responder, first.
+    /// The opener's first frame, which requests admission to a mesh.
     Hello(Hello),
-    /// Responder to opener.
+    /// The responder's answer to `Hello`.
     HelloReply(HelloReply),
-    /// Opener to responder, in modes with a password only.
+    /// The opener's proof of the password. Sent only in meshes with a password.
     Confirm {
-        /// The opener's proof that it derived the same key.
+        /// The opener's proof that its CPace exchange yielded the same key as the responder's.
         confirmation: [u8; 32],
     },
-    /// Sent by both sides, the responder first, in modes with certificates only.
+    /// The sender's member certificate. In a mesh that requires certificates, the responder sends this frame
+    /// first, and then the opener.
     Certificate(Arc<MemberCertificate>),
-    /// Responder to opener, before [`Admitted`](Self::Admitted), if the opener used a ticket instead of the
-    /// password. The key makes the opener an ordinary member.
+    /// The mesh's stretched password. The responder sends it before [`Admitted`](Self::Admitted) if the
+    /// opener used a ticket instead of the password. With it, the opener becomes an ordinary member.
     PasswordKey(PasswordKey),
     /// Responder to opener: the opener is a member; link frames follow.
     Admitted,

@@ -19,8 +19,8 @@ pub struct ArchiveScope {
 }
 
 impl ArchiveScope {
-    /// Maximum number of channel selections in a member record. Bounds the memory that a decoded record takes
-    /// in every member table.
+    /// Maximum number of channel selections that an archive advertises in its member record. Every member
+    /// stores the decoded record, and this limit bounds its memory.
     pub(crate) const ADVERTISED_MAX: usize = 64;
 
     /// Creates the scope of a store that archives `channels`.
@@ -50,8 +50,9 @@ impl ArchiveScope {
         proto::ArchiveScope { store: self.store.get(), channels: self.channels.iter().map(text).collect() }
     }
 
-    /// Decodes a scope. Returns `None` rather than an error if it is invalid, because older releases forward
-    /// member records without checking the scope.
+    /// Decodes an archive's scope. An invalid scope yields `None` rather than an error. Older releases
+    /// forward member records without checking the scope, so the neighbor that sent the record may not be at
+    /// fault.
     pub(crate) fn from_proto(message: &proto::ArchiveScope) -> Option<Self> {
         let parse = |text: &String| match text.as_str() {
             "" => Some(Channels::All),

@@ -91,7 +91,8 @@ impl Header {
 }
 
 impl Header {
-    /// Decodes the `follows` field on demand, because few batches have it.
+    /// Returns the encoded `follows` field of the batch header, which names the batch's predecessor. The
+    /// field is decoded on demand, because few batches have it.
     fn follows(&self) -> Bytes {
         proto::BatchHeader::decode(self.encoded.clone()).map(|header| header.follows).unwrap_or_default()
     }
@@ -216,7 +217,8 @@ pub struct Batch {
     manifest: OnceLock<Arc<Manifest>>,
 }
 
-/// Cached statistics of the bodies, which every hop reads several times.
+/// Cached totals over a batch's message bodies, such as their size. A forwarder reads these values several
+/// times per batch.
 #[derive(Clone, Copy, Default)]
 struct Totals {
     bytes: u32,
@@ -307,8 +309,9 @@ impl Batch {
         self.header.keys.iter().map(move |(index, key)| (first.plus(u64::from(*index)), key))
     }
 
-    /// Returns a copy, in its own allocation, in which all bodies except that of `sequence` are replaced by
-    /// their hashes. Returns `None` if that payload is absent.
+    /// Returns a copy of the batch that retains only the payload of message `sequence`. All other bodies are
+    /// replaced by their hashes. The copy has its own allocation. Returns `None` if this batch lacks that
+    /// payload.
     #[must_use]
     pub fn alone(&self, sequence: Sequence) -> Option<Self> {
         Self::decode(self.withhold(|other| other != sequence)?.encoded).ok()
@@ -484,8 +487,9 @@ impl std::fmt::Debug for Batch {
     }
 }
 
-/// Decodes a batch, and returns its bodies separately from the other fields. Unlike the generated decoder,
-/// this allocates their list once and touches each body's reference count once.
+/// Decodes a batch, and returns its message bodies separately from the other fields. This is faster than the
+/// generated protobuf decoder: it allocates the list of bodies once, and updates a reference count only once
+/// per body.
 fn split_bodies(encoded: &Bytes, body_max: usize) -> Result<(proto::Batch, Vec<Body>), DecodeError> {
     // Count before allocating: an empty body takes 2 bytes on the wire but 40 in memory.
     let count = count_field(encoded, BODIES_FIELD)?;
@@ -511,8 +515,8 @@ fn split_bodies(encoded: &Bytes, body_max: usize) -> Result<(proto::Batch, Vec<B
     Ok((message, bodies))
 }
 
-/// Decodes the keys of a batch. Invalid keys are ignored rather than rejected. They are the origin's fault,
-/// and the forwarder may not have parsed them.
+/// Decodes the message keys of a batch. Invalid keys are ignored rather than rejected. Only the batch's
+/// origin is to blame for them, and the neighbor that forwarded the batch may not have parsed them.
 fn decode_keys(encoded: &Bytes, count: usize) -> Vec<(u32, Bytes)> {
     let few = |listed: usize| listed <= count && count <= KEYED_BATCH_MAX;
     if encoded.is_empty() || !count_field(encoded, KEYS_FIELD).is_ok_and(few) {

@@ -147,7 +147,8 @@ impl ChunkPull {
     }
 }
 
-/// A busy node's reply to a [`ChunkPull`]: the chunks will be sent after other neighbors are served.
+/// A busy node's reply to a [`ChunkPull`]. It means that the node will send the requested chunks after it has
+/// served other neighbors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChunksLater {
     /// The message's stream.

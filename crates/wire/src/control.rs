@@ -1,4 +1,4 @@
-//! Control frames: all traffic between the ends of a link, except broadcast messages.
+//! Frames on a link's control stream, which carry all traffic of the link except broadcast messages.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -43,15 +43,17 @@ pub struct Connect {
     pub purpose: LinkPurpose,
     /// Whether the sender requests a baseline, because this is its first link in this epoch.
     pub joining: bool,
-    /// Whether the sender has no neighbors. A receiver at its neighbor limit then drops another neighbor to
-    /// accept the sender, so that no node is locked out (HyParView section 4.2, high priority).
+    /// Whether the sender has no neighbors. If so, a receiver that is at its neighbor limit drops one of its
+    /// neighbors to accept the sender. This ensures that no node is locked out of the mesh (HyParView section
+    /// 4.2, high priority).
     pub urgent: bool,
     /// Why the sender wants this neighbor.
     pub kind: LinkKind,
     /// The sender's network coordinate, if it reports one.
     pub coordinate: Option<Coordinate>,
-    /// Whether the sender dials to heal a suspected network partition. The receiver then accepts the link
-    /// even at its neighbor limit, unless its member table lists the sender as alive.
+    /// Whether the sender dials to heal a suspected network partition. If so, the receiver accepts the link
+    /// even at its neighbor limit. It makes no such exception if its member table already lists the sender as
+    /// alive.
     pub healing: bool,
     /// Whether the sender has had too few neighbors for some time. The receiver then accepts the link even if
     /// it already has `neighbors_high` neighbors, provided that it has capacity left.
@@ -71,7 +73,7 @@ pub struct Welcome {
     pub member: MemberRecord,
     /// The number that prefixes every unidirectional stream and datagram of this link.
     pub link_number: LinkNumber,
-    /// Nodes the receiver may try next; at most 10.
+    /// Other nodes that the receiver may dial to find more neighbors; at most 10.
     pub referrals: Vec<NodeAddress>,
     /// The sender's network coordinate, if it reports one.
     pub coordinate: Option<Coordinate>,
@@ -124,7 +126,7 @@ pub enum DisconnectReason {
 pub struct Refuse {
     /// The reason for the refusal.
     pub reason: RefuseReason,
-    /// Nodes the receiver may try next; at most 10.
+    /// Other nodes that the refused node may dial instead; at most 10.
     pub referrals: Vec<NodeAddress>,
 }
 
@@ -133,7 +135,7 @@ pub struct Refuse {
 pub struct Disconnect {
     /// The reason for closing the link.
     pub reason: DisconnectReason,
-    /// Nodes the receiver may try next; at most 10.
+    /// Other nodes that the receiver may dial to replace this link; at most 10.
     pub referrals: Vec<NodeAddress>,
 }
 
@@ -156,7 +158,7 @@ pub enum ControlFrame {
     Probe {
         /// The node to probe.
         node: NodeId,
-        /// Echoed by the result.
+        /// A number that identifies the probe. The `ProbeResult` echoes it.
         nonce: u64,
         /// Whether the receiver should forward the probe to its other neighbors if it has no link to `node`.
         /// A forwarded probe gets a result only if `node` answers.
@@ -176,7 +178,8 @@ pub enum ControlFrame {
         /// Whether this is the final frame of the baseline.
         last: bool,
     },
-    /// Compares positions over ranges of the ordered list of streams; at most 256.
+    /// The sender's stream positions, which the receiver compares with its own. Each entry covers one range
+    /// of stream ids; at most 256 entries.
     Digest(Vec<DigestRange>),
     /// Advertises messages that the sender holds; at most 256 ranges.
     Announce(Vec<StreamRange>),
@@ -199,12 +202,12 @@ pub enum ControlFrame {
     MemberDigest(MemberDigest),
     /// Requests the member records of the given nodes; at most 256.
     MemberPull(Vec<NodeId>),
-    /// Asks the listed members to refute a report that they have failed, because the sender believes that
-    /// they are alive. At most 256 entries.
+    /// Asks each listed member to prove that it is alive. The sender has received a report that the member
+    /// failed, but believes that report to be false. At most 256 entries.
     MemberDoubt(Vec<MemberMark>),
     /// A message to the receiver alone; at most 32 KiB.
     Direct {
-        /// Echoed by the acknowledgement.
+        /// A number that identifies the message. The `DirectAck` echoes it.
         nonce: u64,
         /// The message.
         payload: Bytes,
@@ -241,8 +244,8 @@ pub enum ControlFrame {
     ChunkPull(ChunkPull),
     /// Reports that the requested chunks are delayed. Requires `Features::LARGE_MESSAGES`.
     ChunksLater(ChunksLater),
-    /// Reports streams that neither the sender nor any node downstream needs. The receiver then sends only
-    /// their positions, not their messages. At most 256 streams. Requires
+    /// Lists streams that neither the sender of this frame nor any node downstream of it needs. For these
+    /// streams, the receiver then sends only its positions, not the messages. At most 256 streams. Requires
     /// [`Features::INTEREST`](crate::Features::INTEREST).
     Unwanted(Vec<StreamId>),
     /// Cancels `Unwanted` for the given streams; at most 256. Requires `Features::INTEREST`.

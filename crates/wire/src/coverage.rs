@@ -1,11 +1,11 @@
-//! Archive coverage: how far a cursor has read each archive. This lets a cursor drop the positions of streams
-//! that were read to their end (docs/protocol.md section 9.6).
+//! Archive coverage: a cursor's record of how far it has read each archive. With this record, the cursor can
+//! drop the positions of streams that were read to their end (docs/protocol.md section 9.6).
 //!
 //! The *time* of a stream is the latest of its epoch, its last publish time and its last storage time.
 //!
-//! [`Cursor`] is a released struct with public fields, so it cannot gain a field. Coverage is therefore
-//! stored among its positions, in entries with the highest epoch. No stream has that epoch, and older
-//! releases preserve the entries.
+//! [`Cursor`] is a released struct with public fields, so it cannot gain a field for coverage. Coverage is
+//! therefore stored as extra entries in the cursor's map of positions. These entries use the highest possible
+//! epoch, which no real stream has. Older releases preserve them.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -21,7 +21,8 @@ const RESERVED: Epoch = Epoch::new(SEQUENCE_MAX).expect("the limit itself");
 /// entry's value is `Coverage::horizon_ms` plus one.
 pub(crate) const ARCHIVE_MARK: (NodeId, Epoch) = key([0; 32]);
 
-/// Entry types, stored in the first word of an entry's node id.
+/// Type code of the coverage entry that stores `Coverage::history_ms` in a cursor's positions. The code is
+/// the first word of the entry's node id.
 const HISTORY_END: u64 = 1;
 const WATERMARK: u64 = 2;
 const BACKFILL: u64 = 3;
@@ -32,26 +33,27 @@ const FORGOTTEN_DATE: u64 = 5;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Coverage {
-    /// A watermark and a time for each archive. The watermark is how far the cursor has read the archive.
+    /// A (watermark, time) pair for each archive. The watermark is how far the cursor has read that archive.
     ///
-    /// The cursor may have dropped the positions of streams that this watermark does not cover. The time is
-    /// the latest activity of any such stream, in ms since 1970.
+    /// The time concerns streams whose positions the cursor has dropped although this watermark does not
+    /// cover them. It is the latest activity of any such stream, in ms since 1970.
     pub archives: Vec<(Watermark, u64)>,
     /// The latest activity time (join, publish or storage) of any stream whose position the cursor has
     /// dropped, in ms since 1970. Zero if the cursor has dropped none.
     pub horizon_ms: u64,
-    /// The time at which the subscription began to read the history page by page, or zero. Messages that had
-    /// expired by then are not reported as gaps.
+    /// The time at which the cursor's subscription began to read past messages from archives, or zero if it
+    /// has not. Messages that had expired by then are not reported as gaps.
     pub history_ms: u64,
 }
 
-/// The publish times, in ms since 1970, of the latest values that a subscription has already delivered. They
-/// are stored in its cursor.
+/// For each message key, the publish time of the latest value that a subscription has delivered, in ms since
+/// 1970. These times are stored in the subscription's cursor.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ValueDates {
-    /// The delivered value of each message key. The map's key is a hash of the channel and the message key.
-    /// The map's value is (publish time in ms, hash of the stream that carried the value).
+    /// One entry for each message key whose latest value was delivered. An entry is indexed by a hash of the
+    /// channel and the message key. It holds the value's publish time in ms, and a hash of the stream that
+    /// carried the value.
     pub keys: BTreeMap<u64, (u64, u64)>,
     /// The latest publish time among the entries that were evicted from `keys`, in ms.
     pub forgotten_ms: u64,
@@ -97,8 +99,8 @@ impl Cursor {
         }
     }
 
-    /// Removes and returns the publish times of the delivered latest values. A running subscription stores
-    /// them outside its cursor.
+    /// Removes and returns the publish times of the latest values that the cursor's subscription has
+    /// delivered. While a subscription runs, it stores these times separately from its cursor.
     pub fn take_value_dates(&mut self) -> ValueDates {
         let mut dates = ValueDates::default();
         self.positions.retain(|key, position| {
@@ -113,8 +115,9 @@ impl Cursor {
         dates
     }
 
-    /// Replaces the publish times of the delivered latest values. If an entry does not fit in the cursor, it
-    /// is omitted, and `forgotten_ms` is raised to the entry's publish time.
+    /// Stores the publish times of the latest values that a subscription has delivered, replacing those in
+    /// the cursor. An entry that does not fit in the cursor is omitted, and `forgotten_ms` is raised to that
+    /// entry's publish time.
     pub fn set_value_dates(&mut self, dates: &ValueDates) {
         self.take_value_dates();
         let mut forgotten_ms = dates.forgotten_ms;

@@ -55,7 +55,7 @@ pub enum ParseCursorError {
     /// The cursor is truncated or corrupted.
     #[error("the cursor is damaged: its checksum does not match")]
     Checksum,
-    /// The cursor has this unsupported version, from a later release.
+    /// The cursor was written by a later release, in an unsupported format version. Holds that version.
     #[error("the cursor has version {0}, this release reads versions 1 to 3: use the release that made it")]
     Version(u32),
     /// The checksum matches, but the content is invalid: a bug in the program that wrote it.

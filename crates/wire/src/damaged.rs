@@ -1,5 +1,5 @@
-//! Reports of batches and latest values that an archive has lost to storage corruption (docs/protocol.md
-//! section 9.7).
+//! Wire types that report the batches and latest values that an archive has lost to storage corruption
+//! (docs/protocol.md section 9.7).
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -20,9 +20,9 @@ pub struct DamagedBatch {
     pub range: StreamRange,
     /// The stores that are known to lack the batch. At most [`DAMAGED_STORES_MAX`] are sent.
     pub stores: BTreeSet<NonZeroU64>,
-    /// Its publish time, in ms since 1970; zero if unknown.
+    /// The lost batch's publish time, in ms since 1970; zero if unknown.
     pub published_ms: u64,
-    /// When an archive first stored it, in ms since 1970; zero if unknown.
+    /// The time at which an archive first stored the lost batch, in ms since 1970; zero if unknown.
     pub stored_ms: u64,
 }
 
@@ -68,11 +68,11 @@ pub struct DamagedValue {
     pub stream: StreamId,
     /// The sequence of the value's message.
     pub sequence: Sequence,
-    /// Its key: 1 to [`KEY_MAX`] bytes.
+    /// The message key of the lost value: 1 to [`KEY_MAX`] bytes.
     pub key: Bytes,
-    /// Its publish time, in ms since 1970.
+    /// The lost value's publish time, in ms since 1970.
     pub published_ms: u64,
-    /// When an archive first stored it, in ms since 1970; zero if unknown.
+    /// The time at which an archive first stored the lost value, in ms since 1970; zero if unknown.
     pub stored_ms: u64,
 }
 

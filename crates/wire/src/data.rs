@@ -27,7 +27,7 @@ use crate::tree::Route;
 pub enum DataLane {
     /// Messages of ordinary size.
     Interactive,
-    /// Large messages, which must not delay the others.
+    /// The lane for large messages, which keeps them from delaying messages of ordinary size.
     Bulk,
 }
 
@@ -143,8 +143,9 @@ impl DataFrame {
         }
     }
 
-    /// Returns the encoded length without encoding, for network simulation. Assumes that the stream is
-    /// already in the lane's dictionary with a one-byte index. Excludes the link number of a datagram.
+    /// Returns the frame's encoded length in bytes without encoding it, for network simulation. Assumes that
+    /// the frame refers to its message stream by a one-byte index that the lane has already defined. Excludes
+    /// the link number of a datagram.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         match self {
@@ -179,7 +180,8 @@ impl DataFrame {
     }
 }
 
-/// An encoded frame in two pieces, so that the large one is shared by all links.
+/// An encoded data frame, split into a small per-link head and a body. The split lets all links share one
+/// copy of the body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedFrame {
     /// The per-link part: length, hop fields and stream index.
@@ -210,8 +212,8 @@ impl From<Bytes> for EncodedFrame {
 
 /// Encodes the frames of one data lane, in the order they are sent.
 ///
-/// The caller must send every encoded frame. Otherwise the receiver's stream dictionary diverges from the
-/// encoder's.
+/// The encoder replaces each stream id with an index into a dictionary, which the receiver rebuilds from the
+/// frames. The caller must therefore send every encoded frame, or the two dictionaries diverge.
 #[derive(Debug, Default)]
 pub struct LaneEncoder {
     indexes: BTreeMap<StreamId, u32>,

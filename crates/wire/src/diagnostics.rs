@@ -32,16 +32,16 @@ pub enum DiagnosticsReply {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Diagnostics {
-    /// The version of its software. Untrusted text.
+    /// The version of the reporting member's software. Untrusted text.
     pub version: String,
     /// Time since the member joined. To compute a rate from two reports, divide the change in a counter by
     /// the change in uptime.
     pub uptime: Duration,
-    /// Messages that it published.
+    /// Number of messages that the reporting member has published.
     pub published: u64,
     /// Number of messages from other members that this member delivered.
     pub delivered: u64,
-    /// Messages that it reported as lost.
+    /// Number of messages that the reporting member has reported as lost.
     pub gaps: u64,
     /// Number of messages that the member's open subscriptions dropped because the application read too
     /// slowly.
@@ -50,13 +50,13 @@ pub struct Diagnostics {
     pub backlog_bytes: u64,
     /// Whether a subscription's queue is more than half full.
     pub backlogged: bool,
-    /// Bytes of messages that it retains for others.
+    /// Total size in bytes of the messages that the reporting member retains for other members.
     pub retained_bytes: u64,
     /// Bytes received on all links.
     pub bytes_in: u64,
     /// Bytes sent on all links.
     pub bytes_out: u64,
-    /// Its links to neighbors.
+    /// The reporting member's links to its neighbors.
     pub links: Vec<LinkDiagnostics>,
     /// The state of the member's store. `None` if the member is not an archive, or runs a release that does
     /// not report it.
@@ -67,7 +67,7 @@ pub struct Diagnostics {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LinkDiagnostics {
-    /// The other end.
+    /// The neighbor at the other end of the link.
     pub neighbor: NodeId,
     /// The round-trip time.
     pub rtt: Duration,

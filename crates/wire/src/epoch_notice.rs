@@ -32,7 +32,7 @@ pub struct EpochNotice {
 }
 
 impl EpochNotice {
-    /// Creates a notice that is backed by the join's signed record.
+    /// Creates an epoch notice from the member record that the node signed in that epoch.
     #[must_use]
     pub fn signed(record: MemberRecord, state: JoinState) -> Self {
         Self { node: record.facts().node, epoch: record.facts().epoch, state, record: Some(record) }
@@ -62,7 +62,8 @@ impl EpochNotice {
         self.state
     }
 
-    /// Returns the join's record, which the receiver must verify.
+    /// Returns the member record that the node signed in this epoch, if the notice has one. The receiver must
+    /// verify its signature.
     #[must_use]
     pub const fn record(&self) -> Option<&MemberRecord> {
         self.record.as_ref()

@@ -1,8 +1,8 @@
 //! Extension frames: control frames that can be added without changing [`ControlFrame`].
 //!
-//! Drivers match [`ControlFrame`] exhaustively, so a new variant would break them. An extension
-//! travels as a [`ControlFrame::Direct`] with a reserved nonce, which every driver already carries.
-//! It is sent only on links with the [feature](Extension::feature) that it belongs to.
+//! Drivers match [`ControlFrame`] exhaustively, so a new variant would break them. An extension is therefore
+//! sent as a [`ControlFrame::Direct`] with a reserved nonce. Every driver already handles that variant. An
+//! extension is sent only on links that have negotiated its [feature](Extension::feature).
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub enum Extension {
     Status(PeerStatus),
     /// The sender's stream positions, with the ages of some of the messages.
     Timelines {
-        /// The streams.
+        /// The position and message ages of each reported stream.
         streams: Vec<StreamTimeline>,
         /// Whether this frame completes the baseline of a joining receiver.
         ends_baseline: bool,
@@ -48,8 +48,8 @@ pub enum Extension {
     },
     /// Announces that the next [`HistoryList`](crate::HistoryList) with this nonce is incomplete.
     HistoryTruncated(u64),
-    /// Reports that messages were lost in a network partition: the other side evicted them before the
-    /// partition healed. Holds the age of the newest evicted message.
+    /// Reports that messages were lost in a network partition. Nodes on the other side of the partition
+    /// evicted them from retention before the partition healed. Holds the age of the newest evicted message.
     PartitionLoss(Duration),
     /// Notifies the receiver that another process has joined with the same identity.
     EpochNotice(EpochNotice),
@@ -85,7 +85,8 @@ pub struct PeerStatus {
 pub struct StreamTimeline {
     /// The sender's position in the stream.
     pub position: Position,
-    /// The age checkpoints: at most [`CHECKPOINTS_MAX`], and none beyond the position.
+    /// Minimum ages of the stream's messages, each valid up to a sequence number. There are at most
+    /// [`CHECKPOINTS_MAX`] checkpoints, and none is beyond `position`.
     pub checkpoints: Vec<Checkpoint>,
 }
 
@@ -103,7 +104,7 @@ pub struct Checkpoint {
 pub struct CustodyRequest {
     /// A random id of the request. Forwarders use it to route replies back along the request's path.
     pub nonce: u64,
-    /// The messages.
+    /// The ranges of messages for which a custodian is sought.
     pub ranges: Vec<StreamRange>,
     /// Number of times that the request may still be forwarded.
     pub hops_left: u32,

@@ -17,13 +17,13 @@ impl Features {
     /// No optional features: the base protocol.
     pub const NONE: Self = Self(0);
 
-    /// Neighbor maintenance: shuffles, and the fields of a pong other than its nonce (docs/protocol.md
-    /// section 3).
+    /// The feature for neighbor maintenance. It adds shuffle frames, and adds the sender's network coordinate
+    /// and link balance to pongs (docs/protocol.md section 3).
     pub const NEIGHBORHOOD: Self = Self(1);
 
-    /// Membership by digest: neighbors compare and merge their member tables. In a large mesh, all tables
-    /// hold the same sample of members, and nodes estimate the mesh size from it (docs/protocol.md section
-    /// 5).
+    /// The feature by which neighbors compare digests of their member tables and merge the differences. In a
+    /// large mesh, all tables hold the same sample of the members, and nodes estimate the mesh size from that
+    /// sample (docs/protocol.md section 5).
     pub const MEMBERSHIP: Self = Self(1 << 1);
 
     /// Trees: messages are pushed along trees instead of over every link (docs/protocol.md
@@ -38,8 +38,9 @@ impl Features {
     /// (docs/protocol.md section 4.6).
     pub const RECEIPTS: Self = Self(1 << 4);
 
-    /// Byte streams: a control stream that offers only this feature carries application bytes instead of a
-    /// link (docs/protocol.md section 5.7).
+    /// The feature for byte streams between two members. If the opener of a control stream offers only this
+    /// feature, the stream carries application bytes after admission instead of link frames (docs/protocol.md
+    /// section 5.7).
     pub const BYTE_STREAMS: Self = Self(1 << 5);
 
     /// Large messages are sent in chunks that are verified and forwarded individually (docs/protocol.md

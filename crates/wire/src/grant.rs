@@ -1,4 +1,5 @@
-//! Grants, which admit a ticket's holder to a mesh whose password it does not know.
+//! Wire formats of grants. A grant admits a ticket's holder to a mesh whose password the holder does not
+//! know.
 //!
 //! A grant's secret is derived from the mesh's password and the grant's [terms](GrantTerms), so only members
 //! can compute it. The holder cannot change the terms, and any member can authenticate the holder. This
@@ -57,7 +58,8 @@ pub struct GrantTerms {
 }
 
 impl GrantTerms {
-    /// Returns the transcript from which, together with the password, the grant's secret is derived.
+    /// Returns the byte string that encodes these terms for `mesh`. The grant's secret is derived from that
+    /// string and the mesh's password.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
         let mut transcript = Transcript::new(CONTEXT, Some(mesh));

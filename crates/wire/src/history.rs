@@ -21,8 +21,8 @@ pub enum HistoryPart {
     Since {
         /// The time in ms since 1970, by the origins' clocks.
         ms: u64,
-        /// Whether the reply should also list the retained streams that have no message since that time, each
-        /// with its last sequence.
+        /// Whether the reply should also list the retained streams that have no message since the time `ms`.
+        /// Each such stream is listed with its last sequence.
         ends: bool,
     },
     /// The latest value of each key. Only on links with
@@ -33,7 +33,7 @@ pub enum HistoryPart {
 /// Asks which messages of a channel the receiver retains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryAsk {
-    /// Echoed by the answers.
+    /// A number that identifies the request. Each `HistoryList` in reply echoes it.
     pub nonce: u64,
     /// The channel.
     pub channel: ChannelName,
@@ -58,7 +58,7 @@ pub struct HistoryList {
 /// Requests history messages; at most 256 ranges.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryPull {
-    /// Echoed by the answer.
+    /// A number that identifies the pull. The `HistoryAnswer` echoes it.
     pub nonce: u64,
     /// The ranges.
     pub ranges: Vec<StreamRange>,
@@ -69,7 +69,8 @@ pub struct HistoryPull {
 pub struct HistoryAnswer {
     /// The nonce of the pull.
     pub nonce: u64,
-    /// Ranges to request again: they exceed the limit of one answer, or have not been received yet.
+    /// Ranges that the requester should pull again later. Either they exceed the size limit of one answer, or
+    /// the answering node has not received them yet.
     pub later: Vec<StreamRange>,
     /// Ranges that the sender does not retain.
     pub gone: Vec<StreamRange>,

@@ -212,7 +212,8 @@ impl fmt::Debug for Signature {
     }
 }
 
-/// The number of a link on its connection: every uni stream and datagram begins with it.
+/// The number that identifies a link among those on one QUIC connection. Every unidirectional stream and
+/// datagram of the link begins with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkNumber(pub u32);
 

@@ -13,7 +13,7 @@ use crate::id::NodeId;
 /// node (docs/protocol.md section 5.11).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Introduce {
-    /// Echoed by the answer.
+    /// A number that identifies the request. The `Introduced` reply echoes it.
     pub nonce: u64,
     /// The target of the introduction.
     pub node: NodeId,

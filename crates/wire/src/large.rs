@@ -1,9 +1,9 @@
-//! Large messages: a batch of one message whose body is sent in chunks.
+//! Wire types for large messages. A large message is a batch of one message whose body is sent in chunks.
 //!
-//! The origin signs the body's BLAKE3 hash, as for any message. BLAKE3 is a tree hash, so that hash can be
-//! computed from the chaining values of the chunks. A [`Manifest`] holds these values instead of the body. It
-//! verifies with the batch's signature, and then verifies each chunk individually (docs/protocol.md section
-//! 4.14).
+//! The origin signs the body's BLAKE3 hash, as for any message. BLAKE3 is a tree hash, so the body's hash can
+//! be computed from the chaining values of the chunks. A [`Manifest`] holds these values instead of the body.
+//! A receiver first checks the manifest against the batch's signature. It then checks each chunk against the
+//! manifest (docs/protocol.md section 4.14).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -147,7 +147,8 @@ pub enum Supply {
     Asked,
     /// All chunks follow immediately.
     Follows,
-    /// All chunks follow, but other neighbors are served first. Another peer may supply them sooner.
+    /// The sender will send all chunks, but only after it has served other neighbors. The receiver may get
+    /// them sooner from another peer.
     Later,
 }
 
@@ -167,8 +168,8 @@ pub struct Large {
 }
 
 impl Large {
-    /// Converts to protobuf. `stream` is the stream's index in the lane's dictionary, and `define` is the
-    /// full stream id if that index is new.
+    /// Converts the manifest frame to protobuf. `stream` is the short index by which the data lane refers to
+    /// the message's stream. `define` is the full stream id, if the lane uses that index for the first time.
     pub(crate) fn to_proto(&self, stream: u32, define: Option<proto::Stream>) -> proto::Large {
         let supply = match self.supply {
             Supply::Asked => proto::Supply::Asked,

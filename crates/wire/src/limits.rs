@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-/// Maximum length of a mesh name in UTF-8 bytes. WCF Peer Channel's limit was 149 characters, the size of a
-/// PNRP classifier. 190 bytes allow for a scoped name and still fit in a DNS name.
+/// Maximum length of a mesh name in UTF-8 bytes. For comparison, WCF Peer Channel allowed 149 characters, the
+/// size of a PNRP classifier. 190 bytes are enough for a scoped name and still fit in a DNS name.
 pub const MESH_NAME_MAX: usize = 190;
 
 /// Maximum length of a channel name in UTF-8 bytes, so that the length takes one byte on the wire.
@@ -26,8 +26,9 @@ pub const CERTIFICATE_CHAIN_MAX: usize = 4;
 pub const MEMBER_CERTIFICATE_MAX: usize = 2880;
 
 /// Maximum size of the signed content of a member record, in bytes. This release uses at most 1.1 KiB, plus a
-/// certificate if the mesh requires one. The rest is for future fields, which this release stores and
-/// forwards unread. Without a limit, one member could fill every other member's table.
+/// certificate if the mesh requires one. The remaining space is for fields of later releases, which this
+/// release stores and forwards unread. Without a limit, one member could bloat the member table of every
+/// other member.
 pub const MEMBER_FACTS_MAX: usize = 4 * 1024;
 
 /// Maximum number of socket addresses that one node may advertise. PNRP registered at most 10 per cloud, and
@@ -40,11 +41,12 @@ pub const REFERRALS_MAX: usize = 10;
 /// Maximum number of nodes in one shuffle: twice what this release sends.
 pub const SHUFFLED_NODES_MAX: usize = 16;
 
-/// Maximum number of hops of a shuffle. At a mesh's usual number of neighbors, a longer random walk gives no
-/// better sample, and every hop costs bandwidth.
+/// Maximum number of hops in the random walk of a shuffle frame. With the usual number of neighbors per node,
+/// a longer walk would not spread the advertised nodes more randomly. Every hop also costs bandwidth.
 pub const SHUFFLE_HOPS_MAX: u32 = 8;
 
-/// Maximum magnitude of a coordinate component in microseconds. A longer round trip would time out.
+/// Maximum magnitude of each component of a network coordinate, in microseconds. The components predict
+/// round-trip times, and a connection with a longer round trip would time out.
 pub const COORDINATE_MAX_US: u32 = 10_000_000;
 
 /// Maximum size of a control frame in bytes. It fits [`POSITIONS_MAX`] positions if the channel names are of
@@ -73,7 +75,8 @@ pub const LEASE_MIN: Duration = Duration::from_secs(1);
 /// Maximum lifetime of a registration. A longer one would fill a directory with departed nodes.
 pub const LEASE_MAX: Duration = Duration::from_hours(24);
 
-/// Maximum lifetime of a ticket with a grant. This is also the longest time that members store a revocation.
+/// Maximum lifetime of a ticket with a grant. Members store a ticket's revocation until the ticket expires,
+/// so this also limits how long they store revocations.
 pub const GRANT_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
 
 /// Maximum number of ticket revocations in one frame (a guess). A frame usually carries far fewer.
@@ -93,8 +96,9 @@ pub const POSITIONS_MAX: usize = 256;
 /// [`DIRECT_PAYLOAD_MAX`], even if every stream has the maximum number of message ages.
 pub const EXTENSION_STREAMS_MAX: usize = 64;
 
-/// Maximum number of message ages (checkpoints) that a node reports for one stream. This is enough to space
-/// them geometrically from milliseconds to days.
+/// Maximum number of checkpoints that a node reports for one stream. A checkpoint gives the minimum age of
+/// the messages up to a sequence number. The limit is enough for geometrically spaced ages from milliseconds
+/// to days.
 pub const CHECKPOINTS_MAX: usize = 16;
 
 /// Maximum number of streams in a cursor (50 KiB). A channel has one stream per recent publisher.
@@ -104,9 +108,9 @@ pub const CURSOR_STREAMS_MAX: usize = 1024;
 /// patterns need this higher limit.
 pub const WIDE_CURSOR_STREAMS_MAX: usize = 1 << 18;
 
-/// Number of shared broadcast trees. Origins that publish too rarely to justify their own tree use these.
-/// Each tree has a different root, so that no single node carries all of that traffic (protocol.md section
-/// 4).
+/// Number of shared broadcast trees. An origin uses a shared tree if it publishes too rarely to justify a
+/// tree of its own. Each shared tree has a different root, so that no single node carries the traffic of all
+/// these origins (protocol.md section 4).
 pub const SHARED_TREES: u8 = 8;
 
 /// Maximum number of tree probes in one control frame (a guess). It should exceed the number of origins that
@@ -126,12 +130,13 @@ pub const BATCH_MESSAGES_MAX: usize = 1024;
 
 /// Maximum number of messages in a batch that has keyed messages.
 ///
-/// A node retains each latest value together with the hashes of the other messages in its batch, because the
-/// signature covers them all. With sixteen messages, the hashes cost half a kilobyte per value.
+/// A node retains the latest message of each key. The signature covers the whole batch, so the node must also
+/// retain the hashes of the batch's other messages. With sixteen messages per batch, these hashes cost half a
+/// kilobyte per retained message.
 pub const KEYED_BATCH_MAX: usize = 16;
 
-/// Upper bound in bytes for a mesh's `max_message` in this protocol version. Equals a member's default
-/// retention per mesh.
+/// Upper bound in bytes for a mesh's `max_message` setting in this protocol version. By default, a member
+/// retains the same number of bytes of messages per mesh.
 pub const MESSAGE_MAX: usize = 64 * 1024 * 1024;
 
 /// Maximum size in bytes of a body that is sent in one frame. Before the *large messages* feature was added,
@@ -161,8 +166,9 @@ pub const KEY_MAX: usize = 64;
 /// Maximum payload of a direct message in bytes. It is small because direct messages share the control lane.
 pub const DIRECT_PAYLOAD_MAX: usize = 32 * 1024;
 
-/// Cap on hop counts: far above any mesh's diameter, and far below overflow. Larger values are clamped rather
-/// than rejected, since the forwarder is not at fault.
+/// Maximum hop count of a received message. It is far above any mesh's diameter, and far below integer
+/// overflow. A decoder clamps a larger count instead of rejecting the frame, because the neighbor that
+/// forwarded the frame may not be at fault.
 pub const HOP_COUNT_MAX: u32 = 65_535;
 
 /// Maximum number of links that a hop-limited message may traverse (protocol.md section 4).
@@ -172,8 +178,8 @@ pub const HOPS_MAX: u32 = 64;
 /// (a million messages a second for 285 years).
 pub const SEQUENCE_MAX: u64 = (1 << 53) - 1;
 
-/// Maximum number of entries in a lane's stream dictionary (a guess; a few hundred KiB of memory). At the
-/// limit, the sender reuses the oldest index.
+/// Maximum number of entries in the dictionary by which a data lane maps stream ids to short indexes (a
+/// guess; a few hundred KiB of memory). When the dictionary is full, the sender reuses the oldest index.
 pub const DICTIONARY_MAX: u32 = 4096;
 
 const _: () = assert!(DIRECT_PAYLOAD_MAX < CONTROL_FRAME_MAX);
@@ -201,12 +207,13 @@ pub const REPLAY_RANGES_MAX: usize = 4096;
 /// lists this many streams takes 70 kB.
 pub const SCAN_STREAMS_MAX: usize = 1024;
 
-/// Maximum number of sequence ranges per stream when a member lists the messages that it holds (a guess).
-/// Each hole between two ranges corresponds to an outage.
+/// Maximum number of sequence ranges per stream when a member lists the messages that it holds (a guess). A
+/// stream has several ranges only if the member missed messages, typically one more range per outage.
 pub const REPLAY_SPANS_MAX: usize = 1024;
 
-/// Maximum number of store ids in a damage report (a guess). The report lists the stores that lack the
-/// damaged batch. A reader keeps waiting for any store that is not listed.
+/// Maximum number of store ids in an archive's report of a batch lost to corruption (a guess). The report
+/// lists the stores that are known to lack the batch. A reader assumes that any unlisted store may still have
+/// the batch, and keeps waiting for that store.
 pub const DAMAGED_STORES_MAX: usize = 64;
 
 /// Longest request of a replay session, in bytes (a guess).
@@ -221,8 +228,8 @@ pub const REPLAY_FAILURE_MAX: usize = 1024;
 /// Maximum number of links in a diagnostics report: twice the highest neighbor limit.
 pub const DIAGNOSTICS_LINKS_MAX: usize = 128;
 
-/// Maximum number of retention rules in a diagnostics report. Even with the longest channel patterns, the
-/// rules take only a sixth of the maximum reply size.
+/// Maximum number of an archive's retention rules in a diagnostics report. Even with the longest channel
+/// patterns, the rules take only a sixth of `DIAGNOSTICS_REPLY_MAX`.
 pub const DIAGNOSTICS_RULES_MAX: usize = 32;
 
 /// Maximum size of a diagnostics reply in bytes. This is twice the longest report, to allow for new fields.

@@ -42,7 +42,8 @@ pub struct MemberFacts {
     pub dialable: bool,
     /// Whether the node is suspended: it has no links, but does not count as failed.
     pub suspended: bool,
-    /// In meshes with certificates: the proof of membership and of the name.
+    /// The node's certificate, which proves its membership and its name. Present only in meshes that require
+    /// certificates.
     pub certificate: Option<Arc<MemberCertificate>>,
 }
 
@@ -311,8 +312,9 @@ impl Member {
         proto::Member { status: status_to_proto(self.status).into(), record: Some(self.record.to_proto()) }
     }
 
-    /// Decodes an entry that a neighbor forwarded. Returns `None` rather than an error if the signed content
-    /// is invalid. The neighbor did not write that content, and may run a release that considers it valid.
+    /// Decodes a member record and status that a neighbor forwarded. Returns `None` rather than an error if
+    /// the record's signed content is invalid. The neighbor is not to blame: it did not write that content,
+    /// and may run a release that considers it valid.
     pub(crate) fn from_proto(message: &proto::Member) -> Result<Option<Self>, DecodeError> {
         let status = status_from_proto(message.status)?;
         let record = message.record.as_ref().ok_or(DecodeError::Missing("member"))?;

@@ -23,7 +23,7 @@ pub enum NameError {
     TooLong {
         /// The kind of name.
         kind: &'static str,
-        /// Its length in UTF-8 bytes.
+        /// The name's length in UTF-8 bytes.
         length: usize,
         /// The limit in bytes.
         limit: usize,

@@ -12,10 +12,11 @@ use crate::limits::{COORDINATE_MAX_US, SHUFFLE_HOPS_MAX, SHUFFLED_NODES_MAX};
 
 /// A network coordinate, which predicts round-trip times to nodes that were never dialed.
 ///
-/// It is a point in a plane plus a height for the last mile, such that distances approximate round-trip times
-/// (Vivaldi, SIGCOMM 2004).
+/// A coordinate is a point in a two-dimensional plane, plus a *height* that models the latency of the node's
+/// access link. The round-trip time between two nodes is estimated as the distance between their points plus
+/// both heights (Vivaldi, SIGCOMM 2004).
 ///
-/// Invariant: no component exceeds 10 s, and the error is at most 1000 per mille.
+/// Invariant: no component exceeds 10 s, and the estimated error is at most 1000 per mille.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Coordinate {
     x: i32,
@@ -24,7 +25,7 @@ pub struct Coordinate {
     error: u32,
 }
 
-/// The error of a completely unknown coordinate, per mille.
+/// Maximum estimated error of a network coordinate, per mille. It denotes a completely unknown coordinate.
 const ERROR_MAX: u32 = 1000;
 
 impl Coordinate {
@@ -41,19 +42,20 @@ impl Coordinate {
         }
     }
 
-    /// Returns the first axis of the plane, in microseconds.
+    /// Returns the x component of this network coordinate, in microseconds of round-trip time.
     #[must_use]
     pub const fn x(&self) -> i32 {
         self.x
     }
 
-    /// Returns the second axis of the plane, in microseconds.
+    /// Returns the y component of this network coordinate, in microseconds of round-trip time.
     #[must_use]
     pub const fn y(&self) -> i32 {
         self.y
     }
 
-    /// Returns the round-trip time of the last mile, in microseconds.
+    /// Returns the height of this network coordinate, in microseconds. The height is the round-trip time that
+    /// the node's access link adds to every path.
     #[must_use]
     pub const fn height(&self) -> u32 {
         self.height
@@ -182,7 +184,8 @@ pub struct ShuffledNode {
     pub age_s: u32,
 }
 
-/// A sample of nodes that is forwarded along a random walk.
+/// A frame that advertises a random sample of nodes as candidates to dial. It is forwarded along a random
+/// walk through the mesh.
 ///
 /// Invariant: at most 8 hops, at most 16 nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -212,7 +215,8 @@ impl Shuffle {
         &self.nodes
     }
 
-    /// Returns the shuffle to forward, with one hop fewer, or `None` if its walk ends here.
+    /// Returns a copy of this shuffle with one hop fewer, for forwarding to a neighbor. Returns `None` if no
+    /// hops are left.
     #[must_use]
     pub fn further(&self) -> Option<Self> {
         let hops_left = self.hops_left.checked_sub(1)?;

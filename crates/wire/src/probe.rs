@@ -1,7 +1,8 @@
-//! The datagrams that share a node's UDP port with QUIC (docs/protocol.md section 8).
+//! Path probes and address echoes: the non-QUIC datagrams that share a node's UDP port with QUIC
+//! (docs/protocol.md section 8).
 //!
-//! Each is a fixed prefix, a length-delimited message and zero padding. The prefixes begin with a zero
-//! byte, so a node that does not know them drops them as invalid QUIC.
+//! Each datagram consists of a fixed prefix, a length-delimited message and zero padding. The prefixes begin
+//! with a zero byte, so a node that does not know them drops the datagrams as invalid QUIC.
 
 use std::net::SocketAddr;
 
@@ -51,7 +52,7 @@ impl PathProbe {
     }
 }
 
-/// A request for the sender's observed address, or the reply to one.
+/// A datagram that asks a peer which source address it sees for the sender, or the reply with that address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Echo {
     /// Pairs a reply with its request.
@@ -64,7 +65,8 @@ impl Echo {
     /// The first bytes of every request and reply.
     pub const PREFIX: &[u8] = b"\0pcecho1";
 
-    /// Minimum size of a request in bytes. No reply is larger, which prevents amplification.
+    /// Minimum size of an echo request in bytes. No reply is larger than this, so an attacker cannot use
+    /// echoes for traffic amplification.
     pub const LENGTH_MIN: usize = 48;
 
     /// Encodes the datagram, padded to at least `length` bytes.

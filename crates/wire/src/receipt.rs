@@ -16,7 +16,7 @@ pub struct RollCall {
     pub nonce: u64,
     /// The messages for which receipts are requested.
     pub messages: StreamRange,
-    /// The route along which the request is forwarded, which is that of the messages.
+    /// The route along which the roll call is forwarded. It is the route that the messages themselves took.
     pub route: Route,
     /// Whether the origin wants a count of the members that hold the messages, including lagging ones.
     pub count: bool,
@@ -44,8 +44,8 @@ pub struct Receipt {
     pub position: Sequence,
     /// Number of members that hold all of the messages, among the sender and the nodes downstream.
     pub members: u32,
-    /// Whether this is the final receipt. The sender and all downstream nodes are done, except those that lag
-    /// behind.
+    /// Whether this is the sender's final receipt for the roll call. It is final once the sender and all
+    /// nodes downstream of it have answered, except nodes that lag too far behind to be waited for.
     pub complete: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Frames between a relay and its clients (docs/protocol.md section 8).
+//! The frames that a relay and its clients exchange (docs/protocol.md section 8).
 
 use std::net::SocketAddr;
 
@@ -44,8 +44,8 @@ pub enum RelayFrame {
     Offer(PathOffer),
     /// A datagram of the QUIC connection between two clients.
     Packet {
-        /// The destination's session. The relay replaces it with the source's session when it forwards the
-        /// packet.
+        /// The relay session of the other client. A sending client sets it to the destination's session. When
+        /// the relay forwards the packet, it replaces the value with the sending client's session.
         session: SessionId,
         /// The datagram, which is encrypted end to end.
         datagram: Bytes,
@@ -56,12 +56,14 @@ pub enum RelayFrame {
     Unknown,
 }
 
-/// The offer or answer that two clients exchange before they relay packets and punch holes.
+/// A message by which one client of a relay offers another client a network path, or answers such an offer.
+/// The two clients exchange these messages before they relay packets and punch holes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PathOffer {
     /// The destination node. The relay replaces it with the source node when it forwards the offer.
     pub node: NodeId,
-    /// In an answer, the destination's session. The relay replaces it with the source's session.
+    /// The relay session of the other client. A client that answers an offer sets it to the offering client's
+    /// session. When the relay forwards the message, it replaces the value with the sending client's session.
     pub session: SessionId,
     /// Whether this answers an offer.
     pub answer: bool,

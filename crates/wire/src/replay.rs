@@ -40,16 +40,17 @@ pub enum Tier {
 pub enum ReplayRequest {
     /// Lists the streams that the member holds.
     List(Tier, ReplayQuery),
-    /// Requests the latest values, sorted by channel and key. Each value is returned as a batch with one
-    /// body.
+    /// Requests the latest value of each message key, sorted by channel and key. Each value is returned as a
+    /// batch with one body.
     Values(Tier, ReplayQuery),
     /// Requests the batches of at most [`REPLAY_RANGES_MAX`] ranges, in the order of publish time.
     Read(Tier, Vec<StreamRange>),
-    /// Switches the session to storage receipts. The session then accepts only `Watch` and `Pull`.
+    /// Switches the replay session to storage receipts, by which an archive confirms that it has synced
+    /// messages to disk. The session then accepts only `Watch` and `Pull`.
     Receipts,
     /// Requests a report whenever the archive has synced a change of this stream to disk.
     Watch(StreamId),
-    /// Asks the archive to fetch the messages that the sender published, from the sender's in-memory
+    /// Asks the archive to fetch the requesting member's own published messages from that member's in-memory
     /// retention.
     Pull,
     /// Lists the streams that have new messages. A member that does not support scans answers as for
@@ -113,14 +114,16 @@ pub enum ReplayReply {
     End(ReplayEnd),
     /// The archive does not store the channel of a watched stream.
     Declined(StreamId),
-    /// The session ends for this reason, which is untrusted text.
+    /// The serving member ends the replay session with an error. Holds its explanation, which is untrusted
+    /// text.
     Failed(String),
     /// One stream of a scan's result.
     Scanned(Scanned),
     /// Ends one page of a scan's result. [`End`](Self::End) follows.
     ScanEnd(ScanEnd),
-    /// Reports how far the archive has replicated another store. It has copied that store's messages in the
-    /// requested channels up to this watermark. Precedes a page of a scan's result.
+    /// Reports how far the answering archive has replicated another archive's store. The watermark is a
+    /// position in that other store. The answering archive has copied all messages of the requested channels
+    /// up to it. This frame precedes a page of a scan's result.
     Copied(Watermark),
     /// Sent instead of a batch if the archive has no intact copy of it.
     Damaged(DamagedBatch),
@@ -137,8 +140,9 @@ pub struct Listed {
     pub expired: Sequence,
     /// The held messages, in at most [`REPLAY_SPANS_MAX`] ranges.
     pub held: SequenceSet,
-    /// The part of `held` in which messages may be missing. It includes messages whose bodies were withheld.
-    /// It also includes holes that `held` spans in order to limit its number of ranges.
+    /// The part of `held` in which messages may in fact be missing. It includes messages whose bodies were
+    /// withheld. It also includes holes that were filled in when ranges of `held` were merged to limit their
+    /// number.
     pub doubtful: SequenceSet,
     /// The publish time of the last batch, in ms since 1970.
     pub last_ms: u64,
@@ -201,11 +205,12 @@ pub struct LoggedBatch {
     pub stream: StreamId,
     /// The batch as it was signed.
     pub batch: Arc<Batch>,
-    /// When an archive first stored it, in ms since 1970; zero if none has.
+    /// The time at which an archive first stored the batch, in ms since 1970. Zero if no archive has stored
+    /// it.
     pub stored_ms: u64,
 }
 
-/// The end of an answer.
+/// The last frame of a member's answer to a replay request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReplayEnd {
     /// Identifies the store across restarts; `None` if the answer came from memory.
@@ -214,7 +219,8 @@ pub struct ReplayEnd {
     pub revision: u64,
     /// Whether the store archives all of the requested channels.
     pub archived: bool,
-    /// Whether latest values were evicted.
+    /// Whether the answer may be incomplete because the serving member has evicted the latest values of some
+    /// keys.
     pub truncated: bool,
 }
 

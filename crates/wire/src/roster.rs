@@ -1,8 +1,9 @@
-//! Member digests: comparing two nodes' member tables by sums over ranges of node ids.
+//! Member digests, by which two nodes compare their member tables. A digest has a fingerprint for each of
+//! several ranges of node ids.
 //!
-//! As with [stream digests](crate::DigestRange), matching ranges are skipped and others are split or listed.
-//! Here the fingerprint is a *sum* of one hash per member, so that a table of thousands can update it
-//! incrementally instead of rehashing.
+//! As with [stream digests](crate::DigestRange), ranges with equal fingerprints are skipped, and other ranges
+//! are split or listed. In a member digest, the fingerprint is a *sum* of one hash per member. A table of
+//! thousands of members can therefore update it incrementally instead of rehashing.
 
 use bytes::Bytes;
 
@@ -33,9 +34,9 @@ impl MemberMark {
         Self { node: facts.node, epoch: facts.epoch, incarnation: facts.incarnation, status: member.status }
     }
 
-    /// Returns the hash that decides whether a node is in the member sample of a large mesh. All members
-    /// compute the same hash, and so choose the same sample. The hash is uniform over ids and differs between
-    /// meshes.
+    /// Returns the hash that decides whether member tables track `node` in a large mesh, where they hold only
+    /// a sample of the members. All members compute the same hash, and so choose the same sample. The hash is
+    /// uniform over node ids and differs between meshes.
     #[must_use]
     pub fn place(mesh: &MeshId, node: &NodeId) -> u64 {
         let mut hasher = blake3::Hasher::new();
@@ -155,7 +156,8 @@ pub struct MemberDigest {
     /// The sender's sampling level. The sender tracks only the members whose hash is in the lowest
     /// (7/8)^level of the hash space. At level 0, it tracks all members.
     pub level: u32,
-    /// Number of members that the sender tracks, including itself. 0 until it has its first complete table.
+    /// Number of members in the sender's member table, including the sender. It is 0 until the sender has
+    /// received its first complete member table.
     pub members: u32,
     /// The ranges, at most 256.
     pub ranges: Vec<MemberRange>,

@@ -1,6 +1,6 @@
-//! Scans, which list the streams that have received new messages in an archive. A scan starts at a watermark,
-//! a position in the archive's log of arrivals, and returns its result in pages (docs/protocol.md section
-//! 9.6).
+//! Wire types for archive scans. A scan lists the streams for which an archive has stored new messages since
+//! a watermark. A watermark is a position in the archive's log of message arrivals. The result is returned in
+//! pages (docs/protocol.md section 9.6).
 
 use std::num::NonZeroU64;
 
@@ -24,13 +24,14 @@ const STREAMS_FIELD: u32 = 2;
 pub struct Watermark {
     /// The store.
     pub store: NonZeroU64,
-    /// The random id of the store's run that issued this watermark. A store that was restored from a backup
-    /// rejects the watermarks of runs after that backup, because it does not know their ids.
+    /// A random id of the run (one execution) of the archive that issued this watermark. A store that was
+    /// restored from a backup does not know the ids of the runs after that backup. It therefore rejects their
+    /// watermarks.
     pub era: u64,
-    /// The number of log entries before this position.
+    /// The number of entries in the store's arrival log before this watermark.
     pub offset: u64,
-    /// Whether the watermark belongs to a reader's first pass through the archive's log, which has not
-    /// reached the end yet.
+    /// Whether the reader that holds this watermark is still reading the archive's log for the first time,
+    /// and has not yet reached its end.
     pub is_backfill: bool,
 }
 
@@ -67,9 +68,9 @@ pub struct Scanned {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Growth {
-    /// The stream's last sequence at the request's watermark.
+    /// The stream's last sequence number at the watermark where the scanned page begins.
     pub before: Sequence,
-    /// The stream's last sequence at the answer's watermark.
+    /// The stream's last sequence number at the watermark where the scanned page ends.
     pub through: Sequence,
     /// The publish time of the message after `before`, in ms since 1970.
     pub first_ms: u64,
@@ -77,8 +78,9 @@ pub struct Growth {
     pub through_ms: u64,
     /// The first message after `before` whose storage time lies in the scan's requested time span.
     pub stored_since: Option<Sequence>,
-    /// The first message after the request's watermark that the archive received live, rather than by
-    /// catching up. Without a watermark, the first such message within [`Scan::age_ms`].
+    /// The first message that the archive received by live broadcast, rather than by catching up, after the
+    /// scan request's watermark. If the request has no watermark, only messages stored within the last
+    /// [`Scan::age_ms`] count.
     pub live_since: Option<Sequence>,
     /// The time at which messages of the stream last expired, in ms since 1970. Zero if none has expired, or
     /// the time is unknown.
@@ -93,7 +95,8 @@ pub struct ScanEnd {
     pub watermark: Watermark,
     /// The archive's clock, in ms since 1970.
     pub now_ms: u64,
-    /// Whether the request's watermark is a valid position in this log.
+    /// Whether the watermark in the scan request is a valid position in the archive's log, so that the scan
+    /// resumed from it.
     pub is_resumed: bool,
     /// Whether every selected stream was listed.
     pub is_exhaustive: bool,
@@ -106,7 +109,7 @@ pub struct ScanEnd {
 }
 
 impl Watermark {
-    /// Creates the position after `offset` entries.
+    /// Creates a watermark that lies after the first `offset` entries of a store's arrival log.
     #[must_use]
     pub const fn new(store: NonZeroU64, era: u64, offset: u64) -> Self {
         Self { store, era, offset, is_backfill: false }

@@ -29,8 +29,8 @@ const CONTEXT: &str = "peerchannel/1 ticket";
 const PREFIX: &str = "pc";
 const VERSION: u32 = 1;
 
-/// Size of the BLAKE3 checksum in bytes. The checksum misses one mistyped ticket in four billion, and
-/// signature verification catches that one.
+/// Size in bytes of the BLAKE3 checksum in a ticket's text. One mistyped ticket in four billion passes the
+/// checksum by chance. Such a ticket still fails signature verification.
 const CHECKSUM_LEN: usize = 4;
 
 /// The signed content of a ticket.

@@ -97,8 +97,9 @@ impl Route {
     }
 }
 
-/// A frame that builds a broadcast tree. Nodes forward the probe over every link without delay. The first
-/// neighbor to deliver it to a node is therefore on that node's shortest path to the root.
+/// A frame that builds a broadcast tree. The tree's root sends the probe, and nodes forward it over every
+/// link without delay. The neighbor from which a node first receives the probe is therefore on that node's
+/// shortest path to the root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TreeProbe {
     /// The tree.
@@ -110,8 +111,8 @@ pub struct TreeProbe {
     /// The sender's distance from the root in microseconds.
     pub distance_us: u32,
     /// Identifies the branch of the tree that contains the sender. A branch is the subtree under one child of
-    /// the root, so branches share no nodes. The value is the first bytes of that child's id, or 0 if the
-    /// sender is the root.
+    /// the root, so branches share no nodes. The value consists of the first bytes of that child's node id.
+    /// It is 0 if the sender is the root.
     pub limb: u32,
 }
 

@@ -1,8 +1,8 @@
 //! Rate limiting of inbound admissions: backoff after failures, and a concurrency limit.
 //!
-//! Each node has one gate. It slows down password guessing and keeps unauthenticated peers from exhausting
-//! the node. It never affects established links or outbound dials (an [`Opener`](super::Opener) does not
-//! consult it). See docs/protocol.md section 2.
+//! Each node has one rate limiter, called its gate. The gate slows down password guessing and keeps
+//! unauthenticated peers from exhausting the node. It never affects established links or outbound dials (an
+//! [`Opener`](super::Opener) does not consult it). See docs/protocol.md section 2.
 //!
 //! Failures are counted per address prefix (/24 of IPv4, /48 of IPv6). A failure is:
 //!
@@ -10,12 +10,12 @@
 //! - an attempt that ends, for any reason, after our confirmation was sent and before the peer's was verified
 //!   (our confirmation is enough to check one guess);
 //! - a malformed frame;
-//! - silence until the deadline, or for 2 s before a hello;
+//! - silence until the admission deadline, or for 2 s before a hello;
 //! - a protocol violation by an admitted node.
 //!
-//! If a node later authenticates, in either role, its failed guesses for that mesh are forgiven. It had
-//! mistyped the password, or two nodes opened streams to each other simultaneously and one stream was dropped
-//! midway.
+//! If a node later authenticates, as opener or responder, its failed guesses for that mesh are forgiven. Such
+//! failures are harmless: either the user mistyped the password, or two nodes opened streams to each other
+//! simultaneously and one stream was dropped midway.
 //!
 //! All state is bounded, and the oldest entries are evicted first.
 
@@ -29,25 +29,27 @@ use super::ADMISSION_DEADLINE;
 use crate::network::{Prefix, fair_share};
 use crate::recent::Recent;
 
-/// Number of failures that an address prefix may have before backoff starts. This allows for many users who
-/// mistype, or many nodes that have the old password. It also limits a prefix's concurrent guesses. 16
-/// guesses are negligible against a 40-bit password.
+/// Number of failed admissions that an address prefix may have before backoff starts. The value leaves a
+/// margin for many users who mistype the password, or many nodes that still have an old one. It is also the
+/// limit on a prefix's concurrent password guesses. 16 guesses are negligible against a 40-bit password.
 pub(super) const FREE_FAILURES: u32 = 16;
 
-/// Initial backoff after the free failures. Doubles with each further failure.
+/// Initial backoff for an address prefix that has used up its `FREE_FAILURES`. The backoff doubles with each
+/// further failed admission.
 const DELAY_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum backoff, which allows 1,440 guesses per day and prefix. Guessing among 2^40 passwords is already
-/// infeasible at this rate, and a longer delay would lock out honest nodes that share the prefix.
+/// Maximum backoff between password attempts from one address prefix. It allows the prefix 1,440 guesses per
+/// day. Guessing among 2^40 passwords is already infeasible at this rate, and a longer delay would lock out
+/// honest nodes that share the prefix.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Time without a failure after which a prefix's failure count is reset.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
-/// Maximum number of address prefixes whose failures the gate tracks. The same limit applies to nodes with
-/// failures (about 1 MB).
+/// Maximum number of address prefixes whose failed admissions the gate tracks. The gate tracks the failures
+/// of at most the same number of individual nodes (about 1 MB).
 ///
-/// An attacker with more prefixes gains nothing by evicting entries, because every new prefix may fail a few
+/// An attacker with more prefixes can evict entries, but gains nothing by it: every new prefix may fail a few
 /// times without backoff anyway.
 const PREFIXES_MAX: usize = 4096;
 
@@ -63,9 +65,9 @@ const ADMITTED_MAX: usize = 10_000;
 /// and at most 0.3 ms of CPU time. At one round trip each, 64 slots allow hundreds of joins per second.
 pub(super) const UNAUTHENTICATED_MAX: usize = 64;
 
-/// Maximum number of admission slots that peers may hold together if their address prefixes have recent
-/// failures. This is half of the slots for unauthenticated peers. The other half is reserved for prefixes
-/// without failures (protocol.md section 2).
+/// Maximum number of concurrent admissions, in total, from address prefixes that have recent failures. This
+/// is half of the admission slots for unauthenticated peers. The other half is reserved for prefixes without
+/// failures (protocol.md section 2).
 const SUSPECTS_MAX: usize = UNAUTHENTICATED_MAX / 2;
 
 /// Maximum number of concurrent admissions of previously admitted nodes, which have their own slots.
@@ -74,8 +76,8 @@ const KNOWN_MAX: usize = 64;
 /// Retry delay when all admission slots are taken: a few round trips.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Age at which the gate reclaims a permit that was never returned. The gate assumes that the permit's holder
-/// was dropped.
+/// Age at which the gate frees the slot of an admission attempt that never returned its permit. The gate
+/// assumes that the permit's holder was dropped.
 const PERMIT_EXPIRES_AFTER: Duration = Duration::from_secs(2 * ADMISSION_DEADLINE.as_secs());
 
 const _: () = assert!(SUSPECTS_MAX >= FREE_FAILURES as usize);
@@ -300,7 +302,7 @@ impl Gate {
     }
 }
 
-/// Returns the backoff of a prefix after its `count`th failure.
+/// Returns how long an address prefix must wait after its `count`th failed admission.
 fn delay_after(count: u32) -> Duration {
     match count.checked_sub(FREE_FAILURES + 1) {
         None => Duration::ZERO,

@@ -22,7 +22,7 @@ pub const GRANT_USES_MAX: u32 = 1000;
 /// Maximum number of stored revocations, including those received from other members (section 2.9).
 const REVOKED_MAX: usize = 1024;
 
-/// Maximum tolerated clock skew between members.
+/// Maximum clock skew between members that is tolerated when a grant's expiry time is checked.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The reason that a grant could not be issued.
@@ -62,7 +62,8 @@ struct GrantTable {
 }
 
 impl GrantTable {
-    /// Checks that the grant admits `node` now, and returns its use counter, or `None` if it is unlimited.
+    /// Checks that a grant with the given terms admits `node` now. Returns the grant's use counter, or `None`
+    /// if the grant has no use limit.
     fn grant(
         &mut self,
         terms: &GrantTerms,

@@ -1,4 +1,5 @@
-//! The opener's side of admission: it opens the control stream and requests admission.
+//! The opener's side of the admission handshake. The opener is the node that opens the control stream and
+//! requests admission.
 
 use std::fmt;
 use std::time::Duration;
@@ -49,9 +50,11 @@ enum State {
     AwaitReply(Box<Exchange>),
     /// Waiting for the responder's certificate, which precedes ours.
     AwaitCertificate { version: u32, features: Features },
-    /// Our ticket proof was sent. Waiting for the responder to send the stretched password.
+    /// This node has proved that it holds a ticket, and waits for the responder to send the stretched
+    /// password.
     AwaitKey { version: u32, features: Features },
-    /// All checks passed. Waiting for the responder's decision.
+    /// The responder has passed all of the opener's checks. The opener waits for the responder to admit or
+    /// refuse it.
     AwaitAdmitted { version: u32, features: Features },
     /// Finished. Further input is ignored.
     Done,
@@ -241,8 +244,8 @@ impl Opener {
         self.offer.versions.contains(reply.version) && self.offer.features.contains(reply.features)
     }
 
-    /// Verifies the responder's proof, then sends ours. This order ensures that a responder without the
-    /// password receives nothing that it could test a guess against.
+    /// Verifies the responder's password proof, and only then sends this node's proof. A responder that lacks
+    /// the password thus receives nothing that it could test a guess against.
     fn prove(&mut self, exchange: Exchange, reply: &HelloReply) {
         let ReplyCredential::Password { share, confirmation, former } = reply.credential else {
             return self.outbox.refuse(AdmissionRefusal::Malformed, None);
@@ -289,8 +292,8 @@ impl Opener {
         }
     }
 
-    /// Verifies the responder's certificate, then sends ours. This order ensures that only members learn our
-    /// name.
+    /// Verifies the responder's certificate, and only then sends this node's certificate. Thus only members
+    /// learn the name in this node's certificate.
     fn verify_certificate(&mut self, shown: &MemberCertificate, version: u32, features: Features) {
         let Some(certification) = &self.certification else {
             return self.outbox.refuse(AdmissionRefusal::Malformed, None);

@@ -1,5 +1,6 @@
-//! The secrets that a node proves in a password mesh. These are the current password, the previous password
-//! (for some time after a change), and a ticket's secret (until the first admission).
+//! Storage for the secrets with which a node authenticates in a password mesh. These are the current
+//! password, the previous password (for some time after a change), and a ticket's secret (until the node's
+//! first admission).
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -14,7 +15,8 @@ use crate::password::StretchedPassword;
 #[derive(Clone)]
 pub(crate) struct Passwords(Arc<RwLock<Accepted>>);
 
-/// A snapshot of the accepted secrets.
+/// A snapshot of a node's secrets for a password mesh: the current password, the previous password and a
+/// ticket.
 #[derive(Clone)]
 pub(super) struct Accepted {
     // Invariant: both are stretched for one mesh.
@@ -49,7 +51,8 @@ impl Passwords {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Sets a new password and retains the current one as the previous. Returns `false` if it is unchanged.
+    /// Sets a new password and retains the current one as the previous password. Returns `false` if the new
+    /// password equals the current one.
     pub(super) fn replace(&self, password: StretchedPassword) -> bool {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if accepted.newest.as_ref().is_some_and(|newest| newest.is_spelling_of(&password)) {
@@ -66,8 +69,8 @@ impl Passwords {
         accepted.newest.get_or_insert_with(|| StretchedPassword::of_member(*mesh, key));
     }
 
-    /// Switches the current password to its other spelling (raw or Unicode-normalized) if `proven` is that
-    /// spelling. Later proofs and grants then use it.
+    /// Switches the current password between its raw and its Unicode-normalized spelling, if `proven` is the
+    /// spelling that is not in use. Later proofs and grants are then derived from `proven`.
     pub(super) fn prefer(&self, proven: &StretchedPassword) {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let other = accepted.newest.as_ref().and_then(StretchedPassword::other_spelling);

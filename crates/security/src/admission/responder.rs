@@ -1,4 +1,5 @@
-//! The responder's side of admission: it decides whether to admit the opener.
+//! The responder's side of the admission handshake. The responder decides whether to admit the node that
+//! opened the control stream.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -26,7 +27,8 @@ use crate::password::StretchedPassword;
 /// The node state that a responder needs at each step.
 #[derive(Debug)]
 pub struct Reception<'a> {
-    /// The connection that the stream belongs to. Must be the same at each step.
+    /// The connection that carries the admission's control stream. Must be the same in every call to one
+    /// responder.
     pub context: Context<'a>,
     /// The meshes this node is a member of.
     pub meshes: &'a [&'a Admission],
@@ -34,8 +36,9 @@ pub struct Reception<'a> {
     pub gate: &'a mut Gate,
 }
 
-/// Timeout for receiving the complete hello. A stream becomes visible with its first byte, and a hello fits
-/// in one packet. A peer that takes longer is therefore only occupying a slot.
+/// Timeout for receiving the opener's complete `Hello` frame. The responder sees a new stream only when its
+/// first byte arrives, and a `Hello` fits in one packet. A peer that takes longer than this timeout is
+/// therefore only occupying an admission slot.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state machine of one inbound admission to one of this node's meshes.
@@ -61,10 +64,11 @@ pub struct Responder {
 enum State {
     /// Waiting for the opener's first frame.
     AwaitHello,
-    /// Waiting for the opener's confirmation. Our share and confirmation were sent, which lets the opener
-    /// test one password guess.
+    /// Waiting for the opener's key confirmation. The responder has sent its own CPace share and key
+    /// confirmation, so the opener can already test one password guess.
     AwaitConfirm(Box<Exchange>),
-    /// Our certificate was sent, after the password proof if the mesh has one.
+    /// Waiting for the opener's certificate. The responder has sent its own, after the password proof if the
+    /// mesh has a password.
     AwaitCertificate(Admitted),
     /// Finished. Further input is ignored.
     Done,
@@ -356,11 +360,12 @@ impl Responder {
         self.outbox.admit(admitted);
     }
 
-    /// Consumes a use of the opener's grant, if it has one. Then sends the password from which the opener's
+    /// Consumes a use of the opener's grant, if it has one. Then sends the opener the password from which its
     /// ticket was derived.
     ///
-    /// This may be the previous password. A node that knows only the previous password can still issue
-    /// tickets, so sending the current password would leak it to such a node.
+    /// After a password change, that may be the previous password. Sending the current password instead would
+    /// be unsafe: a node that knows only the previous password could issue itself a ticket, and so learn the
+    /// current one.
     fn redeem_grant(&mut self, mesh: &MeshId, reception: &Reception<'_>) -> Result<(), AdmissionRefusal> {
         let Some(terms) = self.grant else { return Ok(()) };
         // This node may have left the mesh during the handshake.
@@ -440,8 +445,10 @@ fn verify_certificate(
     )
 }
 
-/// Finds the mesh that matches `tag`. Each comparison takes constant time. Otherwise a peer could try many
-/// tags on one connection, learn our tag byte by byte, and then guess the mesh name from it.
+/// Finds the mesh that matches `tag`, comparing tags in constant time.
+///
+/// With a variable-time comparison, a peer could try many tags on one connection and learn the correct tag
+/// byte by byte. It could then guess the mesh name from that tag.
 fn find<'a>(tag: &[u8; 32], exporter: &[u8; 32], meshes: &[&'a Admission]) -> Option<&'a Admission> {
     meshes.iter().copied().find(|admission| mesh_tag(admission.mesh(), exporter).ct_eq(tag).into())
 }

@@ -1,4 +1,4 @@
-//! The application's admission callback, which applies in addition to the credential.
+//! The callback with which an application can decline a peer that has a valid credential.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,5 @@
-//! Tests of an opener against a responder, with and without an attacker between them.
+//! Tests of the admission handshake between an opener and a responder, with and without an attacker between
+//! them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -34,7 +35,7 @@ fn exporter(connection: u8) -> impl Fn(&[u8]) -> Option<[u8; 32]> {
     move |context| Some(blake3::keyed_hash(&[connection; 32], context).into())
 }
 
-/// The opener's end.
+/// The opener's end of a simulated connection in an admission test.
 struct OpenerSide {
     me: NodeId,
     peer: NodeId,
@@ -63,7 +64,7 @@ impl OpenerSide {
     }
 }
 
-/// The responder's end, with its gate.
+/// The responder's end of a simulated connection in an admission test, with its rate limiter.
 struct ResponderSide {
     me: NodeId,
     peer: NodeId,
@@ -109,7 +110,8 @@ fn outputs(poll: impl FnMut() -> Option<Output>) -> (Vec<AdmissionFrame>, Option
     (frames, end)
 }
 
-/// The result at each end, and all frames in order.
+/// The outcome of a test admission: the opener's and the responder's result, and all frames in the order
+/// sent.
 struct Outcome {
     opener: Option<Output>,
     responder: Option<Output>,

@@ -14,9 +14,11 @@ pub(crate) struct Choice {
     pub(crate) share: [u8; 32],
 }
 
-/// Builds the transcript that the key confirmations cover. Every part has a fixed length, so no two
-/// admissions share a transcript. It is built from individual fields rather than the received bytes, because
-/// a later version may add unknown fields.
+/// Builds the admission transcript that the key confirmations cover. Every part has a fixed length, so
+/// different field values never produce the same transcript.
+///
+/// The transcript is built from the decoded fields, not from the received bytes. A later protocol version may
+/// add fields to those bytes that this version does not know.
 pub(crate) fn transcript(
     binding: &Binding<'_>,
     hello: &Hello,

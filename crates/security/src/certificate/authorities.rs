@@ -84,8 +84,8 @@ impl Authorities {
 
     /// Adds CRLs that were already [parsed](Revocations::read). Default: none.
     ///
-    /// If the signature of any CRL cannot be verified, a chain is accepted only if each of its issuers has a
-    /// verified CRL.
+    /// A CRL whose signature cannot be verified might belong to any issuer. While such a CRL is loaded, a
+    /// certificate chain is accepted only if each of its issuers has a verified CRL.
     #[must_use]
     pub fn revoke(mut self, lists: &Revocations) -> Self {
         self.revocations.crls.extend_from_slice(&lists.crls);

@@ -1,4 +1,5 @@
-//! Pairing a private key with its certificate, and ordering that certificate's issuers.
+//! Construction of a certificate chain from a file: the certificate that matches the private key, followed by
+//! its issuers.
 
 use std::sync::Arc;
 

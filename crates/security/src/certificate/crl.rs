@@ -50,7 +50,7 @@ pub(super) struct Crl {
     pub(super) signed: Arc<Signed>,
     /// The public key of the configured CA that signed this CRL. `None` until the signature is verified.
     pub(super) signer: Option<Vec<u8>>,
-    /// The file to name in errors; empty if it is unknown.
+    /// The file that this CRL was read from, for error messages. Empty if the file is unknown.
     pub(super) path: PathBuf,
     /// Ensures that the warning about members outside this CRL's scope is logged only once.
     pub(super) warned: Arc<Once>,

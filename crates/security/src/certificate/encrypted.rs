@@ -1,4 +1,4 @@
-//! Encrypted keys (PKCS#8, RFC 5958) and bundles (PKCS#12, RFC 7292).
+//! Decryption of encrypted private keys (PKCS#8, RFC 5958) and of PKCS#12 bundles (RFC 7292).
 
 use p12_keystore::Pkcs12Archive;
 use p12_keystore::error::Error as Pkcs12Error;
@@ -52,8 +52,11 @@ pub(super) fn pkcs8(
     Err(rejected(passphrase))
 }
 
-/// Returns whether a KDF would take more than a few seconds or, for scrypt, more than 1 GiB of memory.
-/// `pkcs5` does not bound the cost, and an attacker could append a key to any file, such as a downloaded CRL.
+/// Returns whether a key derivation would take more than a few seconds or, for scrypt, more than 1 GiB of
+/// memory.
+///
+/// The `pkcs5` crate does not limit this cost. An attacker could exploit that by appending an encrypted key
+/// to any file that the node reads, such as a downloaded CRL.
 fn is_too_costly(kdf: &pkcs5::pbes2::Kdf) -> bool {
     kdf.pbkdf2().is_some_and(|kdf| kdf.iteration_count > 10_000_000)
         || kdf.scrypt().is_some_and(|kdf| {

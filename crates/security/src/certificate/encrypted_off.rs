@@ -1,4 +1,5 @@
-//! The errors for encrypted keys and PKCS#12 in a build without the `key-formats` feature.
+//! Replacements for the decoders of encrypted keys and PKCS#12 files in a build without the `key-formats`
+//! feature. They only return errors.
 
 use rustls::pki_types::PrivateKeyDer;
 use zeroize::Zeroizing;

@@ -23,8 +23,8 @@ const BASE64_LINE: usize = 64;
 /// The start of an X.500 object identifier, which every certificate and CRL in DER contains.
 const DER_X500_OID: &str = "\x06\x03\x55";
 
-/// A run of zero bytes that indicates a hole in the file. No Unicode encoding of text produces a run this
-/// long.
+/// A run of zero bytes that indicates a damaged, partly zero-filled file. No Unicode encoding of text
+/// produces a run this long.
 const HOLE: [u8; 8] = [0; 8];
 
 /// The certificates, CRLs and private key in a file.
@@ -221,8 +221,8 @@ fn is_encrypted_key(der: &[u8]) -> bool {
     })
 }
 
-/// Reduces text to ASCII, which is all that PEM uses. Unlike a Unicode decoder, this also works if the
-/// encoding changes in the middle of a concatenated file.
+/// Reduces the text of a PEM file to its ASCII characters, since PEM uses no others. Unlike a Unicode
+/// decoder, this function also handles concatenated files whose parts have different encodings.
 fn ascii_text(mut bytes: &[u8]) -> Result<Zeroizing<String>, CertificateError> {
     if bytes.windows(HOLE.len()).any(|window| window == HOLE) {
         return Err(CertificateError::Damaged("it contains a run of zero bytes".to_owned()));

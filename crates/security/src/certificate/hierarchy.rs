@@ -18,9 +18,9 @@ pub(super) struct Hierarchy {
 }
 
 impl Hierarchy {
-    /// Builds the hierarchy from the trust anchors and the certificates related to them. `others` supplies
-    /// both descendants and ancestors of the anchors. `former` holds the certificates of an earlier load, and
-    /// supplies only ancestors.
+    /// Builds the CA hierarchy from the trust anchors and the certificates related to them. Both descendants
+    /// and ancestors of the anchors are taken from `others`. Only ancestors are taken from `former`, which
+    /// holds the certificates from before the files were reloaded.
     pub(super) fn new(anchors: &[Certificate], others: &[Certificate], former: &[Certificate]) -> Self {
         let mut certificates = anchors.to_vec();
         let mut extend = |candidates: &[Certificate], related: fn(&Certificate, &Certificate) -> bool| {

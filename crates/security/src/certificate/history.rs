@@ -1,5 +1,5 @@
-//! Verification of the publishers of stored messages. A certificate may no longer admit its node to the mesh,
-//! while the messages published under it must remain readable.
+//! Verification of the certificates of publishers whose messages are stored. Such messages must remain
+//! readable even after the publisher's certificate has stopped admitting it to the mesh.
 
 use std::time::Duration;
 

@@ -13,8 +13,9 @@ use super::{CertificateError, CertificateFault};
 pub(super) struct RevocationChecker {
     pub(super) hierarchy: Hierarchy,
     pub(super) crls: Vec<Crl>,
-    /// The revocation status of each certificate, in the order of the hierarchy. The status of a path to a
-    /// root is the worst status along it. A certificate with several paths gets the status of its best path.
+    /// The revocation status of each certificate, indexed like the certificates in `hierarchy`. A path from a
+    /// certificate to a root has the worst status of any certificate on it. A certificate with several such
+    /// paths gets the status of its best path.
     statuses: Vec<Status>,
 }
 
@@ -77,9 +78,9 @@ impl RevocationChecker {
         }
     }
 
-    /// Checks that a known CA signed the CRL. A CRL from an unknown issuer also passes if the issuer could be
-    /// an intermediate CA. Peers may present the certificate of such a CA, although this node has not
-    /// configured it.
+    /// Checks that a known CA signed the CRL. A CRL from an unknown issuer also passes if that issuer could
+    /// be an intermediate CA. The reason is that a peer may later present that CA's certificate in its chain,
+    /// even though this node has not configured it.
     pub(super) fn check_issuer(&self, crl: &Crl) -> Result<(), CertificateError> {
         let (cas, name) = (|| self.hierarchy.cas(), &crl.signed.issuer);
         if crl.signer.is_some() {

@@ -1,7 +1,7 @@
-//! Reloading of CAs and CRLs.
+//! Reloading of CA certificates and CRLs from files, which the caller reads.
 //!
 //! An error in one file never delays the revocations in the other files. A CRL stays in force until a newer
-//! one of the same issuer supersedes it. The caller reads the files.
+//! CRL of the same issuer supersedes it.
 
 use std::path::{Path, PathBuf};
 

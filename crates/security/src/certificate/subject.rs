@@ -1,4 +1,4 @@
-//! The name, expiry and key usage of a certificate.
+//! Extraction of the member name, expiry time and key usage from an X.509 certificate.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Ed25519 keys that other tools wrote: PKCS#8 (RFC 8410) in PEM or DER, and OpenSSH.
+//! Import of Ed25519 keys that other tools wrote: PKCS#8 (RFC 8410) in PEM or DER, and OpenSSH.
 
 use std::path::Path;
 

@@ -41,7 +41,7 @@ fn unhex32(text: &str) -> [u8; 32] {
     unhex(text).try_into().unwrap()
 }
 
-/// "Random" bytes that reduce to a given scalar.
+/// A fake RNG whose output makes CPace choose a given scalar.
 struct Scalar(Vec<u8>);
 
 impl Scalar {
@@ -132,7 +132,7 @@ fn rng(seed: u8) -> ChaCha20Rng {
     ChaCha20Rng::from_seed([seed; 32])
 }
 
-/// One side's view of an exchange.
+/// The inputs that one side uses in a CPace exchange.
 #[derive(Clone)]
 struct Side {
     mesh: MeshId,

@@ -1,4 +1,4 @@
-//! Tests of how many of 100,000 password guesses a node answers.
+//! Tests of password rate limiting, which count how many of 100,000 guesses a node answers.
 
 use std::net::IpAddr;
 use std::time::Duration;

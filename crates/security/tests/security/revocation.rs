@@ -1,4 +1,5 @@
-//! Revocation verdicts, compared with `openssl verify -crl_check_all` on a PKI that OpenSSL generates.
+//! Tests that compare certificate revocation checks with `openssl verify -crl_check_all`, on a PKI that
+//! OpenSSL generates.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -12,7 +13,8 @@ use peerchannel_wire::{Epoch, NodeId};
 const CA: &str = "basicConstraints=critical,CA:true\nkeyUsage=keyCertSign,cRLSign";
 const MEMBER: &str = "basicConstraints=CA:false\ncrlDistributionPoints=URI:http://crl.invalid/a";
 
-/// `root` issued `ann`, `bob` and `mid`; `mid` issued `cy` and `low`; `low` issued `di`.
+/// A test PKI in a temporary directory. The CA `root` issued `ann`, `bob` and the CA `mid`. `mid` issued `cy`
+/// and the CA `low`. `low` issued `di`.
 struct Pki(tempfile::TempDir);
 
 impl Pki {

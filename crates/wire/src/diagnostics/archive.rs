@@ -12,17 +12,17 @@ use crate::limits::DIAGNOSTICS_RULES_MAX;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ArchiveDiagnostics {
-    /// Its retention rules, in order. At most 32 are sent.
+    /// The archive's retention rules, in order. At most 32 are sent.
     pub rules: Vec<RuleDiagnostics>,
-    /// Number of further rules that are not listed.
+    /// Number of the archive's retention rules that are omitted from `rules`.
     pub omitted_rules: u64,
-    /// Bytes that count against the limits of all its rules.
+    /// Bytes that the archive has stored, as counted against the size limits of all its retention rules.
     pub bytes: u64,
     /// The sum of all rules' limits, in bytes.
     pub bytes_max: u64,
     /// Total size of the store's files, in bytes.
     pub disk_bytes: u64,
-    /// Free bytes on its file system, if known.
+    /// Free bytes on the file system of the archive's store, if known.
     pub free_bytes: Option<u64>,
     /// Archived messages.
     pub messages: u64,
@@ -48,11 +48,11 @@ pub struct ArchiveDiagnostics {
 pub struct RuleDiagnostics {
     /// The channels that the rule covers; `None` for all.
     pub pattern: Option<ChannelPattern>,
-    /// Bytes that count against the limit.
+    /// Bytes that the archive has stored under this retention rule, as counted against `bytes_max`.
     pub bytes: u64,
-    /// The limit in bytes.
+    /// The retention rule's size limit in bytes.
     pub bytes_max: u64,
-    /// The age limit.
+    /// The maximum age of the messages that this rule retains, if it has one.
     pub age_max: Option<Duration>,
 }
 

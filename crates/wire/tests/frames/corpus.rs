@@ -1,6 +1,6 @@
-//! One frame of every kind, shared by the tests of this folder.
+//! Test fixtures for the wire format: a corpus with one frame of every kind.
 //!
-//! Deterministic by construction: fixed keys, fixed numbers, signatures of one byte repeated.
+//! The corpus is deterministic: keys and numbers are fixed, and each signature is one repeated byte.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,17 +9,18 @@ use peerchannel_wire::*;
 
 const AGE: std::time::Duration = std::time::Duration::from_secs(90);
 
-/// The decoder to use for an entry.
+/// The decoder to use for an entry of the test corpus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reader {
     Control,
-    /// The decoder of a data lane that has already decoded the entry `flood_first_use`.
+    /// A data lane decoder whose stream dictionary already defines index 0, because it has decoded the corpus
+    /// entry `flood_first_use`.
     Lane,
     LaneHeader,
     Datagram,
 }
 
-/// A frame with its length prefix (datagrams have none).
+/// One encoded frame of the test corpus. It includes the length prefix, unless it is a datagram.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
     pub(crate) name: &'static str,
@@ -549,7 +550,8 @@ pub(crate) fn entries() -> Vec<Entry> {
     entries
 }
 
-/// Returns the cached frame that defines stream index 0. Tests decode it before each data lane entry.
+/// Returns the first flood frame of the test corpus, which assigns index 0 to its stream. Other data lane
+/// frames refer to that index, so tests decode this frame before each of them. The frame is cached.
 fn first_flood() -> Bytes {
     static FIRST: OnceLock<Bytes> = OnceLock::new();
     let find = || entries().into_iter().find(|entry| entry.name == "flood_first_use").unwrap();

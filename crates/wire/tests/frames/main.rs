@@ -1,4 +1,4 @@
-//! The frames of the wire protocol: golden bytes, hostile bytes, and round trips.
+//! Integration tests of the wire protocol's frames: golden encodings, malformed input and round trips.
 
 // The workspace allows these in tests; clippy sees that only inside `#[test]` functions.
 #![allow(clippy::unwrap_used, clippy::panic)]

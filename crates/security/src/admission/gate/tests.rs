@@ -1,4 +1,4 @@
-//! Tests of the gate's backoff and concurrency limits.
+//! Tests of the backoff and concurrency limits that the gate applies to inbound admissions.
 
 use std::net::Ipv4Addr;
 

@@ -112,7 +112,7 @@ fn grant_is_not_issued_for_invalid_terms_or_credential() {
 }
 
 /// A password change is meant to exclude a node. The excluded node still knows the old password and can issue
-/// tickets with it. Those tickets must not reveal the new password.
+/// tickets with it. A node that joins with such a ticket must not learn the new password.
 #[test]
 fn ticket_for_old_password_does_not_leak_new_password() {
     let member = password("m", WORDS);
