@@ -21,8 +21,8 @@ const RESERVED: Epoch = Epoch::new(SEQUENCE_MAX).expect("the limit itself");
 /// entry's value is `Coverage::horizon_ms` plus one.
 pub(crate) const ARCHIVE_MARK: (NodeId, Epoch) = key([0; 32]);
 
-/// Type code of the coverage entry that stores `Coverage::history_ms` in a cursor's positions. The code is
-/// the first word of the entry's node id.
+/// `HISTORY_END`, `WATERMARK`, `BACKFILL`, `VALUE_DATE` and `FORGOTTEN_DATE` are type codes for the entries
+/// of `Cursor::positions` that are not streams. An entry's code is the first word of its node id.
 const HISTORY_END: u64 = 1;
 const WATERMARK: u64 = 2;
 const BACKFILL: u64 = 3;
@@ -41,8 +41,9 @@ pub struct Coverage {
     /// The latest activity time (join, publish or storage) of any stream whose position the cursor has
     /// dropped, in ms since 1970. Zero if the cursor has dropped none.
     pub horizon_ms: u64,
-    /// The time at which the cursor's subscription began to read past messages from archives, or zero if it
-    /// has not. Messages that had expired by then are not reported as gaps.
+    /// The start time of the cursor's subscription, in ms since 1970. Set only while the subscription reads
+    /// its requested history from an archive in several pages, and otherwise zero. Messages that had expired
+    /// by this time are not reported as gaps.
     pub history_ms: u64,
 }
 

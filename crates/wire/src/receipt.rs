@@ -45,7 +45,7 @@ pub struct Receipt {
     /// Number of members that hold all of the messages, among the sender and the nodes downstream.
     pub members: u32,
     /// Whether this is the sender's final receipt for the roll call. It is final once the sender and all
-    /// nodes downstream of it have answered, except nodes that lag too far behind to be waited for.
+    /// nodes downstream of it are done with the requested messages. Nodes that lag behind are not waited for.
     pub complete: bool,
 }
 
