@@ -1,7 +1,8 @@
-//! File operations that must work alike on Unix and Windows.
+//! Portable file operations, which behave the same on Unix and Windows.
 //!
-//! Windows syncs only handles with write access, and depending on the file system it refuses to replace
-//! an open file or keeps the name of a removed one. Unit tests on Linux enforce the same rules here.
+//! Windows can sync a file only through a handle with write access. Depending on the file system, Windows
+//! also refuses to replace an open file, or keeps the name of an open file that was removed. In unit tests,
+//! this module enforces these Windows rules on Linux too.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -79,7 +80,8 @@ impl Attributes {
     }
 }
 
-/// Returns the candidate paths for an offer: `a.txt`, `a (2).txt`, and so on.
+/// Returns the paths in `folder` at which a received file called `name` may be stored, in order of
+/// preference: `a.txt`, `a (2).txt`, and so on.
 pub(crate) fn paths(folder: &Path, name: &str) -> impl Iterator<Item = PathBuf> {
     (1..=NAMES_MAX).map(move |number| folder.join(numbered(name, number)))
 }
@@ -103,8 +105,8 @@ pub(crate) fn create_first(paths: impl Iterator<Item = PathBuf>, kind: Kind) -> 
     Err(io::Error::new(io::ErrorKind::AlreadyExists, "too many files with this name"))
 }
 
-/// Moves a closed file or folder into `folder`, under its offered name. If that name is taken, uses the first
-/// free numbered variant, such as `a (2).txt`.
+/// Moves the closed file or folder `from` into `folder`, under the name in `info`. If that name is taken,
+/// uses the first free numbered variant, such as `a (2).txt`.
 pub(crate) fn move_into(folder: &Path, from: &Path, info: &Info) -> io::Result<PathBuf> {
     // Reserve the name by creating it, since a mere check would race with other programs.
     let path = create_first(paths(folder, &info.name), info.kind)?;

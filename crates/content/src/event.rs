@@ -47,8 +47,8 @@ pub enum ContentEvent {
     },
     /// A member has the complete content of an object that this node offers.
     ///
-    /// The next event for that member is [`Delivered`](Self::Delivered). It is [`Declined`](Self::Declined)
-    /// instead if the member has stored the content only under a different file name.
+    /// The next event for that member is normally [`Delivered`](Self::Delivered). If the member has stored
+    /// the content only under a different file name, the next event is [`Declined`](Self::Declined) instead.
     Has {
         /// The object.
         id: ObjectId,

@@ -1,4 +1,5 @@
-//! The task behind [`Contents`](crate::Contents): it connects the mesh, the inbox and the shares.
+//! The background task of a [`Contents`](crate::Contents) handle, which coordinates offers, downloads and
+//! uploads.
 //!
 //! The task never blocks. Slow work runs in subtasks that return a [`Done`], and events are queued until the
 //! application reads them.
@@ -36,7 +37,8 @@ use crate::stall::Expected;
 /// and would not speed up the distribution.
 const SERVED_MAX: usize = 4;
 
-/// Maximum number of inbound streams awaiting their first frame, in total and per member.
+/// Limits on inbound streams whose first frame has not arrived yet. `ACCEPTING_MAX` is the total limit, and
+/// `ACCEPTING_PER_MEMBER_MAX` is the limit for one member.
 const ACCEPTING_MAX: usize = 64;
 const ACCEPTING_PER_MEMBER_MAX: usize = 8;
 
@@ -49,7 +51,8 @@ const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(500);
 const OFFERED_EVERY: u64 = 10;
 
-/// Maximum number of offers republished at once (a guess). The others follow on later ticks.
+/// Maximum number of offers that this node republishes in one timer tick (a guess). Further offers that are
+/// due wait for a later tick.
 const REPEATED_MAX: usize = 64;
 
 /// Maximum number of pending publishes. At this limit, the node postpones republishing its offers to a later
@@ -60,10 +63,10 @@ const PUBLISHING_MAX: usize = 64;
 /// events about other members' downloads. The sender of an ignored offer repeats it later.
 const UNREAD_MAX: usize = 1024;
 
-/// Maximum number of ticks (ten minutes) that a download waits for the lock on its temporary files.
+/// Maximum time for which a download waits for the lock on its temporary files, in timer ticks (ten minutes).
 ///
-/// The lock is taken while another receiver downloads the same content into the same folder. After a timeout,
-/// the wait starts again when the sender repeats the offer.
+/// Another receiver holds that lock while it downloads the same content into the same folder. If the wait
+/// times out, the download is tried again when the sender repeats its offer.
 const LOCKED_TICKS_MAX: usize = 1200;
 
 /// A command from the `Contents` handle.
@@ -83,8 +86,10 @@ enum Done {
     Served { key: Key, member: NodeId, receipt: Option<Receipt> },
     /// A member confirmed that it has stored an object from a direct offer of this node.
     Given { key: Key, member: NodeId, receipt: Receipt },
-    /// A subtask has published a notice in the channel. Holds an event to report now, if any. The event had
-    /// to wait for the publish, because the application may leave the mesh as soon as it sees the event.
+    /// A subtask has published a notice in the channel.
+    ///
+    /// The field holds an application event that was deferred until the notice was published, if any. The
+    /// event is deferred because the application may leave the mesh as soon as it sees the event.
     Published(Option<ContentEvent>),
     /// The subtask finished and needs no follow-up.
     Nothing,

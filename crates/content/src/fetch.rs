@@ -1,4 +1,4 @@
-//! Downloads an object from several members in parallel.
+//! Parallel download of one object from several members.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -20,16 +20,17 @@ use crate::stall::no_answer;
 /// Maximum number of members from which one object is fetched concurrently.
 const SOURCES_MAX: usize = 4;
 
-/// Minimum and maximum number of piece requests in flight to one member: 1 MiB and 8 MiB. Within these
-/// bounds, this node requests about as many pieces as the member delivers in two round trips.
+/// Bounds on the number of piece requests in flight to one member. `AHEAD_MIN` corresponds to 1 MiB, and
+/// `AHEAD_MAX` to 8 MiB. Within these bounds, this node requests about as many pieces as the member delivers
+/// in two round trips.
 const AHEAD_MIN: usize = 4;
 const AHEAD_MAX: usize = 32;
 
 /// Timeout for a source to send a requested piece (a guess: 256 KiB at 10 KiB/s).
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Idle timeout for a source that has none of the missing pieces. This node then disconnects from the source,
-/// which frees a slot for another one.
+/// Idle timeout for a download source (a member that serves the object) that has none of the missing pieces.
+/// After the timeout, this node disconnects from the source so that it can try another one.
 const IDLE: Duration = Duration::from_secs(5);
 
 /// Timeout after which a download fails if no new piece has arrived. After such a long stall, the object may
@@ -63,7 +64,8 @@ pub(crate) struct Dialer {
     pub(crate) cause: watch::Sender<Option<String>>,
 }
 
-/// Sizes the requests in flight to the bandwidth-delay product of one source.
+/// An estimator of how many piece requests to keep in flight to one member, based on the bandwidth-delay
+/// product.
 struct Pipeline {
     rtt: Duration,
     /// Arrival times of the pieces received in the last two round trips.
@@ -100,8 +102,8 @@ pub(crate) struct Sources {
 type Stored = watch::Receiver<Option<Receipt>>;
 
 impl Sources {
-    /// Sends the receipt to each source, and on each stream in `others`. Those streams belong to further
-    /// direct offers of the same file.
+    /// Sends `receipt` to each member from which the file was fetched, and on each stream in `others`. The
+    /// streams in `others` belong to further direct offers of the same file.
     pub(crate) async fn confirm(mut self, receipt: Receipt, pieces: u64, others: Vec<MemberStream>) {
         for stream in others {
             let (member, confirmed) = (stream.member(), confirm(stream, pieces, receipt.clone()));
@@ -229,8 +231,8 @@ async fn dial(object: Arc<Object>, dialer: Dialer, holder: NodeId, stored: Store
     from(object, stream, stored).await
 }
 
-/// Fetches pieces from one source until it has none of the missing ones. Then releases any unanswered
-/// requests, so that other sources can be asked.
+/// Fetches pieces from the member at the other end of `stream`, until that member has no piece that this node
+/// lacks. Then releases any unanswered piece requests, so that other members can be asked for those pieces.
 async fn from(object: Arc<Object>, stream: MemberStream, stored: Stored) -> (NodeId, Ended) {
     let holder = stream.member();
     let mut asked = Vec::new();

@@ -1,8 +1,9 @@
-//! A folder as one object: an index of its entries, then the bytes of its files (`protocol.md §5.8`).
+//! The representation of a folder as one object: an index of its entries, followed by the bytes of its files
+//! (`protocol.md §5.8`).
 //!
-//! The sender never builds that object. It reads each range from the files, of which at most one is open
-//! per read. So a folder is verified, resumed, limited in size and relayed exactly as a file is.
-//! [`unpack`](crate::unpack) is the reverse.
+//! The sender never builds the whole object. It reads each requested byte range from the folder's files, with
+//! at most one file open per read. Because a folder is an object, it is verified, resumed, limited in size
+//! and relayed exactly like a file. [`unpack`](crate::unpack) turns the object back into files.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -20,7 +21,8 @@ use crate::info::Kind;
 /// Maximum number of entries in a folder object. This is five times as many as the Linux source tree has.
 pub(crate) const ENTRIES_MAX: usize = 500_000;
 
-/// Maximum size of a folder's index in bytes. It allows `ENTRIES_MAX` entries with names of 45 bytes.
+/// Maximum size in bytes of the index that lists a folder's entries. This size is enough for `ENTRIES_MAX`
+/// entries with names of 45 bytes.
 pub(crate) const INDEX_MAX: usize = 32 << 20;
 
 /// Maximum nesting depth. Deeper paths exceed what most systems can open.
@@ -43,7 +45,8 @@ pub(crate) struct Folder {
 struct Entry {
     /// The parent folder: 0 for the root, otherwise the parent's 1-based position among the entries.
     parent: usize,
-    /// The local name, which may differ from the one in the index.
+    /// The entry's name in the local file system. It may differ from the name in the index that is sent with
+    /// the folder.
     name: OsString,
     size: u64,
     end: u64,
@@ -63,7 +66,8 @@ impl Folder {
         Self { root, head, entries: Vec::new() }
     }
 
-    /// Scans a folder in name order, so that an unchanged folder keeps its hash.
+    /// Scans the folder at `root` recursively. Entries are visited in name order, so that an unchanged folder
+    /// always has the same hash.
     pub(crate) fn scan(root: &Path) -> io::Result<(Self, Listing)> {
         let (mut head, mut listing) = (vec![0; PREFIX], Listing::default());
         let (mut found, mut parents) = (Vec::new(), vec![0]);
@@ -131,7 +135,8 @@ impl Folder {
         self.entries.last().map_or(self.head.len() as u64, |entry| entry.end)
     }
 
-    /// Estimates the memory use in bytes. Each name is stored twice.
+    /// Returns an estimate of this value's memory use in bytes. The estimate counts each entry's name twice,
+    /// because both the encoded index and the entry hold it.
     pub(crate) const fn memory(&self) -> usize {
         2 * self.head.len() + self.entries.len() * size_of::<Entry>()
     }

@@ -80,8 +80,10 @@ pub(crate) enum News {
     /// The publisher has the complete object with this key.
     #[prost(bytes = "bytes", tag = "3")]
     Has(Bytes),
-    /// The publisher offers a folder to all members. Folders need their own tag because version 0.1.0 would
-    /// store an `Offer` as a file. That version ignores this tag.
+    /// The publisher offers a folder to all members.
+    ///
+    /// Folders have their own protobuf tag for compatibility with version 0.1.0. That version ignores this
+    /// tag, whereas it would store a folder announced by `Offer` as a plain file.
     #[prost(message, tag = "5")]
     OfferFolder(InfoFrame),
     /// The publisher will not store the object. Version 0.1.0 ignores this tag.
@@ -132,10 +134,12 @@ pub(crate) enum FrameBody {
     /// Rejects a fetch: try another member, or retry later.
     #[prost(message, tag = "7")]
     Busy(()),
-    /// Opens a stream: offers a folder to the recipient. Version 0.1.0 closes the stream.
+    /// The first frame of a stream on which the sender offers a folder to the recipient. A recipient that
+    /// runs version 0.1.0 closes the stream.
     #[prost(message, tag = "9")]
     OfferFolder(InfoFrame),
-    /// Declines an offer with a [`Refusal`](crate::refusal::Refusal). Version 0.1.0 closes the stream.
+    /// Declines an offer with a [`Refusal`](crate::refusal::Refusal) code. A sender that runs version 0.1.0
+    /// does not know this frame, and closes the stream.
     #[prost(int32, tag = "10")]
     Declines(i32),
 }

@@ -1,4 +1,5 @@
-//! Delivers an offer to a single member, retrying on a new stream until that member confirms it.
+//! Delivery of a direct offer, which is addressed to a single member. The offer is retried on a new stream
+//! until that member confirms it.
 
 use std::collections::BTreeMap;
 use std::pin::pin;

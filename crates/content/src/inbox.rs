@@ -1,4 +1,4 @@
-//! Tracks the offers of other members: new, downloading, waiting, stored or refused.
+//! The state of each offer received from other members: new, downloading, waiting, stored or refused.
 //!
 //! When a new offer arrives, this node checks whether the download folder already has the file. It skips the
 //! check when a member merely repeats an offer. If the application moves a received file away, the file is
@@ -22,15 +22,17 @@ use crate::stall::Stall;
 /// Maximum number of concurrent downloads (a guess).
 const DOWNLOADS_MAX: usize = 8;
 
-/// Maximum number of offers that can share one download. Each may hold a stream open. Further offers wait.
+/// Maximum number of offers of the same content that one download can serve. The limit exists because each
+/// offer may hold a stream open. Further offers have to wait.
 const REQUESTS_MAX: usize = 8;
 
 /// Maximum number of offers waiting for a download slot. Further ones are ignored until their sender repeats
 /// them.
 const WAITING_MAX: usize = 256;
 
-/// Maximum time for which an offer waits for a download slot without being repeated. After this time the
-/// sender has missed two repeats and is probably gone, so the offer is dropped.
+/// Maximum time for which an offer waits for a download slot if its sender does not repeat it. The sender
+/// should have repeated the offer twice within this time. If it has not, it is probably gone, and this node
+/// drops the offer.
 const WAITING_TIME: Duration = Duration::from_secs(12);
 
 /// Maximum number of known sources per download.

@@ -7,8 +7,9 @@ use bytes::Bytes;
 
 use crate::names::offer_name;
 
-/// Size in bytes of a piece, the unit of verification and relaying. A piece takes 21 ms at 100 Mbit/s; proofs
-/// add 0.3 % to a gigabyte.
+/// Size in bytes of a piece, the unit in which objects are verified and relayed. Sending one piece takes 21
+/// ms at 100 Mbit/s. The hashes that are sent to verify each piece add 0.3 % to the transfer of a
+/// one-gigabyte file.
 pub(crate) const PIECE: u64 = 256 * 1024;
 
 /// Maximum number of pieces in an object.
@@ -87,7 +88,8 @@ pub struct Info {
 }
 
 impl Info {
-    /// Returns `None` if the size is impossible for this id. Sanitizes `name`, which may come from a peer.
+    /// Creates the description of an object, and sanitizes `name`, which may come from a peer. Returns `None`
+    /// if no object with this id can have this size.
     pub(crate) fn new(id: ObjectId, size: u64, name: &str, kind: Kind) -> Option<Self> {
         let is_one = size <= SIZE_MAX && (size > 0 || id == bao_tree::blake3::hash(b"").into());
         is_one.then(|| Self { id, size, name: offer_name(name), kind })

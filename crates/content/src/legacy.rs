@@ -1,4 +1,4 @@
-//! Interprets the receipts of version 0.1.0.
+//! Compatibility with the download receipts of members that run version 0.1.0.
 //!
 //! Such a receipt identifies only the content, not the file name. A member that runs 0.1.0 also stores each
 //! content only once, even if it is offered under several names. So only the first file name that the member

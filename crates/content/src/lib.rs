@@ -108,8 +108,8 @@ pub struct ContentOptions {
     /// Maximum size in bytes of a file or folder to fetch. The default is 16 GiB. Without a limit, any member
     /// could fill the disk with its offers.
     ///
-    /// This also limits a folder's entries, to one per 4 KiB of this size. At least 1024 entries are always
-    /// allowed.
+    /// This value also limits the number of entries in a folder: one entry is allowed for every 4 KiB of
+    /// `size_max`. At least 1024 entries are always allowed.
     pub size_max: u64,
     /// Whether to fetch offered folders as well as files. Default `false`.
     pub accept_folders: bool,
@@ -145,10 +145,11 @@ pub enum OfferError {
     Left(#[from] Left),
 }
 
-/// A handle for offering and receiving files in one channel. Offers, downloads and relaying stop when it is
-/// dropped.
+/// A handle for offering and receiving files in one channel. Offers, downloads and relaying stop when the
+/// handle is dropped.
 ///
-/// Create only one per channel and node: two would take each other's streams.
+/// Create only one `Contents` per channel on each node. Two of them would compete for the channel's incoming
+/// byte streams.
 #[derive(Debug)]
 #[must_use = "nothing is offered or fetched once it is dropped"]
 pub struct Contents {

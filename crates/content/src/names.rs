@@ -1,7 +1,8 @@
-//! Sanitizes file names chosen by other members.
+//! Sanitization of file names that other members have chosen.
 //!
-//! Every function returns one path component. Whether two names collide, by case or by Unicode normalization,
-//! is left to the file system: callers create files exclusively and try the next number.
+//! Every sanitized name is a single path component. This module does not detect names that collide by case or
+//! by Unicode normalization. The file system detects those: callers create each file exclusively, and try a
+//! numbered name such as `a (2).txt` if the file exists.
 
 /// Maximum length of an offer's name in bytes. A receiver that runs version 0.1.0 would truncate a longer
 /// name and cut off its extension.

@@ -27,9 +27,10 @@ use crate::unpack::unpack;
 const PIECE_CHUNKS: u64 = PIECE / 1024;
 const BLOCK: BlockSize = BlockSize::from_chunk_log(PIECE_CHUNKS.ilog2() as u8);
 
-/// Number of candidates for the next piece request (a guess). The downloader takes this many of the first
-/// missing pieces and picks one at random. Concurrent receivers therefore fetch different pieces, which they
-/// can then exchange.
+/// Number of missing pieces among which the next piece to request is chosen (a guess).
+///
+/// The downloader picks at random among the first `WINDOW` missing pieces. Concurrent receivers therefore
+/// fetch different pieces, which they can then exchange with each other.
 const WINDOW: usize = 32;
 
 /// Number of consecutive read errors after which a file is considered unreadable (a guess).
@@ -125,7 +126,7 @@ impl Object {
     /// `folder`.
     ///
     /// # Errors
-    /// `WouldBlock` while another receiver is downloading the same content into that folder.
+    /// `WouldBlock` while another receiver is downloading the same content into `folder`.
     pub(crate) fn prepare(offer: Offer, folder: &Path) -> io::Result<Self> {
         match Partial::claim(folder, &offer.info) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
@@ -155,7 +156,8 @@ impl Object {
         Some(Self { info: info.clone(), attributes: *attributes, ..found })
     }
 
-    /// Creates a download, reusing the valid pieces of an earlier run.
+    /// Creates the object for a download. If an interrupted download has left valid pieces in the temporary
+    /// files, they are reused.
     fn receive(Offer { info, attributes, .. }: Offer, partial: Partial) -> io::Result<Self> {
         let file = disk::open_regular(&partial.file)?;
         file.set_len(info.size)?;
@@ -300,7 +302,8 @@ impl Object {
         Ok(())
     }
 
-    /// Picks a piece in `theirs` that has not been requested yet, and marks it as requested.
+    /// Picks the next piece to request from a member, and marks it as requested. `theirs` is the set of
+    /// pieces that the member has. Pieces that were already requested are skipped.
     pub(crate) fn request_piece(&self, theirs: &Bits) -> Option<u64> {
         let mut asked = self.lock_asked();
         let index = theirs.without(&asked).take(WINDOW).choose(&mut rand::rng())?;

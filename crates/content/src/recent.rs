@@ -5,8 +5,9 @@ use std::num::NonZeroUsize;
 
 use lru::LruCache;
 
-/// Maximum number of items. This is sixteen times the number of files that a member relays. The margin keeps
-/// an offer from being evicted while its sender still repeats it.
+/// Maximum number of items in a `Recent` cache, which remembers received offers. The limit is sixteen times
+/// the maximum number of files that a member relays. This margin keeps an offer from being evicted while its
+/// sender still repeats it.
 const ITEMS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
 
 /// An LRU set or map. Peers choose the keys, so it uses the standard library's hasher, which resists hash

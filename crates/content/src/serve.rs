@@ -1,4 +1,5 @@
-//! Serves an object to one member: sends the requested pieces and announces newly available ones.
+//! The upload of an object to one member. This node sends the pieces that the member requests, and announces
+//! pieces as they become available.
 
 use std::io;
 use std::sync::Arc;

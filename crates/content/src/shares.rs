@@ -16,8 +16,8 @@ use crate::offer::{OfferId, Receipt};
 /// own offers are not evicted.
 const SHARES_MAX: usize = 1024;
 
-/// Memory limit in bytes for the indexes of relayed folders. It is large enough for an index of the maximum
-/// size. Above the limit, this node stops relaying the oldest folders.
+/// Memory limit in bytes for the indexes (entry lists) of all folders that this node relays. One index of the
+/// maximum size fits within the limit. Above the limit, this node stops relaying the oldest folders.
 const INDEXES_MAX: usize = 128 << 20;
 
 /// Interval at which this node repeats its own offers.
@@ -27,10 +27,10 @@ const REPEATED_AFTER: Duration = Duration::from_secs(5);
 /// duplicate events and receipts.
 const MEMBERS_MAX: usize = 256;
 
-/// Base delay before this node starts to offer a file that it has received.
+/// Base delay before this node starts to offer a received file to other members.
 ///
-/// The node offers the file only if no other member has offered it for a while. That period is a random one
-/// to three times this delay.
+/// The node offers the file only after a period in which no other member has offered it. The length of that
+/// period is random, between one and three times `RELAYED_AFTER`.
 const RELAYED_AFTER: Duration = Duration::from_secs(8);
 
 /// The objects that this node serves, oldest first.
@@ -108,8 +108,11 @@ impl Shares {
         self.published(key, receipt).filter_map(new).collect()
     }
 
-    /// Records a receipt and returns the published offers that `member` confirms for the first time. Members
-    /// beyond `MEMBERS_MAX` may be reported again.
+    /// Records a receipt from `member`. Returns those of this node's offers to all members that `member` has
+    /// now confirmed for the first time.
+    ///
+    /// Only `MEMBERS_MAX` members are remembered per offer, so the same offer may be returned again for a
+    /// further member.
     pub(crate) fn confirm_published(&mut self, member: NodeId, key: &Key, receipt: &Receipt) -> Vec<Info> {
         let new = self.published(key, receipt).filter(|share| !share.confirmed.contains(&member));
         new.map(|share| {

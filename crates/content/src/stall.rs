@@ -1,4 +1,4 @@
-//! Detects stalled transfers and reports their cause to the application.
+//! Detection of stalled transfers, and of the cause to report to the application.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use crate::info::{Info, Key};
 
-/// Time without progress after which a transfer counts as stalled. Even at 0.3 Mbit/s, a piece arrives
-/// sooner.
+/// Time without progress after which a transfer counts as stalled. Even a link of only 0.3 Mbit/s delivers a
+/// piece within this time.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(8);
 
 /// Maximum number of other members' downloads that this node monitors for stalls (a guess). Further downloads

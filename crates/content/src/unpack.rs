@@ -1,8 +1,9 @@
-//! Turns a downloaded [folder object](crate::folder) into files.
+//! Unpacking of a downloaded [folder object](crate::folder) into files.
 //!
-//! The index is untrusted and is checked completely before anything is created. Every entry is then created
-//! exclusively, with a single path component, in a folder that this call created. There are no links
-//! among them, so nothing can lead outside or replace another entry.
+//! The object's index of entries is untrusted, and is validated completely before anything is created. Each
+//! entry is then created exclusively, under a name that is a single path component, inside a newly created
+//! folder. No entry is a link. An entry therefore cannot escape the destination folder or replace another
+//! entry.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -19,7 +20,8 @@ use crate::names::{Rules, entry_name, is_component, numbered};
 /// Minimum disk space in bytes that one folder entry is assumed to take: one block.
 const ENTRY_BYTES: u64 = 4096;
 
-/// Lower bound on the limit for a folder's number of entries. It applies however small the size limit is.
+/// Number of entries that a received folder may always have. The entry limit is derived from the configured
+/// size limit, but never falls below this value.
 const ENTRIES_MIN: usize = 1024;
 
 /// Number of files synced concurrently. The file system commits concurrent syncs together.

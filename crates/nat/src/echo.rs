@@ -1,5 +1,5 @@
-//! Public address discovery: asks other endpoints for the source address that they observe, as STUN does, and
-//! answers their requests.
+//! Discovery of an endpoint's public address. As in STUN, the endpoint asks remote endpoints which source
+//! address they observe for it. It also answers such requests from other endpoints.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -15,14 +15,15 @@ use tokio::time::timeout;
 use crate::lock;
 use crate::punch::QUIC_DATAGRAM;
 
-/// Number of attempts per echo request, and the timeout of each attempt. With 10 % packet loss in each
-/// direction, one request in 800 fails.
+/// Retry settings for an echo request. `ATTEMPTS` is the number of attempts, and `ATTEMPT_TIMEOUT` is the
+/// timeout of each. With 10 % packet loss in each direction, all attempts fail for one request in 800.
 const ATTEMPTS: usize = 4;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
 
 type Waiting = Mutex<HashMap<u64, mpsc::Sender<SocketAddr>>>;
 
-/// Sends and answers echo requests on an endpoint. Stops when dropped.
+/// A service that asks remote endpoints for this endpoint's public address (echo requests), and answers such
+/// requests from them. It stops when dropped.
 #[derive(Debug)]
 pub struct EchoService {
     endpoint: Endpoint,

@@ -1,11 +1,12 @@
-//! The fallback from UDP to a WebSocket.
+//! Dialing over UDP, with a WebSocket as the fallback if UDP gets no answer.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-/// Delay before a UDP dial also tries a WebSocket. Longer than a round trip around the world.
+/// Delay between the start of a UDP dial and the start of the fallback WebSocket dial. The delay is longer
+/// than a round trip around the world.
 const UDP_HEAD_START: Duration = Duration::from_millis(500);
 
 /// Dials over UDP, with a WebSocket as the fallback. The WebSocket dial starts after 500 ms, or as soon as

@@ -1,4 +1,5 @@
-//! Relay frames on a byte stream, for both ends of a session.
+//! Reading and writing of relay protocol frames on a byte stream. Both the relay and its clients use this
+//! module.
 
 use std::io;
 
@@ -9,12 +10,13 @@ use peerchannel_wire::{FrameDecoder, RelayFrame};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
-/// Maximum number of frames queued for writing; further frames are dropped. This is 300 KB: a few quinn
-/// bursts, or 120 ms at 20 Mbit/s.
+/// Maximum number of relay frames queued for writing to one stream. Further frames are dropped. A full queue
+/// holds about 300 KB, which is a few of quinn's send bursts, or 120 ms of traffic at 20 Mbit/s.
 pub(crate) const QUEUED_MAX: usize = 256;
 
-/// Maximum number of frames per write, and the size in bytes of the read buffer. Each is large enough to fill
-/// one UDP send with segmentation offload.
+/// Batch sizes for stream I/O. `BATCH_MAX` is the maximum number of frames per write, and `READ_BYTES` is the
+/// size of the read buffer in bytes. A batch of either size is enough to fill one UDP send with segmentation
+/// offload.
 const BATCH_MAX: usize = 16;
 const READ_BYTES: usize = 16 * 1024;
 

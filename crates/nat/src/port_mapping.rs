@@ -1,4 +1,5 @@
-//! Asks the NAT gateway to forward a UDP port, by PCP (RFC 6887), NAT-PMP (RFC 6886) or UPnP IGD.
+//! Port mapping on the local NAT gateway. The gateway is asked to forward a UDP port by PCP (RFC 6887),
+//! NAT-PMP (RFC 6886) or UPnP IGD.
 
 use std::error::Error;
 use std::fmt;
@@ -14,16 +15,18 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-/// Requested lease duration. Short, since a crashed process cannot release its mapping.
+/// Lease duration in seconds that this node requests for a port mapping. The lease is short because a crashed
+/// process cannot release its mapping.
 const LEASE_SECONDS: u32 = 600;
 
 /// Minimum interval between renewals, regardless of the lease that the gateway grants.
 const RENEW_MIN: Duration = Duration::from_secs(10);
 
-/// Retry delay after a failure.
+/// Delay before a failed port mapping request is retried.
 const RETRY: Duration = Duration::from_secs(120);
 
-/// Timeouts for PCP and NAT-PMP, and for UPnP. The gateway is on the local network.
+/// Timeouts for a port mapping request. `PCP_TIMEOUT` applies to PCP and NAT-PMP, and `UPNP_TIMEOUT` to UPnP.
+/// Both are short because the gateway is on the local network.
 const PCP_TIMEOUT: Duration = Duration::from_secs(1);
 const UPNP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -100,7 +103,8 @@ impl PortMapper {
         self.mapping.clone()
     }
 
-    /// Releases the mapping, waiting at most 150 ms. Dropping the future leaves it to expire.
+    /// Asks the gateway to remove the port mapping, and waits at most 150 ms. Dropping the future leaves the
+    /// mapping in place until its lease expires.
     pub async fn close(self) {
         let Self { stop, mut task, .. } = self;
         drop(stop);

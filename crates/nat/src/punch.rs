@@ -20,8 +20,8 @@ use peerchannel_wire::PathProbe;
 /// Smallest datagram size in bytes that a path must carry to support QUIC (RFC 9000 section 14).
 pub(crate) const QUIC_DATAGRAM: usize = 1200;
 
-/// The MAC key for probes. Each node generates its own, and the peer uses it to authenticate the probes that
-/// it sends to that node.
+/// The MAC key that authenticates hole-punching probes. Each node generates its own key and gives it to the
+/// peer. The peer then uses that key for the probes that it sends to the node.
 pub(crate) type ProbeKey = [u8; 32];
 
 /// This node's state in the hole-punching probe exchange with one peer.

@@ -1,8 +1,8 @@
-//! The relay: forwards offers and encrypted datagrams between its clients.
+//! The relay server, which forwards path offers and encrypted datagrams between its clients.
 //!
 //! # Invariants
-//! * Frames go only to connected clients that named the same mesh, never to an address.
-//! * The relay writes the sender into every frame, so a client cannot impersonate another.
+//! * A frame is forwarded only to a connected client of the sender's mesh, never to an arbitrary address.
+//! * The relay writes the sender's identity into every frame, so a client cannot impersonate another.
 //! * A slow client loses its own datagrams and delays no other client.
 
 use std::collections::HashMap;
@@ -25,10 +25,12 @@ use crate::lock;
 /// Timeout for a client's `Hello`, equal to the admission timeout.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum sessions per node and mesh: one per address family, plus stale ones of a crashed process.
+/// Maximum number of relay sessions of one node in one mesh. The limit allows for one session per address
+/// family, plus stale sessions left by a crashed process.
 const SESSIONS_PER_NODE_MAX: usize = 4;
 
-/// Per-client rate limit for offers and answers: burst size and refill window. A joining node sends offers to
+/// Rate limit for the path offers and answers of one client: `OFFERS_MAX` is the burst size, and
+/// `OFFERS_WINDOW` is the time to refill it. The limit must allow for a joining node, which sends offers to
 /// 16 peers at once.
 const OFFERS_MAX: u32 = 256;
 const OFFERS_WINDOW: Duration = Duration::from_secs(4);
@@ -48,8 +50,8 @@ const OBSERVE_INTERVAL: Duration = Duration::from_secs(3);
 pub struct RelayLimits {
     /// Maximum number of concurrent sessions. Default: 10,000.
     ///
-    /// The clients of one subnet may use at most half of the sessions that remain after subtracting those of
-    /// all other subnets.
+    /// No subnet can take all sessions. A subnet's clients may use at most half of the capacity that other
+    /// subnets are not using.
     pub clients_max: usize,
     /// Maximum bytes per second that one client may send; a faster client is throttled. Default: 12.5 MB,
     /// which is 100 Mbit/s.
@@ -144,8 +146,8 @@ impl Relay {
         Self { shared: Arc::new(Shared { limits, ..Shared::default() }) }
     }
 
-    /// Sets whether the relay reports itself as publicly reachable. Clients advertise only reachable relays.
-    /// Default: `true`.
+    /// Sets whether the relay tells its clients that it is publicly reachable. A client advertises a relay to
+    /// other nodes only if the relay is reachable. Default: `true`.
     pub fn set_reachable(&self, reachable: bool) {
         self.shared.unreachable.store(!reachable, Ordering::Relaxed);
     }
@@ -273,7 +275,8 @@ impl<'a> Client<'a> {
         queued.ok().map(|()| (observed, reachable))
     }
 
-    /// Resends the welcome whenever the client's address or the relay's reachability changes.
+    /// Sends the client a new `Welcome` frame whenever the client's observed address or the relay's public
+    /// reachability changes.
     async fn observe(&self) -> io::Result<()> {
         let mut advertised = Some(self.welcome_contents());
         let mut ticks = interval(OBSERVE_INTERVAL);

@@ -1,4 +1,5 @@
-//! The route to one peer: its tunnel, the relay that carries it, and the search for a direct path.
+//! The NAT traversal state for one peer, called a route. A route has a tunnel to the peer, uses relays to
+//! carry that tunnel, and searches for a direct path.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -19,7 +20,8 @@ use crate::session::RelaySession;
 /// first probes usually reach the peer's NAT before the peer has sent the packets that open it.
 const ROUNDS: [Duration; 6] = [ms(100), ms(200), ms(400), ms(800), ms(1600), ms(1000)];
 
-/// Initial and maximum exponential backoff before a relayed route retries hole punching.
+/// Bounds of the exponential backoff between hole-punching attempts while a route is relayed, as
+/// `(initial, maximum)`.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 
 /// Idle timeout of a route. It is longer than the idle timeout of any QUIC connection that uses the route.
@@ -32,7 +34,8 @@ const CANDIDATES_MAX: usize = 8;
 /// Maximum number of candidate ports per IP address: one from port mapping and one that a relay observed.
 const CANDIDATES_PER_HOST_MAX: usize = 2;
 
-/// Per-route rate limit for incoming probes: burst size and refill window.
+/// Rate limit for incoming hole-punching probes on one route: `PROBES_MAX` is the burst size, and
+/// `PROBES_WINDOW` is the time to refill it.
 const PROBES_MAX: u32 = 128;
 const PROBES_WINDOW: Duration = Duration::from_secs(4);
 
@@ -76,7 +79,7 @@ struct State {
     punch: Punch,
     /// Known relay paths. The last one carries outgoing datagrams.
     legs: Vec<Leg>,
-    /// Ids of the sessions through which this node most recently sent offers.
+    /// Ids of the relay sessions through which this node most recently sent path offers to the peer.
     asked: Vec<u64>,
     candidates: Vec<SocketAddr>,
     probes: TokenBucket,
@@ -250,8 +253,8 @@ impl Route {
         }
     }
 
-    /// Runs hole punching for this route: sends probes after each path offer, and calls `offer` when it is
-    /// time to send a new one. Returns when the route is idle.
+    /// Runs hole punching for this route until the route is idle. Sends probes to the peer after each path
+    /// offer, and calls `offer` whenever a new path offer should be sent.
     pub(crate) async fn maintain(
         &self,
         offer_signal: &mut watch::Receiver<()>,

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::framed::{self, QUEUED_MAX, Reader, Writer};
 use crate::websocket::WebSocketLink;
 
-/// Timeout for the relay's `Welcome`, equal to the handshake timeout.
+/// Timeout for receiving the relay's `Welcome` frame on a new session. It equals the QUIC handshake timeout.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session with a relay, made by [`Traversal::open_session`](crate::Traversal::open_session).
@@ -94,8 +94,10 @@ impl RelaySession {
         Ok((Self { inner: Arc::new(inner) }, SessionIo { reader, writer, queued }))
     }
 
-    /// Lets peers reach this node through the relay from now on. Until then the session only serves
-    /// this node's own dials. The relay is trusted to report peers' addresses truthfully.
+    /// Allows peers to reach this node through the relay from now on. Before this call, the session carries
+    /// only connections that this node dials.
+    ///
+    /// Calling this method means trusting the relay to report the addresses of peers truthfully.
     pub fn accept_offers(&self) {
         self.inner.accepts_offers.store(true, Ordering::Relaxed);
     }

@@ -1,6 +1,7 @@
-//! All routes of one endpoint, and the tasks that serve them.
+//! NAT traversal for one endpoint: its relay sessions, its routes to peers, and their background tasks.
 //!
-//! There is one task for probes, one per session and one per route. A route ends when it is idle.
+//! One task receives hole-punching probes. Each relay session and each route has a task of its own. A route
+//! ends when it is idle.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,18 +24,22 @@ use crate::route::{Leg, LegId, Route};
 use crate::session::{RelaySession, SessionError, WeakRelaySession};
 use crate::websocket::WebSocketLink;
 
-/// Maximum number of routes opened by peers, equal to a node's connection limit.
+/// Maximum number of routes that peers may open to this node. It equals a node's connection limit.
 ///
-/// The peers of one subnet may use at most half of the routes that remain after subtracting those of all
-/// other subnets.
+/// No subnet can take all routes. A subnet's peers may use at most half of the capacity that other subnets
+/// are not using.
 const ROUTES_MAX: usize = 1024;
 
-/// Per-subnet rate limit for answering offers: burst size and refill window.
+/// Rate limit for answering the path offers of one subnet: `OFFERS_MAX` is the burst size, and
+/// `OFFERS_WINDOW` is the time to refill it.
 const OFFERS_MAX: u32 = 256;
 const OFFERS_WINDOW: Duration = Duration::from_secs(8);
 
-/// Per-subnet rate limit for probes to unvalidated addresses: burst size and refill window. Peers choose
-/// those addresses, and must not be able to flood a third party through this node.
+/// Per-subnet rate limit for probes to unvalidated addresses: `PROBES_MAX` is the burst size, and
+/// `PROBES_WINDOW` is the time to refill it.
+///
+/// Peers choose the addresses that this node probes. Without the limit, a peer could use this node to flood a
+/// third party.
 const PROBES_MAX: u32 = 256;
 const PROBES_WINDOW: Duration = Duration::from_secs(16);
 
@@ -111,8 +116,9 @@ impl Traversal {
         Self { shared }
     }
 
-    /// Sets the addresses that peers should probe, best first. Each relay adds the address at which it
-    /// observes this node. A change restarts the search for a direct path on every route.
+    /// Sets this node's addresses that peers should probe for hole punching, best first. Peers also probe the
+    /// address at which a relay observes this node. If the addresses have changed, the search for a direct
+    /// path restarts for every peer.
     pub fn set_candidates(&self, candidates: &[SocketAddr]) {
         let candidates = &candidates[..candidates.len().min(NODE_ADDRESSES_MAX)];
         let mut table = lock(&self.shared.table);
@@ -172,7 +178,8 @@ impl Traversal {
         Err(ReachError::NoAnswer)
     }
 
-    /// Ends all sessions and routes. Close the endpoint first, so that peers are notified.
+    /// Ends all relay sessions and all routes to peers. Close the `Endpoint` before calling this method, so
+    /// that peers are notified while the routes still work.
     pub fn close(&self) {
         drop(lock(&self.shared.tasks).take());
         let mut table = lock(&self.shared.table);

@@ -1,8 +1,9 @@
-//! Carries an endpoint's datagrams over TLS and WebSocket, for networks that block UDP.
+//! A WebSocket transport over TLS for an endpoint's datagrams, for use on networks that block UDP.
 //!
-//! Each binary message is one datagram. Both ends attach the socket to a [`Tunnel`], so the directory and
-//! relay protocols run over it unchanged and authenticate each other inside QUIC. The outer TLS exists to
-//! pass firewalls and proxies, and its certificate is not verified.
+//! Each binary WebSocket message is one datagram. Both ends attach the socket to a [`Tunnel`]. The directory
+//! and relay protocols therefore run over the socket unchanged, and the two ends authenticate each other
+//! inside QUIC. The outer TLS layer serves only to pass firewalls and proxies, so its certificate is not
+//! verified.
 
 mod client;
 mod listener;
@@ -30,10 +31,11 @@ const PATH: &str = "/peerchannel";
 /// Idle timeout of a WebSocket. It is longer than the idle timeout of any QUIC connection inside it.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
-/// Maximum number of pings that a peer may send before this node closes the socket.
+/// Maximum number of WebSocket pings that a peer may send before this node closes the socket.
 ///
-/// The WebSocket library queues a pong for each ping even if the peer never reads, so the limit bounds
-/// memory. Behind a proxy that pings every 30 s, the client has to reconnect every eight hours.
+/// The WebSocket library queues a pong for each ping, even if the peer never reads. The limit bounds the
+/// memory for these pongs. As a side effect, a client behind a proxy that pings every 30 s has to reconnect
+/// every eight hours.
 const PINGS_MAX: usize = 1024;
 
 fn limits() -> Limits {

@@ -1,8 +1,8 @@
-//! The store thread, which does group commit: changes that arrive during one commit are batched into the
-//! next.
+//! The thread that writes registrations to the store. It uses group commit: changes that arrive during one
+//! commit are batched into the next.
 //!
-//! There is no timer or batch size to tune. An idle store commits a single registration immediately, and a
-//! busy one batches everything that arrived during an fsync.
+//! There is no timer or batch size to tune. An idle thread commits a single registration immediately, and a
+//! busy thread batches all changes that arrived during the previous fsync.
 
 use std::io;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use tokio::sync::{mpsc, oneshot};
 use crate::metrics::Counters;
 use crate::store::{Change, Store};
 
-/// Capacity of the commit queue; further clients wait for a slot. At 1 400 commits/s a full queue drains in a
-/// few batches.
+/// Capacity of the queue of changes that wait to be committed. If the queue is full, further clients wait. At
+/// 1 400 commits/s, a full queue drains in a few batches.
 const WAITING_MAX: usize = 4096;
 
-/// Maximum number of requests per commit. The limit bounds client latency. It is far above the number of
-/// requests that arrive during one fsync.
+/// Maximum number of client requests that are stored in one commit. The limit bounds the latency that clients
+/// see. It is far above the number of requests that normally arrive during one fsync.
 const BATCH_MAX: usize = 1024;
 
 /// Changes to persist, with a channel for the result.

@@ -31,8 +31,8 @@ const FORMAT: u64 = 1;
 
 const KEY_LEN: usize = 64;
 
-/// Bytes of the database's page cache. The registry in memory answers all reads; the cache
-/// only serves the tree pages that commits touch.
+/// Size of the database's page cache in bytes. The in-memory registry answers all client lookups, so the
+/// cache is needed only for the B-tree pages that commits touch.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 
 /// A store that persists registrations in one file.
@@ -105,8 +105,10 @@ impl DurableStore {
         }
     }
 
-    /// Returns the database, reopening it if needed. `redb` rejects all operations after an I/O error until
-    /// it is reopened, and a briefly full disk must not stop the directory.
+    /// Returns the open database, and first reopens it if an I/O error has occurred.
+    ///
+    /// After an I/O error, `redb` rejects all operations until the database is reopened. Without reopening, a
+    /// disk that was full for a moment would stop the directory permanently.
     fn database(&mut self) -> Result<&Database, StoreError> {
         let database = match self.database.take() {
             Some(database) => database,

@@ -1,4 +1,4 @@
-//! Directory metrics.
+//! The metrics of a directory server, and the counters from which they are read.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,7 +17,8 @@ pub struct Metrics {
     pub meshes: u64,
     /// Connections that were served.
     pub connections: u64,
-    /// Connections refused by the total or the per-client limit.
+    /// Number of connections refused because the server had too many clients, or one client had too many
+    /// connections.
     pub connections_refused: u64,
     /// Requests to register.
     pub registers: u64,
@@ -29,7 +30,7 @@ pub struct Metrics {
     pub unregisters: u64,
     /// Requests to resolve.
     pub resolves: u64,
-    /// Requests for the settings.
+    /// Number of client requests for the directory's settings.
     pub settings: u64,
     /// Requests refused because a registration quota was reached or the directory does not serve the mesh.
     pub quota_refusals: u64,

@@ -39,14 +39,18 @@ pub struct RegistryConfig {
     /// Maximum number of registrations per client. A client needs one for each mesh. Default: 64 (a guess:
     /// ten times what a heavy user needs).
     pub client_registrations_max: usize,
-    /// Maximum number of registrations per mesh. Default: 100 000. That is ten times the size of a node's
-    /// member table, and enough for a node to join a mesh of any size.
+    /// Maximum number of registrations per mesh. Default: 100 000.
+    ///
+    /// The default is ten times the capacity of a node's member table. It does not limit the size of a mesh,
+    /// because a joining node needs to find only some of the members.
     pub mesh_registrations_max: usize,
     /// Maximum total registrations. Default: 1 000 000, about 500 MB.
     pub registrations_max: usize,
-    /// Controls the mesh topology. If set, clients are instructed not to share referrals. Default: none, so
-    /// clients get random peers and share referrals. A shared database returns random peers regardless of the
-    /// shaper.
+    /// The strategy that selects which peers the directory returns to each node, and so controls the mesh
+    /// topology. If a shaper is set, the directory instructs its clients not to share referrals.
+    ///
+    /// Default: none, so clients get random peers and share referrals. A server that uses a shared database
+    /// returns random peers even if a shaper is set.
     pub shaper: Option<Arc<dyn MeshShaper>>,
 }
 

@@ -1,4 +1,5 @@
-//! The service's part in NAT traversal: relay sessions and echoes.
+//! The NAT traversal services of a directory server: relaying for clients, and replies to their public
+//! address (echo) requests.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use peerchannel_wire::MeshKey;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Timeout for a client to open its first stream, equal to the directory's.
+/// Timeout for a relay client to open its first stream. Directory clients have the same timeout.
 const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The relay's sessions. Dropping it ends them.

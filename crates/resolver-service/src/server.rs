@@ -1,4 +1,5 @@
-//! The server: a QUIC endpoint, one task per client, and the store's workers.
+//! The directory server. It consists of a QUIC endpoint, one task per client, and the workers that store
+//! registrations.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -35,14 +36,15 @@ pub struct ServerConfig {
     /// The meshes to serve, by their [`mesh_keys`](crate::mesh_keys); requests for others are refused.
     /// Default: `None`, which serves all.
     pub meshes: Option<BTreeSet<MeshKey>>,
-    /// Maximum concurrent clients. Default: 10 000 (a guess: about 50 KiB each). A client stays connected
-    /// only while it makes requests.
+    /// Maximum number of concurrently connected clients. Default: 10 000 (a guess; each client takes about 50
+    /// KiB of memory). A client stays connected only while it makes requests.
     pub clients_max: usize,
-    /// Maximum concurrent connections per node key. Default: 16 (a guess): a node may briefly have one per
-    /// mesh, and a restarted node's old connection may linger.
+    /// Maximum number of concurrent connections from one node key. Default: 16 (a guess). A node may briefly
+    /// have one connection for each of its meshes, and a connection from before the node restarted may still
+    /// be open.
     pub client_connections_max: usize,
-    /// Sustained request rate limit per client. Default: 20 (a guess: a node with twenty meshes that all
-    /// resolve at once).
+    /// Sustained rate limit for one client, in requests per second. Default: 20 (a guess), which allows a
+    /// node to resolve twenty meshes at once.
     pub requests_per_second: u32,
     /// Burst size of the per-client rate limit. Default: 100.
     pub requests_burst: u32,
@@ -234,7 +236,8 @@ impl Server {
         self.endpoint.local_address()
     }
 
-    /// Returns the server's node id, which clients put before the `@` in the URI.
+    /// Returns the server's node id. Clients authenticate the server by giving this id in the resolver URI,
+    /// as in `service:NODEKEY@HOST:PORT`.
     #[must_use]
     pub const fn node_id(&self) -> NodeId {
         self.node

@@ -1,6 +1,7 @@
-//! A client session, which handles requests sequentially.
+//! The session of one directory client, whose requests are handled sequentially.
 //!
-//! A misbehaving client only gets its own connection closed, with a reason.
+//! If a client misbehaves, the server closes that client's connection with a reason. Other clients are
+//! unaffected.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::server::Shared;
 /// Timeout for a client to open its first stream, equal to the admission timeout (protocol.md section 2).
 const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for sending a reply, which is one to a dozen packets. A slower client is disconnected.
+/// Timeout for sending one reply to a client. A reply takes between one and a dozen packets. A client that
+/// does not accept its reply in time is disconnected.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of consecutive requests that the server refuses because of the rate limit. A client that

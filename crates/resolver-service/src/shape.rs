@@ -56,15 +56,16 @@ impl MeshShaper for RandomShape {
     }
 }
 
-/// Prefers peers with the longest common address prefix. Suits sites with fast internal networks and slow
-/// links between them.
+/// A shaper that prefers the peers whose IP addresses share the longest prefix with the requesting node's
+/// address. It suits meshes that span several sites, with fast networks inside each site and slow links
+/// between sites.
 ///
-/// One peer in four is random, because otherwise each site would form its own partition.
+/// One peer in four is chosen at random. Otherwise each site would form its own partition.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NearFirstShape;
 
-/// Number of members sampled to find nearby peers. With this sample size, the chosen peers are among the
-/// nearest 5 % of the mesh.
+/// Number of members that `NearFirstShape` samples when it looks for peers near a node. With this sample
+/// size, the chosen peers are among the nearest 5 % of the mesh.
 const SAMPLE_SIZE: usize = 160;
 
 /// Number of peers returned, equal to a node's target neighbor count (protocol.md section 3).
@@ -103,10 +104,11 @@ fn common_prefix_len(a: IpAddr, b: IpAddr) -> u32 {
     }
 }
 
-/// Chains members in registration order, which gives the fewest links and the longest paths.
+/// A shaper that links the members into a chain, in registration order. This topology has the fewest links
+/// and the longest paths.
 ///
-/// A failed member partitions the line until its lease expires or its neighbors resolve again, so this shape
-/// is for tests and demonstrations.
+/// If a member fails, the chain is partitioned until that member's lease expires or its neighbors resolve
+/// again. Use this shaper only for tests and demonstrations.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LineShape;
 

@@ -1,4 +1,5 @@
-//! A host and port in text form: `192.0.2.7:4000`, `[2001:db8::7]:4000`, `mesh.example.org:4000`.
+//! Parsing and resolution of a host with a port, such as `192.0.2.7:4000`, `[2001:db8::7]:4000` or
+//! `mesh.example.org:4000`.
 
 pub(crate) mod system;
 

@@ -1,4 +1,4 @@
-//! The ticket resolver: returns the nodes listed in an invitation.
+//! The ticket resolver, which returns the nodes listed in a ticket (an invitation to a mesh).
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

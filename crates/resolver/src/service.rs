@@ -1,9 +1,10 @@
-//! The directory service's client: `service:[NODEKEY@]HOST:PORT[,…]`.
+//! The client for a directory service, which is selected by the URI `service:[NODEKEY@]HOST:PORT[,…]`.
 //!
 //! One task owns the connection and sends requests sequentially, so that dropping a call never leaves half a
-//! request on the wire. The connection stays open while in use. A directory that is down, slow or restarted
-//! only fails the calls made meanwhile (in the original Peer Channel, one timeout disabled the resolver
-//! permanently).
+//! request on the wire. The connection stays open while in use.
+//!
+//! If the directory is down, slow or restarting, only the calls made during that time fail. In the original
+//! Peer Channel, one timeout disabled the resolver permanently.
 
 mod client;
 mod connect;

@@ -1,5 +1,5 @@
-//! The accept task. It runs a bounded number of concurrent handshakes, requires address validation under
-//! load, and limits each network's share of handshake slots and CPU time.
+//! The task that accepts incoming QUIC connections. It runs a bounded number of concurrent handshakes,
+//! requires address validation under load, and limits each subnet's share of handshake slots and CPU time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! An application byte stream, carried by a control stream that is not used as a link.
+//! A byte stream for applications. It runs on a QUIC stream that was opened as a control stream, and was then
+//! converted to a byte stream instead of a link.
 
 use std::io;
 use std::pin::Pin;

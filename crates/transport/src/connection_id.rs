@@ -1,7 +1,7 @@
-//! Five-byte QUIC connection ids, which begin every incoming packet.
+//! Generation and validation of the five-byte QUIC connection ids that incoming packets carry.
 //!
-//! An idle mesh sends mostly minimal packets, about four per second and node, so the id length matters.
-//! quinn's own hashed ids have eight bytes.
+//! An idle mesh sends mostly minimal packets, about four per second per node. The id is a noticeable part of
+//! such a packet, so these ids are shorter than quinn's own hashed ids, which have eight bytes.
 
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid};
 

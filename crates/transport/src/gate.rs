@@ -1,14 +1,14 @@
-//! Prevents spurious idle timeouts after a process resumes, by pausing connections until the socket is
-//! drained.
+//! A gate that prevents spurious idle timeouts after a suspended process resumes. The gate pauses connection
+//! tasks until the UDP socket has been drained.
 //!
 //! A resumed process has expired timers and unread datagrams, and may handle either first. QUIC only checks
 //! the clock, so an idle timer could close a connection whose peer's packets are in the socket buffer. A
 //! connection's task therefore runs only if the socket was polled recently. The task that reads the socket is
 //! never blocked, and the clock is not altered.
 //!
-//! Normally the gate is open: datagrams arrive constantly, and after a silence one system call shows that
-//! none is pending. It closes only if one is. There is no timer: it reopens when the socket is drained, or
-//! after [`CLOSED_MAX`] of continuous traffic.
+//! Normally the gate is open, because datagrams arrive constantly. After a period without reads, one system
+//! call checks whether a datagram is pending, and the gate closes only in that case. The gate needs no timer.
+//! It reopens when the socket is drained, or after [`CLOSED_MAX`] of continuous traffic.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,8 +1,9 @@
 //! The outgoing queue of one lane: byte-bounded and non-blocking, with high and low watermarks.
 //!
-//! The driver pushes and one writer task pops. A push that finds the queue above half or full arms a drain
-//! notification. It fires exactly once, when the queue falls below a quarter, so that a blocked driver knows
-//! when to resume and is not woken earlier.
+//! The node's driver pushes frames, and one writer task pops them. A push arms a drain notification if the
+//! queue is more than half full or has no capacity for the frame. The notification fires exactly once, when
+//! the queue falls below a quarter of its capacity. A blocked driver therefore knows when to resume, and is
+//! not woken earlier.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,5 @@
-//! quinn configuration: overrides of its defaults, and the keys that persist across restarts.
+//! The configuration of quinn, including overrides of its defaults and endpoint keys that stay the same
+//! across restarts.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

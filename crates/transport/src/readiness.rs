@@ -1,8 +1,8 @@
-//! Tracks whether a poll source has woken its task. A task with many sources can then poll only those that
-//! may be ready.
+//! Readiness tracking for a task that polls several sources. The task records which sources have woken it,
+//! and polls only those.
 //!
-//! A link's reader needs this because it waits for three QUIC streams, and each poll of a stream takes the
-//! connection's lock.
+//! A link's reader needs this tracking because it waits for three QUIC streams, and each poll of a stream
+//! takes the connection's lock.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};

@@ -1,4 +1,4 @@
-//! Close reasons of connections and links, and their wire codes.
+//! The reasons for closing a connection or a link, and their wire codes.
 
 use std::fmt;
 

@@ -1,9 +1,9 @@
-//! Routes a connection's incoming data lanes and datagrams to their links.
+//! Routing of a connection's incoming data lanes and datagrams to their links.
 //!
-//! A lane may arrive before this side knows its link, because the peer's Welcome and its first lane travel on
-//! different streams. A few such lanes are parked for a limited time, and only while one of the connection's
-//! control streams may still become a link. All others are refused (docs/protocol.md section 1: unknown
-//! numbers are reset).
+//! A data lane may arrive before this side knows the lane's link, because the peer's `Welcome` frame and its
+//! first data lane travel on different streams. A few such lanes may wait (are *parked*) for a limited time.
+//! They wait only while one of the connection's control streams may still become a link. All other lanes of
+//! unknown links are refused (docs/protocol.md section 1: unknown numbers are reset).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

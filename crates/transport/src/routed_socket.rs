@@ -1,7 +1,8 @@
-//! The socket that applies the routing table to what QUIC sends and receives.
+//! A socket wrapper that applies the endpoint's tunnel routing table to the datagrams that QUIC sends and
+//! receives.
 //!
-//! Transmits to real addresses pass unchanged, and a tunnel's direct path only replaces the destination.
-//! Both therefore keep segmentation offload.
+//! A transmit to a real address passes unchanged. A transmit over a tunnel's direct path only has its
+//! destination replaced. Both kinds can therefore still use segmentation offload.
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};

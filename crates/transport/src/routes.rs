@@ -1,10 +1,12 @@
-//! The routing table of an endpoint's socket: tunnels, and datagrams that are not QUIC.
+//! The routing table of an endpoint's socket. It routes the datagrams of tunnels, and diverts datagrams that
+//! are not QUIC.
 //!
 //! # Invariants
-//! * A real address is an alias of at most one tunnel.
-//! * A pinned address never becomes an alias. QUIC clients drop packets that come from another address
-//!   than the one they dialed.
-//! * The table holds no socket, so connections that keep it do not keep the port.
+//! * A real address maps to (is an *alias* of) at most one tunnel.
+//! * An address that a direct connection or dial uses is *pinned*, and never becomes an alias. The reason is
+//!   that a QUIC client drops packets that do not come from the address that it dialed.
+//! * The table holds no socket. A connection that references the table therefore does not keep the UDP port
+//!   bound.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -1,4 +1,4 @@
-//! The UDP socket: one port for everything, IPv4 and IPv6.
+//! Binding of an endpoint's UDP socket, which carries all IPv4 and IPv6 traffic on one port.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

@@ -1,9 +1,9 @@
-//! Chooses the flow control windows of each connection.
+//! Selection of the flow control window sizes for each connection.
 //!
 //! A stream carries at most one window of data per round trip, so a long RTT needs a large window. However,
-//! QUIC fixes the window in the handshake, before the RTT is known. This module therefore estimates the
-//! distance from the peer's address. Connections to public addresses get the larger WAN window, as long as
-//! the endpoint's memory budget allows.
+//! QUIC fixes the window in the handshake, before the RTT is known. This module therefore uses the peer's
+//! address to estimate how distant the peer is. Connections to public addresses get the larger WAN window, as
+//! long as the endpoint's memory budget allows.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! The tasks that write a link's lanes to QUIC: one per lane, no timers.
+//! The writer tasks of a link, each of which writes one lane's queued frames to QUIC.
 //!
-//! An idle lane is written at once. While a write waits for flow control, frames gather in the
-//! queue and go out together: batching without delay (docs/protocol.md section 1).
+//! A frame on an idle lane is written immediately. While a write waits for flow control, further frames
+//! accumulate in the queue, and the next write sends them together. Frames are thus batched without timers or
+//! added delay (docs/protocol.md section 1).
 
 use std::future::pending;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Task ids, and a task as a worker receives it.
+//! The `Task` that is passed to a worker, and its `TaskId`.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Work queues on complete nodes, over a simulated network in virtual time.
+//! Integration tests of work queues. They run complete nodes on a simulated network in virtual time.
 #![allow(clippy::unwrap_used, clippy::panic)] // Test helpers may panic.
 
 use std::collections::BTreeMap;

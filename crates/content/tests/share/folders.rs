@@ -1,4 +1,4 @@
-//! Folder transfers, and offers from a mock sender that does not sanitize names.
+//! Tests of folder transfers, and of offers from a mock sender that does not sanitize file names.
 
 use std::collections::BTreeSet;
 use std::fs;

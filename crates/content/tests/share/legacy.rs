@@ -1,4 +1,4 @@
-//! Receipts from a mock receiver that lists no offer ids, like version 0.1.0.
+//! Tests of compatibility with version 0.1.0. They use a mock receiver whose receipts list no offer ids.
 
 use peerchannel::Mesh;
 use peerchannel_content::{ContentEvent, ContentOptions};

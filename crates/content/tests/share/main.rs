@@ -1,4 +1,4 @@
-//! File sharing between members over loopback.
+//! Integration tests of file sharing between members on the loopback interface.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod folders;
@@ -14,8 +14,8 @@ use peerchannel_content::{ContentEvent, ContentOptions, Contents};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// Timeout after which a test counts as hung. It is five times as long as the slowest step takes on a busy
-/// machine.
+/// Timeout after which a test counts as hung. It is five times the duration of the slowest test step on a
+/// busy machine.
 const HANG: Duration = Duration::from_secs(100);
 
 struct Member {

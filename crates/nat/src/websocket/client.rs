@@ -32,7 +32,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// A WebSocket to a directory service, as a tunnel of a local endpoint. Dropping it closes the socket.
+/// A WebSocket connection to a directory service, which a local endpoint uses as a tunnel for QUIC packets.
+/// Dropping the value closes the socket.
 #[derive(Debug)]
 pub struct WebSocketLink {
     tunnel: Arc<Tunnel>,

@@ -22,7 +22,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of an upgrade request in bytes, as in common web servers.
 const REQUEST_BYTES_MAX: u64 = 16 * 1024;
 
-/// Per-subnet rate limit for handshakes: burst size and refill window. Matches the limit for QUIC.
+/// Rate limit for the WebSocket handshakes of one subnet: `HANDSHAKES_MAX` is the burst size, and
+/// `HANDSHAKES_WINDOW` is the time to refill it. QUIC handshakes have the same limit.
 const HANDSHAKES_MAX: u32 = 512;
 const HANDSHAKES_WINDOW: Duration = Duration::from_secs(2);
 
@@ -37,10 +38,10 @@ pub struct WebSocketListener {
 }
 
 impl WebSocketListener {
-    /// Listens on a TCP address for at most `clients_max` concurrent sockets. Cancel safe.
+    /// Listens on a TCP address, and allows at most `clients_max` concurrent WebSockets. Cancel safe.
     ///
-    /// The clients of one subnet may use at most half of the sockets that remain after subtracting those of
-    /// all other subnets.
+    /// No subnet can take all sockets. A subnet's clients may use at most half of the capacity that other
+    /// subnets are not using.
     ///
     /// # Errors
     /// Fails if the address cannot be bound.

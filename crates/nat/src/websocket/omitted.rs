@@ -1,4 +1,5 @@
-//! WebSockets in a build with `--cfg peerchannel_omit="websocket"`: they have the same API, and never open.
+//! Stand-ins for the WebSocket types in a build with `--cfg peerchannel_omit="websocket"`. They have the same
+//! API as the real types, but connecting and listening always fail.
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "documented in the complete build")]
 #![allow(clippy::unused_async, reason = "the signatures are those of the complete build")]
 

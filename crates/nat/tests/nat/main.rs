@@ -1,4 +1,5 @@
-//! Relays and hole punching over a simulated network in virtual time, and WebSockets on loopback.
+//! Integration tests of NAT traversal. Relays and hole punching are tested on a simulated network in virtual
+//! time, and WebSockets on the loopback interface.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 

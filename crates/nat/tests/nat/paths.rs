@@ -1,4 +1,4 @@
-//! A connection moves between the relay and a direct path.
+//! Tests of connections that switch between a relayed path and a direct path.
 
 use std::time::Duration;
 

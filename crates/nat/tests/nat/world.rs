@@ -1,4 +1,4 @@
-//! A relay and clients behind NATs.
+//! The test fixture: a simulated network with one relay, and with clients behind NATs.
 
 use std::io;
 use std::net::SocketAddr;
@@ -61,7 +61,7 @@ impl World {
         client
     }
 
-    /// Creates a client that accepts no offers.
+    /// Creates a relay client that does not accept path offers, so other clients cannot reach it.
     pub(crate) async fn guest(&self, host: u8, mesh: MeshKey) -> Result<Client, SessionError> {
         let (inside, identity) = (SocketAddr::from(([10, 0, host, 2], 4000)), Identity::generate());
         self.network.put_behind_router(inside, ([198, 51, host, 1], 4000).into());
@@ -120,7 +120,7 @@ pub(crate) async fn transfer([from, to]: &[Connection; 2], chunks: u32, pause: D
     tokio::join!(send, receive);
 }
 
-/// Waits until both ends use this path.
+/// Waits until both ends of a connection report `path`. Panics if that takes longer than `within`.
 pub(crate) async fn until_path(connections: &[Connection; 2], path: Path, within: Duration) {
     let changed = async {
         while connections.iter().any(|connection| connection.path() != path) {

@@ -1,8 +1,8 @@
-//! Finds a server among the hosts of a connection string.
+//! Connection setup for PostgreSQL, which selects a server among the hosts of a connection string.
 //!
-//! Hosts, and the addresses of each, are tried in order. One that hangs at any stage, from the name
-//! lookup to the first query, only delays the next: attempts overlap as in RFC 8305, so a slow
-//! server is still reached if no other answers.
+//! The hosts, and the addresses of each host, are tried in order. An attempt may hang at any stage, from the
+//! name lookup to the first query. The next attempt then starts after a delay, while the earlier one keeps
+//! running, as in RFC 8305. A slow server is therefore still reached if no other server answers.
 
 use std::net::IpAddr;
 use std::pin::Pin;

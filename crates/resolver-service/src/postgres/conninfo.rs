@@ -1,7 +1,8 @@
-//! The syntax of libpq's connection strings: URLs and `key=value` lists.
+//! A parser for libpq connection strings, in both URL and `key=value` form.
 //!
-//! The parser of `tokio-postgres` rejects the parameters that it does not implement itself, and its
-//! errors can quote a password. Errors here never contain a value.
+//! The parser of `tokio-postgres` is not used, because it rejects parameters that its crate does not
+//! implement, and because its errors can quote a password. The errors of this parser never contain a
+//! parameter's value.
 
 use percent_encoding::percent_decode_str;
 

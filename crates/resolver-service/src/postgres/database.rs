@@ -1,8 +1,8 @@
-//! An instance's client for the shared store: request queues, batching and reconnection.
+//! The database client of one directory server, with request queues, batching and reconnection to PostgreSQL.
 //!
-//! Each connection has two tasks. The supervisor reconnects with exponential backoff. The worker executes the
-//! queued requests as one batch. While disconnected it refuses them immediately, so that clients try another
-//! instance instead of waiting.
+//! Each database connection has two tasks. The supervisor task reconnects with exponential backoff. The
+//! worker task executes the queued requests as one batch. While the connection is down, the worker refuses
+//! requests immediately, so that the directory's clients try another server instead of waiting.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -23,22 +23,26 @@ use crate::metrics::Counters;
 use crate::registry::RegistryConfig;
 use crate::store::StoreError;
 
-/// Number of database connections for lookups. One more connection carries the changes. The number limits how
-/// many database cores one instance can use. By default, PostgreSQL allows 100 connections in total.
+/// Number of database connections that one server uses for lookups. Changes to registrations use one
+/// additional connection.
+///
+/// The number limits how many of the database's CPU cores one server can occupy. For comparison, PostgreSQL
+/// allows 100 connections in total by default.
 const LOOK_UP_CONNECTIONS: usize = 2;
 
 /// Capacity of each connection's request queue; further clients wait for a slot.
 const WAITING_MAX: usize = 4096;
 
-/// Maximum number of changes per batch. A batch holds the database lock for tens of milliseconds, during
-/// which other instances wait.
+/// Maximum number of registration changes in one database transaction. A batch holds a database lock for tens
+/// of milliseconds, and other directory servers wait for that lock.
 const CHANGES_MAX: usize = 1024;
 
-/// Maximum lookups per batch. At 32 nodes each, the result is a few hundred kilobytes.
+/// Maximum number of lookups in one database query. If each lookup returns 32 nodes, the query's result is a
+/// few hundred kilobytes.
 const LOOK_UPS_MAX: usize = 128;
 
-/// Initial and maximum reconnect backoff. Jitter subtracts up to half, so that instances do not reconnect
-/// simultaneously.
+/// Bounds of the backoff before reconnecting to the database, as `(initial, maximum)`. Each delay is randomly
+/// shortened by up to half, so that several servers do not reconnect simultaneously.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 /// Time for which a database connection must stay up before the reconnect backoff is reset to its initial

@@ -1,4 +1,5 @@
-//! `rustls` behind the TLS traits of `tokio-postgres`, with channel binding (RFC 5929 §4).
+//! An implementation of the TLS traits of `tokio-postgres` on top of `rustls`, with channel binding (RFC 5929
+//! §4).
 
 use std::convert::Infallible;
 use std::io;
@@ -78,8 +79,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
     }
 }
 
-/// Computes the channel binding value: the certificate's hash under the hash function of its signature
-/// algorithm. Returns `None` for Ed25519, which has no such function.
+/// Computes the `tls-server-end-point` channel binding value for the server certificate `der`. The value is a
+/// hash of the certificate, made with the hash function of the certificate's signature algorithm. Returns
+/// `None` for Ed25519, which has no such function.
 fn end_point(der: &[u8]) -> Option<Vec<u8>> {
     let signature = verifier::parse(der).ok()?.signature_algorithm;
     let oid = match SignatureAlgorithm::try_from(&signature) {

@@ -1,6 +1,7 @@
-//! The meaning of libpq's connection parameters.
+//! Interpretation of libpq connection parameters as typed options.
 //!
-//! Each parameter takes effect or is rejected by name. `PG*` variables and `~/.pgpass` are not read.
+//! A parameter either takes effect or causes an error that names it. The `PG*` environment variables and
+//! `~/.pgpass` are not read.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,9 +17,11 @@ use super::query::STATEMENT_TIMEOUT;
 
 const PORT: u16 = 5432;
 
-/// Default TCP keepalive settings: the first probe follows 5 s of idle time, and the connection is dropped
-/// after three unanswered probes a second apart. The server thus detects a dead database before a client's
-/// request runs into it.
+/// Default TCP keepalive settings for database connections, as `(idle time, probe interval, probe count)`.
+///
+/// The first probe is sent after 5 s of idle time. The connection is dropped after three unanswered probes a
+/// second apart. The directory server can thus detect a dead database before a client's request needs the
+/// connection.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(5), Duration::from_secs(1), 3);
 
 /// The libpq keywords that this crate does not implement. A connection string that uses one is rejected.
@@ -44,7 +47,8 @@ pub(super) struct Options {
 #[derive(Debug, Clone)]
 pub(super) struct Target {
     pub(super) host: Host,
-    /// `hostaddr`: dialed instead of the host's addresses.
+    /// The IP address from the `hostaddr` parameter. If set, it is dialed instead of the addresses that the
+    /// host name resolves to.
     pub(super) address: Option<IpAddr>,
     pub(super) port: u16,
 }
@@ -85,7 +89,7 @@ pub(super) enum Mode {
     VerifyFull,
 }
 
-/// `sslrootcert`.
+/// The source of the trusted CA certificates, as set by the `sslrootcert` parameter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RootSource {
     System,

@@ -1,9 +1,11 @@
-//! Statements that leave no state in their connection.
+//! Execution of SQL statements without leaving any session state on the database connection.
 //!
-//! A pooler such as PgBouncer gives each transaction to any server connection, which other clients
-//! use next. So there are no prepared statements or session settings: a statement, its arguments and
-//! its settings are one message of the simple query protocol, which the server runs as one implicit
-//! transaction. It therefore never holds a lock while it waits for the next message.
+//! A connection pooler such as PgBouncer may run each transaction on a different server connection, which
+//! other clients use afterwards. This module therefore uses no prepared statements or session settings.
+//!
+//! It sends a statement with its arguments and settings as one message of the simple query protocol. The
+//! server runs that message as one implicit transaction, and so never holds a lock while it waits for the
+//! next message.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -11,8 +13,9 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
-/// Timeout for one statement, including lock waits. It is shorter than a client's total timeout of 5 s. The
-/// database enforces it too, so that statements do not pile up there.
+/// Timeout for one SQL statement, including lock waits. It is shorter than the 5 s timeout of a directory
+/// client's call. The database also enforces this timeout, so that abandoned statements do not accumulate in
+/// the database.
 pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The settings that start every transaction. `schema.sql` needs the `READ COMMITTED` isolation level.
@@ -65,7 +68,8 @@ impl Row {
     }
 }
 
-/// Formats an array literal, with NULL for `None`. `E'…'` is independent of `standard_conforming_strings`.
+/// Formats a PostgreSQL array literal, with NULL for `None`. The literal uses the escape string syntax
+/// `E'…'`, so its meaning does not depend on the server's `standard_conforming_strings` setting.
 pub(super) fn array<T: AsRef<str>>(elements: impl Iterator<Item = Option<T>>) -> String {
     let quoted = |text: T| format!("\"{}\"", text.as_ref().replace('\\', r"\\").replace('"', "\\\""));
     let elements: Vec<String> = elements.map(|text| text.map_or_else(|| "NULL".to_owned(), quoted)).collect();

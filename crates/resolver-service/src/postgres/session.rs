@@ -27,8 +27,8 @@ const ABOUT: &str = "SELECT format, registrations, meshes, current_setting('sync
 
 const LOOK_UP: &str = include_str!("look_up.sql");
 
-/// A queued client request and its reply channel. If the client has dropped the reply receiver, a requested
-/// change is not applied.
+/// A queued request from a directory client, with the channel for its reply. If the client drops the reply
+/// receiver while the request is queued, the requested change is not applied.
 #[derive(Debug)]
 pub(super) struct Request<T> {
     pub(super) client: NodeId,
@@ -229,7 +229,8 @@ impl Outcome {
     }
 }
 
-/// Returns the batch index of the request that a row answers. The database counts from one.
+/// Returns the zero-based index, within its batch, of the request that `row` answers. The row itself holds a
+/// one-based index.
 fn place(row: &Row) -> Result<usize, QueryError> {
     row.parsed::<usize>(0)?.checked_sub(1).ok_or(QueryError::Malformed)
 }

@@ -1,4 +1,4 @@
-//! The registrations of one mesh, and a shaper's view of them.
+//! The registrations of one mesh, and the view of them that a `MeshShaper` uses to select peers.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -50,8 +50,9 @@ impl Mesh {
     }
 }
 
-/// Generates a mesh's next registration id. The first half is a counter, so that registration order survives
-/// a restart in any store. The second half is random.
+/// Generates the next registration id for a mesh. The first half of the id is a counter, so the order of
+/// registrations can be recovered from the ids after a restart, with any store. The second half of the id is
+/// random.
 pub(super) fn next_registration(last: Option<&RegistrationId>, rng: &mut impl Rng) -> RegistrationId {
     let last = last.and_then(|last| last.as_bytes().first_chunk::<8>());
     let number = last.map_or(0, |number| u64::from_be_bytes(*number)).saturating_add(1);

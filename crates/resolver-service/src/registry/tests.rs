@@ -1,4 +1,4 @@
-//! The registry under a virtual clock.
+//! Unit tests of the directory's registry, with a virtual clock.
 
 use proptest::prelude::*;
 use rand::SeedableRng as _;

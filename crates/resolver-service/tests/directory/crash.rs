@@ -20,7 +20,7 @@ struct Disk {
     synced: Vec<u8>,
     /// Writes and changes of length since the last sync, in order.
     cached: Vec<Cached>,
-    /// What a reader sees: `synced` with `cached` applied.
+    /// The disk contents that a read returns: the `synced` bytes with the `cached` changes applied.
     seen: Vec<u8>,
     /// Number of operations that remain until the simulated power loss.
     fuse: Option<u32>,

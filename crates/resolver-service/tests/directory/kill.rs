@@ -1,5 +1,5 @@
-//! A directory in a process of its own, killed at random moments under registration load:
-//! every acknowledged registration is in the store afterwards.
+//! Crash tests that run a directory in a child process and kill it at random moments while clients register.
+//! Every acknowledged registration must be in the store afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 /// Environment variable that passes the store's path to the child.
 const STORE: &str = "PEERCHANNEL_KILL_TEST_STORE";
 
-/// Test timeout: five times the call timeout.
+/// Timeout after which the test counts as hung. It is five times the timeout of a directory client's call.
 const HANG: Duration = Duration::from_secs(25);
 
 /// Default number of kills, which takes a few seconds. `PEERCHANNEL_KILLS` overrides it.
@@ -65,7 +65,8 @@ fn client(seed: u8, uri: &str) -> (ServiceResolver, NodeId) {
     (ServiceResolver::new(identity, addresses), node)
 }
 
-/// Encodes a number as an address.
+/// Returns a socket address that encodes `number`, so that a test can tell registrations apart by their
+/// address.
 fn numbered(number: u32) -> SocketAddr {
     (Ipv6Addr::from_bits(0x2001_0db8 << 96 | u128::from(number)), 4000).into()
 }
@@ -93,8 +94,8 @@ async fn load(
     }
 }
 
-/// For a longer run, which takes minutes, use
-/// `PEERCHANNEL_KILLS=200 cargo test --workspace --test directory kill::`.
+/// Checks that killing the directory process loses no acknowledged registration. For a longer run, which
+/// takes minutes, use `PEERCHANNEL_KILLS=200 cargo test --workspace --test directory kill::`.
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_registrations_survive_sigkill() {
     let kills = std::env::var("PEERCHANNEL_KILLS").map_or(KILLS, |text| text.parse().unwrap());

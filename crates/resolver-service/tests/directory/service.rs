@@ -1,4 +1,4 @@
-//! A real directory and real clients over QUIC on loopback.
+//! End-to-end tests of a directory server and its clients, over QUIC on the loopback interface.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

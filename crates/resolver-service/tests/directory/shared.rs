@@ -1,4 +1,5 @@
-//! Several servers with one PostgreSQL database, which the tests start and stop themselves.
+//! Tests of several directory servers that share one PostgreSQL database. The tests start and stop the
+//! database themselves.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,7 +1,8 @@
-//! Results that arrive after a composite resolve call has returned.
+//! A cache for results that arrive after the composite resolver's `resolve` call has returned.
 //!
-//! A fast resolver may return stale results, such as a static address whose node is gone. It must not hide
-//! the results of a slower resolver, so those are cached for the next call.
+//! A fast inner resolver may return stale results, such as a static address whose node is gone. These must
+//! not permanently hide the results of a slower resolver. The slower resolver's results are therefore cached
+//! for the next call.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Learns the public address of a mesh's own socket from nodes of the DHT (BEP 42).
+//! Discovery of the public address of a mesh's socket, by asking DHT nodes (BEP 42).
 //!
 //! The DHT client uses a separate socket, which has a different NAT mapping than the mesh's socket. This
 //! module therefore sends a DHT ping from the mesh's endpoint, and reads the `ip` field of the response that

@@ -1,9 +1,11 @@
-//! A mesh's slots in the DHT: their keys, encryption and contents.
+//! The keys, encryption and contents of slots, which are the DHT items that list a mesh's nodes.
 //!
-//! A slot is a mutable item (BEP 44), addressed by a public key and written with the private key. The key
-//! pair and the encryption key are derived from the mesh key and its password, if any. Outsiders see only a
-//! key and 992 random bytes. All keys rotate daily (UTC), which limits how long an attacker can track a mesh,
-//! or block its slots with a maximal sequence number.
+//! A slot is a mutable item (BEP 44), addressed by a public key and written with the matching private key.
+//! This key pair and the encryption key are derived from the mesh key and the mesh's password, if any.
+//! Outsiders see only a public key and 992 random-looking bytes.
+//!
+//! All keys rotate daily (UTC). Rotation limits how long an attacker can track a mesh, or can block the
+//! mesh's slots by writing the highest sequence number.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,4 +1,5 @@
-//! One query for the nodes under a name: its SRV and TXT records, and the addresses of its hosts.
+//! A DNS query for the nodes listed under one name. It reads the name's SRV and TXT records, and resolves the
+//! hosts in the SRV records.
 //!
 //! Nodes are reported as they become known, so a caller need not wait for the slowest record.
 

@@ -1,7 +1,8 @@
-//! Name server selection and failover.
+//! Selection of DNS name servers, and failover between them.
 //!
-//! With split DNS only one of the system's servers knows a private name. hickory's pool races its servers and
-//! accepts the first NXDOMAIN, so each server gets its own resolver here.
+//! With split DNS, only one of the system's name servers knows a private name. The server pool of
+//! `hickory-resolver` races its servers and accepts the first NXDOMAIN, so it could miss such a name. This
+//! module therefore creates a separate resolver for each server.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,8 +1,8 @@
-//! Host name lookups by the operating system, with a cache for answers that arrive late.
+//! Lookup of host names through the system resolver, with a cache for answers that arrive late.
 //!
-//! glibc waits 5 s for a silent name server before it asks the next, and a caller also times out after 5 s.
-//! Every lookup would then fail just before its answer arrives, so late answers are cached for the next
-//! callers.
+//! glibc waits 5 s for a silent name server before it asks the next server. Callers of this module also time
+//! out after 5 s. If the first name server is silent, every lookup would therefore fail just before its
+//! answer arrives. To avoid that, a late answer is cached for subsequent callers.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Chooses the addresses that a registration announces on the local network.
+//! Selection of the addresses that a node announces by mDNS on the local network.
 
 use std::net::{IpAddr, SocketAddr};
 

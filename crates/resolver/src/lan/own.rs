@@ -1,5 +1,5 @@
-//! Distinguishes this process's announcements from those of another process with the same node identity. Both
-//! use the same mDNS instance name.
+//! Detection of mDNS announcements from another process that has the same node identity as this one. Both
+//! processes use the same mDNS instance name, so their announcements are distinguished by address.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};

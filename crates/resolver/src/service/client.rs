@@ -1,5 +1,5 @@
-//! The directory client task. Sends requests sequentially on a connection that is opened on demand and closed
-//! when idle.
+//! The background task of the directory client. The task sends requests sequentially, on a connection that it
+//! opens on demand and closes when idle.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

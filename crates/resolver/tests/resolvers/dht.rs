@@ -1,4 +1,4 @@
-//! The DHT resolver on a DHT of twenty nodes, all on loopback.
+//! Tests of the DHT resolver against a private DHT of twenty nodes on the loopback interface.
 
 #[cfg(target_os = "linux")]
 mod libtorrent;

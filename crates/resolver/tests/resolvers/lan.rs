@@ -1,4 +1,4 @@
-//! Nodes find each other by mDNS, on loopback and across two network namespaces.
+//! Tests of node discovery by mDNS, on the loopback interface and across two network namespaces.
 #![cfg(target_os = "linux")]
 
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! What an idle connection costs and how soon a dead peer is noticed, on a simulated network.
+//! Tests of how much traffic an idle connection causes, and of how soon a dead peer is detected. They run on
+//! a simulated network.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

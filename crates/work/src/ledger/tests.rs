@@ -1,4 +1,4 @@
-//! Tests of one member's task assignment.
+//! Unit tests of the `Ledger`, which decides the tasks that one member claims and runs.
 
 use super::*;
 use crate::frames::RestFrame;

@@ -1,4 +1,5 @@
-//! The DHT resolver against 16 private libtorrent nodes on loopback.
+//! Interoperability tests of the DHT resolver against a private DHT of 16 libtorrent nodes on the loopback
+//! interface.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::Ipv4Addr;

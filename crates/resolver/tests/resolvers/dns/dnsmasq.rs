@@ -1,7 +1,7 @@
-//! Name lookups against dnsmasq, with slow, silent and disagreeing servers.
+//! Tests of DNS lookups against dnsmasq, with name servers that are slow, silent or disagree with each other.
 //!
-//! Each test runs again in its own network and mount namespaces, where the system's name servers
-//! are 127.0.0.2 and 127.0.0.3.
+//! Each test re-executes itself in new network and mount namespaces, where the system's name servers are
+//! 127.0.0.2 and 127.0.0.3.
 
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::{Child, Command};
