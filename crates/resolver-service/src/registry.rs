@@ -41,7 +41,7 @@ pub struct RegistryConfig {
     pub client_registrations_max: usize,
     /// Maximum number of registrations per mesh. Default: 100 000.
     ///
-    /// The default is ten times the capacity of a node's member table. It does not limit the size of a mesh,
+    /// The default is ten times the capacity of a node's member table. It is enough for a mesh of any size,
     /// because a joining node needs to find only some of the members.
     pub mesh_registrations_max: usize,
     /// Maximum total registrations. Default: 1 000 000, about 500 MB.

@@ -13,12 +13,13 @@ use crate::composite::late::Late;
 use crate::ended::without_result;
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
 
-/// Timeout for a call to one inner resolver. It exceeds the directory client's 5 s timeout, so the client can
-/// still report its own error. It is also short enough for an interactive join.
+/// Timeout for a call to one of the composite resolver's inner resolvers. It exceeds the directory client's 5
+/// s timeout, so that the directory client can still report its own error. It is also short enough for a user
+/// who is waiting to join a mesh.
 const PART_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// How long to wait for the remaining resolvers after one has found a node. This is enough for an answer from
-/// the LAN or from a directory on another continent.
+/// How long a resolve call waits for the remaining inner resolvers after one of them has found a node. This
+/// time is enough for an answer from the LAN or from a directory on another continent.
 const LINGER: Duration = Duration::from_millis(300);
 
 /// Initial delay before querying a resolver again after it found no nodes. The delay doubles with each retry.
@@ -29,8 +30,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The lease that the composite resolver returns if registration failed with some of its inner resolvers.
 ///
-/// The caller refreshes after half of the lease, so the failed resolvers are retried after 30 s. A node
-/// without neighbors retries at the same interval.
+/// The caller refreshes a registration after half of its lease, so the failed resolvers are retried after 30
+/// s. That matches the interval at which a node without neighbors retries discovery.
 const RETRY_LEASE: Duration = Duration::from_secs(60);
 
 /// Queries several resolvers concurrently and merges their results.
@@ -198,7 +199,8 @@ impl Resolver for CompositeResolver {
         }))
     }
 
-    /// Refreshes with every resolver, and registers again with those that have lost the registration.
+    /// Refreshes the registration with every inner resolver. If a resolver has lost the registration,
+    /// registers with that resolver again.
     fn refresh<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
         let registration = Arc::new(registration.clone());
         Box::pin(self.announce(move |part| {
@@ -235,14 +237,14 @@ impl Resolver for CompositeResolver {
         self.parts.iter().all(|part| part.can_share_referrals())
     }
 
-    /// Returns `true` if any inner resolver gives partial answers.
+    /// Returns `true` if the first answer of any inner resolver is often incomplete.
     fn answers_in_parts(&self) -> bool {
         self.parts.iter().any(|part| part.answers_in_parts())
     }
 }
 
-/// Collects the errors of inner resolvers and logs each one. Retains only one error: that of the failed
-/// resolver that comes first in the list.
+/// A collector for the errors of the inner resolvers during one call. It logs every error, but retains only
+/// one for the caller. The retained error is that of the failed resolver that was configured first.
 #[derive(Default)]
 struct Failures {
     first: Option<(usize, ResolverError)>,
@@ -257,8 +259,8 @@ impl Failures {
         }
     }
 
-    /// Records that a resolver's task panicked or was cancelled. That says more about this process than about
-    /// the resolver, so it is reported only if there is no other error.
+    /// Records that an inner resolver's task panicked or was cancelled. Such an error describes this process
+    /// rather than the resolver, so the caller gets it only if no resolver returned an error of its own.
     fn add_last(&mut self, error: ResolverError) {
         self.first.get_or_insert((usize::MAX, error));
     }

@@ -31,7 +31,8 @@ use crate::host::HostPort;
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
 use crate::service::routable_addresses;
 
-/// Timeout for a search. The lookup continues in the background and speeds up the next search.
+/// Timeout for a search for a mesh's nodes in the DHT. After the timeout, the underlying DHT lookup continues
+/// in the background, which speeds up the next search.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
 
 /// How long a search waits for more results after it has found the first node. The answers arrive at
@@ -45,22 +46,25 @@ const READ_TIME: Duration = Duration::from_secs(4);
 /// returns one version.
 const VERSIONS_MAX: usize = 32;
 
-/// Maximum write attempts per call when other nodes write the same slot concurrently.
+/// Maximum number of attempts to write a slot (a mutable DHT item) in one resolver call. An attempt fails if
+/// another node writes the same slot concurrently.
 const ATTEMPTS_MAX: u8 = 4;
 
-/// Range of the random delay between attempts, in ms, so that conflicting writers do not collide again.
+/// Range of the random delay, in ms, before retrying a DHT write that conflicted with another node's write.
+/// The randomness keeps the two writers from colliding again.
 const RETRY_DELAY_MS: std::ops::Range<u64> = 50..500;
 
 /// Maximum number of addresses in a node's DHT entry. With more, fewer nodes would fit into one DHT item.
 const ADDRESSES_MAX: usize = 4;
 
-/// Number of DHT nodes asked for the public address: enough to detect one wrong answer.
+/// Number of DHT nodes that are asked for this node's public address. Three answers are enough to detect a
+/// single wrong one.
 const OBSERVERS_MAX: usize = 3;
 
-/// The lease that the resolver returns after writing this node's DHT entry.
+/// The lease that the resolver returns after it has just written this node's entry to the DHT.
 ///
-/// A concurrent write by another node may drop the entry. The lease is short so that the next refresh detects
-/// this after half a minute.
+/// A concurrent write by another node may remove the new entry. The lease is short, so that the next refresh
+/// follows after half a minute and detects a missing entry.
 const YOUNG_LEASE: Duration = Duration::from_secs(60);
 
 /// The lease that the resolver returns after it has found this node's entry intact in the DHT.
@@ -435,11 +439,12 @@ impl Registered {
         self.placements.truncate(PLACEMENTS_MAX);
     }
 
-    /// Returns the lease to give the caller, depending on whether the node's DHT entry was current, outdated
-    /// or missing.
+    /// Returns the lease for a register or refresh call, depending on whether the call found this node's DHT
+    /// entry current, outdated or missing.
     ///
-    /// The lease doubles each time that the entry is missing again. In a large mesh, the entries do not all
-    /// fit into the DHT items and keep displacing each other. Longer leases limit the resulting rewrites.
+    /// The lease doubles with each consecutive call that finds the entry missing, up to `SETTLED_LEASE`. In a
+    /// large mesh, the entries do not all fit into the DHT items and keep displacing each other. Longer
+    /// leases make the nodes rewrite their entries less often.
     fn lease_after(&mut self, presence: Presence) -> Lease {
         let missing = std::mem::take(&mut self.missing);
         Lease::of(match presence {

@@ -23,15 +23,16 @@ use crate::dns_name::DnsName;
 use crate::host::system::LATE_ANSWER_TTL;
 use crate::resolver::{BoxFuture, Found, Resolver, ResolverError};
 
-/// Timeout for a call, equal to that of a host name lookup. The query continues for the next caller.
+/// Timeout for one call of the DNS resolver. It equals the timeout for a host name lookup. After a timeout,
+/// the DNS query continues in the background, so that the next call can use its answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a call waits for more records after it has found the first node. The limit keeps one unanswered
-/// query, for a record type or a host, from delaying the nodes already found.
+/// How long a resolve call waits for more DNS records after it has found the first node. Without this limit,
+/// one unanswered query for a record type or a host would delay returning the nodes that were already found.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Maximum number of queries that keep running after their callers have stopped waiting. A node never has
-/// this many concurrent lookups.
+/// Maximum number of DNS queries that keep running in the background after their callers have stopped
+/// waiting. In practice, a node has fewer concurrent lookups than this limit.
 const DETACHED_MAX: usize = 8;
 
 /// Finds the nodes listed under a DNS name, regardless of the mesh. Announces nothing.

@@ -63,8 +63,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// Shuts down a future's runtime before its tasks have run. Returns the future's output and the errors
-    /// that it logged.
+    /// Runs `future` while the runtime on which it spawns tasks is shut down before those tasks run. Returns
+    /// the future's output and the error messages that were logged.
     pub(crate) fn outlive_the_runtime<T>(future: impl Future<Output = T>) -> (T, Vec<String>) {
         let errors = Errors::default();
         let ended = tracing::subscriber::with_default(errors.clone(), || {

@@ -14,8 +14,9 @@ use thiserror::Error;
 /// Longest host name (RFC 1035 section 2.3.4).
 const HOST_NAME_MAX: usize = 253;
 
-/// Maximum addresses used per host name. Enough for a dual-stack host with a few interfaces, or a small
-/// cluster behind one name; more would be dialed sequentially anyway.
+/// Maximum number of IP addresses used per host name. The limit is enough for a dual-stack host with a few
+/// interfaces, or for a small cluster behind one name. More addresses would be of little use, because they
+/// are dialed sequentially.
 pub(crate) const HOST_ADDRESSES_MAX: usize = 16;
 
 /// Timeout for one host name lookup. It allows for one attempt of the system resolver, which usually takes up

@@ -36,31 +36,35 @@ const SERVICE_TYPE: &str = "_peerchannel._udp.local.";
 /// a second to announce itself (measured over a veth pair: 0.9 s).
 const FIRST_ANSWER: Duration = Duration::from_millis(1500);
 
-/// Time after an mDNS query during which more answers are expected. Once a resolve call has found a node, it
-/// waits only for the rest of this time. The value is twice the random delay of an mDNS response (RFC 6762
-/// section 6).
+/// Period after an mDNS query during which more answers are expected.
+///
+/// A resolve call that has already found a node returns when this period ends. The value is twice the random
+/// delay of an mDNS response (RFC 6762 section 6).
 const MORE_ANSWERS: Duration = Duration::from_millis(250);
 
 /// Timeout for sending the mDNS goodbye, a single packet sent by the daemon's thread.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Maximum number of registrations per resolver: enough for all meshes of a process with a few identities.
-/// Each registration has an mDNS name that the responder must defend on the network.
+/// Maximum number of registrations that one LAN resolver announces. The limit is enough for all meshes of a
+/// process with a few identities. A limit is needed because each registration has an mDNS name that the
+/// responder must defend on the network.
 const REGISTRATIONS_MAX: usize = 256;
 
 /// Options for mDNS discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LanOptions {
-    /// Names of the interfaces to use, such as `eth0`. Empty (the default) means all that
-    /// are up, loopback included, so that processes of one machine without a network find
-    /// each other too. An address is only announced on an interface of its own network.
+    /// Names of the network interfaces to use, such as `eth0`.
+    ///
+    /// The default is an empty list, which selects all interfaces that are up. That includes loopback, so
+    /// processes on one machine find each other even without a network. Each address is announced only on an
+    /// interface that is in the address's network.
     pub interfaces: Vec<String>,
     /// The UDP port. Default: 5353 (RFC 6762), shared with other responders of the machine.
     pub port: u16,
-    /// The address on which registered nodes listen. If set, each interface announces its own IP addresses
-    /// with this port, instead of the registration's addresses. Default: `None`, which announces only the
-    /// registration's addresses.
+    /// The local address on which the registered nodes listen. If it is set, the resolver announces each
+    /// interface's own IP addresses with the port of this address, instead of the addresses in the
+    /// registration. Default: `None`, which announces only the addresses in the registration.
     pub listening: Option<SocketAddr>,
 }
 

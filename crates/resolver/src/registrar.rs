@@ -25,8 +25,8 @@ use crate::resolver::{Lease, Registration, ResolverError};
 /// Initial backoff after a failure. Doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum backoff after failures. It is half of the shortest typical lease (a guess), and long enough not to
-/// overload a recovering directory.
+/// Maximum backoff between retries of a failed resolver call. The value is half of the shortest typical lease
+/// (a guess). It is long enough that retries do not overload a directory that is recovering.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Shortest time between two refreshes, whatever lease a directory grants.
@@ -112,7 +112,8 @@ impl Registrar {
         &self.registration
     }
 
-    /// Whether the resolver has accepted the registration, as far as we know.
+    /// Returns whether the resolver is believed to hold the registration, based on the results of the calls
+    /// so far.
     #[must_use]
     pub const fn is_registered(&self) -> bool {
         self.registered
@@ -219,7 +220,10 @@ impl Registrar {
         self.state = State::Due(step, at);
     }
 
-    /// Returns the retry delay: 1 s, doubled per failure up to 60 s, times a random factor between one half
+    /// Returns the delay before retrying a resolver call that failed with `error`.
+    ///
+    /// The delay starts at 1 s and doubles with each consecutive failure, up to 60 s. It is 60 s at once if
+    /// an early retry would be refused too. The result is then multiplied by a random factor between one half
     /// and one.
     fn pause(&mut self, error: &ResolverError) -> Duration {
         let full = match error {

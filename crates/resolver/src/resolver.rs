@@ -126,11 +126,11 @@ pub trait Resolver: fmt::Debug + Send + Sync + 'static {
         true
     }
 
-    /// Returns whether this resolver's first answer is often incomplete, for example because each node sends
-    /// its own response. Default: `false`.
+    /// Returns whether this resolver's first answer is often incomplete, for example because each discovered
+    /// node sends its own response. Default: `false`.
     ///
-    /// With such a resolver, nodes that join at the same time resolve a second time. Only then do they assume
-    /// that they have found the whole mesh.
+    /// If this method returns `true`, nodes that join at the same time call [`resolve`](Self::resolve) a
+    /// second time before they assume that they have found the whole mesh.
     fn answers_in_parts(&self) -> bool {
         false
     }

@@ -32,15 +32,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Capacity of the task's call queue. Further calls wait for a slot until they time out.
 const WAITING_MAX: usize = 64;
 
-/// Finds and registers nodes through a directory service.
+/// A resolver that finds and registers nodes through a directory service.
 ///
-/// With a [proof](crate::DirectoryProof) the directory is authenticated, and an impostor at its address is
-/// rejected before any request is sent. Without one, any server is trusted and a warning is logged once. With
-/// several addresses, the last working one is tried first and the others follow within fractions of a second.
+/// If a directory's address comes with a [proof](crate::DirectoryProof), the directory is authenticated, and
+/// an impostor at that address is rejected before any request is sent. Without a proof, any server is trusted
+/// and a warning is logged once. If the directory has several addresses, the last working one is tried first,
+/// and the others follow within fractions of a second.
 ///
 /// The node registers under its own identity, so no other node can modify its registration. Addresses that
-/// other hosts cannot use are not registered: link-local ones, and loopback ones unless the directory is on
-/// this machine.
+/// other hosts cannot use are not registered. These are link-local addresses, and also loopback addresses
+/// unless the directory is on this machine.
 ///
 /// Each call takes at most 5 s. Dropping the resolver ends its task and connection.
 #[derive(Debug)]
@@ -55,7 +56,7 @@ pub struct ServiceResolver {
 /// The local state of one of this process's registrations.
 #[derive(Debug, Clone, Copy)]
 enum Known {
-    /// The request was sent but not answered, so the registration id is unknown.
+    /// The register request was sent to the directory but not answered, so the registration id is unknown.
     Asked,
     /// The directory has assigned this registration id.
     Named(RegistrationId),

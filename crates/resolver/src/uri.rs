@@ -16,11 +16,13 @@ const ADDRESSES_MAX: usize = 64;
 const FORMS: &str = "lan | static:HOST:PORT[,HOST:PORT...] | ticket:TICKET | dns:NAME[:PORT][@SERVER] | \
                      dht[:HOST:PORT,...] | service:[NODEKEY@]HOST:PORT[,...] | none";
 
-/// Minimum length of text that can count as a mistyped node key. If text of this length is mostly
-/// hexadecimal, the parser reports an error instead of treating it as a certificate name.
+/// Minimum length at which the text before the `@` of a `service:` URI can count as a mistyped node key. If
+/// text of at least this length is mostly hexadecimal, the parser reports an error instead of treating the
+/// text as a certificate name.
 const KEY_DIGITS_MIN: usize = 32;
 
-/// Maximum non-hex characters in text that still counts as a mistyped node key.
+/// Maximum number of non-hexadecimal characters with which the text before the `@` of a `service:` URI still
+/// counts as a mistyped node key, rather than as a certificate name.
 const NON_HEX_CHARS_MAX: usize = 3;
 
 /// Which resolver to use, as given on a command line or in a configuration file.

@@ -14,9 +14,11 @@ use crate::connection::Connection;
 use crate::endpoint::EndpointShared;
 use crate::quic;
 
-/// Rate limit for incoming handshakes from one subnet: burst size and rate per second. At this rate,
-/// handshakes use about an eighth of a core (measured: 0.4 ms each). The burst size is a guess, meant to let
-/// all machines in a building connect promptly when they start together.
+/// Rate limit for incoming handshakes from one subnet: `BURST` is the burst size, and `PER_SECOND` is the
+/// sustained rate.
+///
+/// At the sustained rate, handshakes use about an eighth of a core (measured: 0.4 ms each). The burst size is
+/// a guess, meant to let all machines in a building connect promptly when they start together.
 const BURST: u32 = 512;
 const PER_SECOND: u32 = 256;
 

@@ -43,11 +43,11 @@ impl ByteStream {
         &self.connection
     }
 
-    /// Closes the write side and waits until the peer has acknowledged all data. Reading continues. Cancel
-    /// safe.
+    /// Closes the write side and waits until the peer has acknowledged all data. The read side stays open.
+    /// Cancel safe.
     ///
     /// # Errors
-    /// As for writing: the peer stopped reading, or the connection has closed.
+    /// Fails if the peer has stopped reading, or if the connection has closed.
     pub async fn finish(&mut self) -> io::Result<()> {
         // An error means that the stream was already finished, so just wait.
         let _ = self.send.finish();

@@ -35,11 +35,13 @@ pub struct EndpointConfig {
     pub keep_alive: Duration,
     /// Time without a response after which a connection is lost. Default 6.3 s (docs/protocol.md section 1).
     ///
-    /// QUIC re-arms this timer when it sends, and sends a keep-alive `keep_alive` after an acknowledgement
-    /// that may itself be delayed by 25 ms. A dead peer is therefore detected within
-    /// `keep_alive + idle_timeout` plus the path delay: 9.5 s in total, for round trips up to 350 ms. A
-    /// process that is suspended for up to 6 s keeps its connections, because on resuming it reads pending
-    /// packets before this timer is checked.
+    /// Detecting a dead peer takes longer than this timeout, because QUIC restarts the idle timer when it
+    /// sends a keep-alive. The keep-alive is sent `keep_alive` after the peer's last acknowledgement, which
+    /// may itself be delayed by 25 ms. A dead peer is therefore detected within `keep_alive + idle_timeout`
+    /// plus the path delay. With the defaults, that is 9.5 s for round trips up to 350 ms.
+    ///
+    /// A process that is suspended for up to 6 s keeps its connections. When it resumes, it reads the pending
+    /// packets before it checks the idle timer.
     pub idle_timeout: Duration,
     /// Timeout for an incoming or outgoing QUIC and TLS handshake. Default 5 s (a guess: three lost packets
     /// on a satellite link).
@@ -50,27 +52,31 @@ pub struct EndpointConfig {
     /// One network (IPv4 /24, IPv6 /48) may use half of the limit. The endpoint requires address validation
     /// (QUIC Retry) when more than half of the limit is in use, or when one network uses more than a quarter.
     pub handshakes_max: usize,
-    /// Receive window of one stream, in bytes. Default 1 MiB: 80 Mbit/s at 100 ms.
+    /// Receive window of one stream, in bytes. Default 1 MiB, which allows 80 Mbit/s at a round-trip time of
+    /// 100 ms.
     pub stream_window: u32,
     /// Receive window of one stream on connections to public addresses, in bytes. It applies only if it is
-    /// larger than `stream_window`. Default 4 MiB: twice the bandwidth-delay product of 160 Mbit/s at 100 ms.
+    /// larger than `stream_window`. Default 4 MiB, which is twice the bandwidth-delay product of a 160 Mbit/s
+    /// path with a 100 ms round trip.
     pub wan_stream_window: u32,
-    /// Budget in bytes for the larger `wan_stream_window` receive windows, across all connections of the
-    /// endpoint.
+    /// Total memory budget in bytes for the large receive windows (`wan_stream_window`) of all connections to
+    /// public addresses.
     ///
-    /// Each connection reserves three such windows from the budget, which is enough for one link. Further
-    /// links and byte streams on that connection add their own windows.
+    /// Each such connection reserves three large windows from the budget, which is enough for one link.
+    /// Further links and byte streams on that connection add their own windows.
     ///
-    /// Once the budget is exhausted, new connections get `stream_window`. Default 256 MiB, which is enough
-    /// for 21 connections. Memory is only used while a reader is behind.
+    /// Once the budget is exhausted, new connections get the smaller `stream_window`. Default 256 MiB, which
+    /// is enough for 21 connections. A window occupies memory only while its reader lags behind the sender.
     pub wan_window_budget: usize,
     /// Receive window of a connection without links, in bytes. Bounds the memory that any peer can occupy
     /// before a link is up. Each established link adds three stream windows, so that an unread lane cannot
     /// starve the others. Default 512 KiB (a guess).
     pub base_window: u32,
-    /// Maximum unsent and unacknowledged bytes per established link. Until a link is up, `base_window`
-    /// applies. Default two stream windows plus 256 KiB, which leaves capacity for control when both data
-    /// lanes are full.
+    /// Maximum number of unsent and unacknowledged bytes per established link. Until a link is established,
+    /// `base_window` is the limit instead.
+    ///
+    /// Default: two stream windows plus 256 KiB. The extra 256 KiB lets the control lane send even when both
+    /// data lanes have filled their windows.
     pub send_window: u64,
     /// Maximum number of control streams that a peer may have open on one connection. Each mesh shared with
     /// the peer uses one. Default 32 (docs/protocol.md section 1: few streams).
@@ -91,8 +97,10 @@ pub struct EndpointConfig {
     /// the caller drops their [`InFlight`](crate::InFlight) permit. At the limit, the link stops reading that
     /// lane. Default: [`LaneLimits::IN_FLIGHT`].
     pub in_flight: LaneLimits,
-    /// Timeout for [`Link::finish`](crate::Link::finish). It also limits how long a link's final frame is
-    /// delayed while the data lanes are still open. Default 2 s (a guess).
+    /// Timeout for [`Link::finish`](crate::Link::finish). Default 2 s (a guess).
+    ///
+    /// The timeout also applies on the receiving side. A received `Disconnect` frame is held back until the
+    /// link's data lanes have ended, but for no longer than this time.
     pub finish_timeout: Duration,
     /// How long [`Endpoint::close`](crate::Endpoint::close) waits for the close frames to be sent. Default 1
     /// s (a guess: three probe timeouts on a slow path).
@@ -118,7 +126,7 @@ impl LaneLimits {
     pub const QUEUES: Self = Self { control: 256 * KIB, interactive: MIB, bulk: 4 * MIB };
 
     /// Default of [`EndpointConfig::in_flight`]: 256 KiB control, 1 MiB interactive, 2 MiB bulk (a guess).
-    /// The pools are separate, so that data cannot starve control.
+    /// Each lane has its own limit, so that unprocessed data frames cannot block the control lane.
     pub const IN_FLIGHT: Self = Self { control: 256 * KIB, interactive: MIB, bulk: 2 * MIB };
 
     /// Returns the limit for `lane`.

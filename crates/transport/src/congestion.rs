@@ -62,7 +62,8 @@ struct LossTolerant {
 }
 
 impl LossTolerant {
-    /// Adds bytes to the moving average, as lost (1) or acknowledged (0).
+    /// Updates the moving average of the loss rate with `bytes` of traffic. `lost` is 1 if these bytes were
+    /// lost, and 0 if they were acknowledged.
     fn sample(&mut self, bytes: u64, lost: f64) {
         let weight = (f64::from(u32::try_from(bytes).unwrap_or(u32::MAX)) / LOSS_MEMORY_BYTES).min(1.0);
         self.loss_rate += (lost - self.loss_rate) * weight;

@@ -124,8 +124,8 @@ impl Connection {
         self.inner.routes.locate(self.inner.quic.remote_address()).unwrap_or(self.inner.first_location)
     }
 
-    /// Returns whether the peer dialed directly, from a host that this endpoint had not recently contacted. A
-    /// NAT or stateful firewall would have blocked such a connection.
+    /// Returns whether this is an incoming direct connection from a host that this endpoint had not recently
+    /// contacted. A NAT or stateful firewall in front of this endpoint would have blocked such a connection.
     #[must_use]
     pub fn is_unsolicited(&self) -> bool {
         self.inner.unsolicited
@@ -138,10 +138,10 @@ impl Connection {
     }
 
     /// Limits the bytes that are written but not yet acknowledged to twice the current congestion window.
-    /// Call it before each write.
+    /// Call this method before each write.
     ///
-    /// This is meant for a relay connection, which has no links and carries the packets of other connections.
-    /// Under congestion, such packets should be dropped rather than queued.
+    /// The method is meant for a connection to a relay, which has no links and carries the packets of other
+    /// QUIC connections. Under congestion, such packets should be dropped rather than queued.
     pub fn limit_backlog(&self) {
         let quic = &self.inner.quic;
         quic.set_send_window(quic.stats().path.cwnd.saturating_mul(2).max(BACKLOG_MIN));

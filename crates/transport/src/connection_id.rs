@@ -5,14 +5,17 @@
 
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid};
 
-/// Length of a connection id's random part, in bytes. This gives 16 million ids for at most 1024 connections,
-/// which use four or five ids each. After a collision, a new id is generated.
+/// Length of a connection id's random part, in bytes.
+///
+/// Three bytes give 16 million ids. An endpoint has at most 1024 connections with four or five ids each, so
+/// collisions are rare. After a collision, a new id is generated.
 const NUMBER: usize = 3;
 
 /// Length of a connection id's keyed checksum, in bytes.
 ///
-/// One unrelated packet in 65,536 passes the check by chance. The endpoint then assumes that the packet
-/// belongs to a connection from before a restart, and answers with a stateless reset.
+/// The checksum lets an endpoint recognize ids that it issued before a restart, and answer their packets with
+/// a stateless reset. With two bytes, one unrelated packet in 65,536 also passes the check by chance, and
+/// gets a reset.
 const CHECK: usize = 2;
 
 /// Generates connection ids that a node still recognizes as its own after a restart with the same identity.

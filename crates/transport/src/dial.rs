@@ -32,13 +32,14 @@ impl<'a> Dial<'a> {
         Self { target: Target::Tunnel(tunnel), expected: None, protocols: &[] }
     }
 
-    /// Sets the expected peer. Any other node is rejected before it learns this node's id. Default: any node
-    /// may answer.
+    /// Sets the node id that the dialed peer must have. If another node answers, the dial fails before that
+    /// node learns this node's id. Default: any node may answer.
     pub const fn expecting(self, expected: Option<NodeId>) -> Self {
         Self { expected, ..self }
     }
 
-    /// Offers these protocols. Default: the endpoint's [`alpn`](crate::EndpointConfig::alpn).
+    /// Sets the ALPN protocols to offer in the handshake. Default: the endpoint's
+    /// [`alpn`](crate::EndpointConfig::alpn).
     pub const fn protocols(self, protocols: &'a [&'a [u8]]) -> Self {
         Self { protocols, ..self }
     }

@@ -263,9 +263,11 @@ impl Endpoint {
         self.inner.local_address
     }
 
-    /// Dials a node. With `expected`, any other node is rejected before it learns this node's id. Takes at
-    /// most [`handshake_timeout`](EndpointConfig::handshake_timeout). Dropping the future cancels the
-    /// attempt.
+    /// Dials a node. Takes at most [`handshake_timeout`](EndpointConfig::handshake_timeout). Dropping the
+    /// future cancels the attempt.
+    ///
+    /// If `expected` is set and a node with a different id answers, the dial fails before that node learns
+    /// this node's id.
     ///
     /// # Errors
     /// [`ConnectError`].
@@ -417,8 +419,11 @@ impl Endpoint {
         self.release_port();
     }
 
-    /// Replaces quinn's socket, which it would otherwise hold until the last connection has drained. Rebinds
-    /// twice, since quinn keeps reading the previous socket for a while.
+    /// Frees the UDP port by replacing quinn's socket with a no-op socket. Otherwise quinn would hold the
+    /// port until the last connection has drained.
+    ///
+    /// The socket is replaced twice, because quinn keeps reading its previous socket for a while after each
+    /// replacement.
     fn release_port(&self) {
         self.inner.shared.gate.end();
         for _ in 0..2 {

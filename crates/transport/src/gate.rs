@@ -25,11 +25,11 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use tokio::time::Instant;
 
-/// Maximum time since the last poll of the socket for which connection tasks may still run.
+/// Maximum time that may have passed since the UDP socket was last polled before connection tasks are paused.
 ///
-/// After a longer gap, the process may have been suspended, so the tasks are paused until the socket is
-/// drained. A shorter gap cannot cause an idle timeout, since keep-alives come every 3 s and the timeout is
-/// twice that.
+/// A longer gap suggests that the process was suspended, so the tasks are paused until the socket is drained.
+/// A shorter gap cannot cause an idle timeout, because keep-alives come every 3 s and the idle timeout is
+/// twice that interval.
 const RECENT: Duration = Duration::from_millis(500);
 
 /// Maximum time for which connection tasks are paused while the endpoint drains the socket.
@@ -340,7 +340,7 @@ mod tests {
             self.gate.reads(self.now, &self.reader.clone().into())
         }
 
-        /// Returns how often the reader and the connection were woken.
+        /// Returns how many times the socket-reading task and the connection task were woken, in that order.
         fn woken(&self) -> [usize; 2] {
             [&self.reader, &self.connection].map(|woken| woken.0.load(Ordering::Relaxed))
         }

@@ -14,19 +14,22 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::readiness::Readiness;
 use crate::reason::CloseReason;
 
-/// Maximum chunks per read from QUIC. Each is about a packet, so this is some 90 KB.
+/// Maximum number of chunks that one read takes from a QUIC stream. A chunk holds about one packet, so a read
+/// returns up to about 90 KB.
 const READ_CHUNKS: usize = 64;
 
 /// Maximum number of chunks per read on a lane with little traffic. It is small, because initializing a large
 /// chunk array costs time.
 const READ_CHUNKS_QUIET: usize = 4;
 
-/// Overhead in bytes charged per frame, so that many tiny frames are bounded too.
+/// Overhead in bytes that each received frame adds to its lane's count of unprocessed bytes. With this
+/// overhead, the lane's byte limit also bounds the number of tiny frames.
 const FRAME_COST: usize = 64;
 
-/// A backpressure permit for received frames that the caller is still processing. A lane stops reading while
-/// the frames of its outstanding permits exceed its byte limit. Dropping the permit returns its bytes to the
-/// lane.
+/// A backpressure permit for received frames that the caller is still processing.
+///
+/// While the permit exists, the size of its frames counts toward their lane's byte limit. At that limit, the
+/// link stops reading the lane. Dropping the permit lets reading resume.
 #[derive(Debug)]
 pub struct InFlight {
     _permit: Option<OwnedSemaphorePermit>,
@@ -140,10 +143,11 @@ impl InLane {
         }
     }
 
-    /// Reads the available data into the decoder. Returns `false` at the end of the stream.
+    /// Reads the available data into the frame decoder. Returns `false` at the end of the stream.
     ///
-    /// The chunk array lives on the stack of one poll. A link awaits three lanes at once, so arrays inside
-    /// the futures would enlarge its task for its whole lifetime.
+    /// This is a poll function so that its array of `N` chunks lives on the stack. In an async function, the
+    /// array would be part of the future. A link awaits three lanes at once, so three such arrays would
+    /// enlarge its task permanently.
     fn poll_read<const N: usize>(&mut self, context: &Context<'_>) -> Poll<Result<bool, ReadError>> {
         let mut chunks = None;
         let polled = self.readiness.poll(context, |context| {

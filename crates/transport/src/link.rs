@@ -109,8 +109,10 @@ impl Link {
     /// Queues one complete frame on a lane. Never waits.
     ///
     /// # Errors
-    /// [`PushError`]; the frame was not queued. Check [`room`](Self::room) before encoding, because a data
-    /// lane's encoder assumes that every frame is sent.
+    /// [`PushError`]; the frame was not queued.
+    ///
+    /// A data lane's encoder assumes that every frame that it has encoded is sent. To avoid encoding a frame
+    /// that is then rejected, check [`room`](Self::room) first.
     pub fn push(&self, lane: Lane, frame: EncodedFrame) -> Result<QueueLevel, PushError> {
         let shared = &self.inner.shared;
         let pushed = shared.queue(lane).push(frame);
@@ -231,13 +233,15 @@ impl Link {
         self.inner.connection.quic().max_datagram_size()
     }
 
-    /// Closes the link gracefully: flushes the queues, finishes both data lanes, then sends `last` (a
-    /// Disconnect or Refuse) after the queued control frames and finishes the control lane. Further pushes
-    /// fail.
+    /// Closes the link gracefully. Further pushes fail.
     ///
-    /// Never blocks. The reader and [`over`](Self::over) report completion ([`LinkLost::Finished`]), within
-    /// [`finish_timeout`](crate::EndpointConfig::finish_timeout). The close continues even if every handle
-    /// and the reader are dropped.
+    /// The link first sends the queued data frames and finishes both data lanes. It then sends the queued
+    /// control frames followed by `last`, which is a `Disconnect` or `Refuse` frame, and finishes the control
+    /// lane.
+    ///
+    /// This method never blocks. The link's reader and [`over`](Self::over) report completion
+    /// ([`LinkLost::Finished`]) within [`finish_timeout`](crate::EndpointConfig::finish_timeout). The close
+    /// continues even if every handle and the reader are dropped.
     ///
     /// # Errors
     /// [`PushError::Closed`] if the link is already closed or finishing; [`PushError::TooLong`] if `last`
@@ -281,8 +285,8 @@ impl Drop for Inner {
     }
 }
 
-/// Starts a link on a control stream. If `halves` is `None`, which never happens, the link closes
-/// immediately.
+/// Starts a link on the send and receive `halves` of a control stream. Callers always pass `Some`; with
+/// `None`, the link would close immediately.
 pub(crate) fn start(
     connection: Connection,
     number: LinkNumber,

@@ -24,8 +24,9 @@ const WRITE_BYTES_MAX: usize = 64 * 1024;
 /// copying is cheaper than a separate reference-counted slice in QUIC's send buffer.
 const COPY_BYTES_MAX: usize = 256;
 
-/// Overhead in bytes charged per queued frame, so that many tiny frames are bounded too. Covers two `Bytes`
-/// and their allocations.
+/// Overhead in bytes that each queued frame adds to the queue's size. It accounts for the frame's two `Bytes`
+/// values and their allocations. With this overhead, the queue's byte limit also bounds the number of tiny
+/// frames.
 const FRAME_COST: usize = 64;
 
 /// Interval over which a lane's throughput is measured (a guess).
@@ -252,9 +253,11 @@ impl LaneQueue {
 }
 
 impl Throughput {
-    /// Records written bytes and returns the sustained throughput in bytes per [`THROUGHPUT_WINDOW`]. The
-    /// result is the minimum of the last two intervals. One interval is not enough, since QUIC's send buffer
-    /// absorbs a burst even on a slow link.
+    /// Records that `bytes` were written, and returns the lane's sustained throughput in bytes per
+    /// [`THROUGHPUT_WINDOW`].
+    ///
+    /// The result is the lower throughput of the last two measurement intervals. A single interval could
+    /// overestimate it, because QUIC's send buffer absorbs a burst even on a slow link.
     fn note(&mut self, bytes: usize, now: Instant) -> usize {
         let counted = now.saturating_duration_since(self.since);
         if counted >= THROUGHPUT_WINDOW {

@@ -25,20 +25,22 @@ const INCOMING_BYTES_MAX: u64 = 512 * 1024;
 /// Maximum bytes buffered for one pending incoming handshake.
 const INCOMING_BYTES_EACH: u64 = 16 * 1024;
 
-/// The dialer's keep-alive interval, as a fraction of `keep_alive`.
+/// The dialer's keep-alive interval, as a fraction of the configured `keep_alive`.
 ///
-/// Every packet resets the keep-alive timers at both ends, half a round trip apart. With equal intervals, the
-/// acceptor's keep-alive would reach the dialer just as the dialer's own is due. Both sides would then send
-/// and acknowledge keep-alives (measured: twice the packets).
+/// Every packet resets the keep-alive timers at both ends, half a round trip apart. If both ends used the
+/// same interval, the acceptor's keep-alive would reach the dialer just as the dialer's own keep-alive is
+/// due. Both sides would then send and acknowledge keep-alives (measured: twice the packets).
 ///
-/// With this factor, the dialer's timer fires 300 ms earlier. For round trips up to 275 ms, the acceptor then
-/// sends no keep-alives while the dialer is alive.
+/// With this factor and the default interval, the dialer's timer fires 300 ms earlier. For round trips up to
+/// 275 ms, the dialer's keep-alive then resets the acceptor's timer in time, so the acceptor sends no
+/// keep-alives.
 const DIALER_KEEP_ALIVE_FACTOR: f64 = 0.9;
 
-/// Minimum MTU increase in bytes for which quinn sends a probe.
+/// Minimum MTU increase in bytes for which quinn sends an MTU probe.
 ///
-/// MTU discovery searches between QUIC's minimum of 1200 and 1452. This step is just above half of that
-/// range, which makes quinn probe 1452 first.
+/// MTU discovery searches between QUIC's minimum of 1200 bytes and 1452 bytes. This value is just above half
+/// of that range. The midpoint of the range is therefore too small an increase, and quinn probes 1452 bytes
+/// first.
 const MTU_STEP: u16 = 127;
 
 /// Key derivation context for stateless resets (RFC 9000 section 10.3.2).
@@ -56,8 +58,11 @@ pub(crate) enum SetupError {
     InitialSuite(#[from] NoInitialCipherSuite),
 }
 
-/// Builds quinn's endpoint configuration. The keys are derived from the identity, so that a node that
-/// restarts on the same port immediately resets its stale connections (docs/protocol.md section 1).
+/// Builds quinn's endpoint configuration.
+///
+/// The keys for stateless resets and connection ids are derived from `identity`, so they stay the same across
+/// restarts. A node that restarts on the same port can therefore immediately reset its peers' stale
+/// connections (docs/protocol.md section 1).
 pub(crate) fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
     let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey(*identity.derive_key(RESET_CONTEXT))));
     let key = *identity.derive_key(CONNECTION_ID_CONTEXT);
@@ -131,10 +136,12 @@ fn transport_config(
     transport
 }
 
-/// Configures MTU discovery to probe only two sizes: 1452 bytes, which succeeds on Ethernet, and then 1325.
+/// Configures MTU discovery to probe only two sizes. It first tries 1452 bytes, which succeeds on Ethernet,
+/// and falls back to 1325 bytes.
 ///
-/// By default, QUIC sends four probes from each end of every connection (measured: 11 KB of the 20 KB that a
-/// new connection costs). That is wasteful in a mesh, which tries many neighbors and keeps few.
+/// By default, quinn sends four probes from each end of every connection (measured: 11 KB of the 20 KB that a
+/// new connection costs). That is wasteful in a mesh, where a node connects to many candidate neighbors and
+/// keeps few of them.
 fn mtu_discovery() -> MtuDiscoveryConfig {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.minimum_change(MTU_STEP);

@@ -273,8 +273,9 @@ impl LinkReader {
         }
     }
 
-    /// Returns whether no more data frames can arrive. That is the case once both data lanes have ended, or
-    /// if the link is not established and no Welcome has announced its lanes.
+    /// Returns whether no more data frames can arrive on this link. That is the case once both data lanes
+    /// have ended. It is also the case while the link is not established and the peer has sent no `Welcome`
+    /// frame.
     fn data_is_over(&self) -> bool {
         let over = |lane: &Option<InLane>| lane.as_ref().is_some_and(InLane::is_over);
         if self.shared.established.load(Ordering::Acquire) {
@@ -365,9 +366,11 @@ pub(crate) struct Unread {
     _incoming: mpsc::Receiver<Box<IncomingLane>>,
 }
 
-/// Returns whether the reader should close immediately and discard undelivered data. Returns `false` only if
-/// the peer reset the link or the connection was lost, because the data that arrived before is then still
-/// useful.
+/// Returns whether a link that closed for the reason `lost` should discard the received data that it has not
+/// delivered yet.
+///
+/// Returns `false` only if the peer reset the link or the connection was lost. In those two cases, the data
+/// that arrived earlier is still useful, and the reader delivers it first.
 pub(crate) fn ends_at_once(lost: &LinkLost) -> bool {
     !matches!(lost, LinkLost::ClosedByPeer(_) | LinkLost::Connection(_))
 }

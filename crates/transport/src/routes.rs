@@ -22,10 +22,12 @@ use tokio::time::Instant;
 use crate::path::Path;
 use crate::tunnel::{Tunnel, TunnelState};
 
-/// Capacity of the queue of relayed datagrams for QUIC: a few receive batches. Tunnels wait while it is full.
+/// Capacity of the queue of datagrams that have arrived through relays and wait for QUIC to read them. It
+/// holds a few of QUIC's receive batches. While the queue is full, tunnels wait before adding more.
 const INJECTED_MAX: usize = 256;
 
-/// Capacity of each interceptor's queue (a guess). Further datagrams are dropped.
+/// Capacity of each queue of non-QUIC datagrams that `Endpoint::intercept` diverts from the socket (a guess).
+/// Further datagrams are dropped.
 const INTERCEPTED_MAX: usize = 256;
 
 /// Longest datagram that is intercepted: Ethernet's MTU.
@@ -145,9 +147,10 @@ impl Routes {
         true
     }
 
-    /// Returns the address that QUIC must dial to reach `address`. If `address` belongs to a tunnel, that is
-    /// the tunnel's virtual address. Otherwise it is `address` itself, with a guard that keeps tunnels from
-    /// claiming it.
+    /// Returns the address that QUIC must dial to reach the real address `address`.
+    ///
+    /// If `address` belongs to a tunnel, the result is the tunnel's virtual address. Otherwise the result is
+    /// `address` itself, together with a guard. While the guard exists, no tunnel can claim `address`.
     pub(crate) fn begin_dial(self: &Arc<Self>, address: SocketAddr) -> (SocketAddr, Option<Pinned>) {
         let mut table = self.lock();
         table.note_contacted(address);

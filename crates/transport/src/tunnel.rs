@@ -27,14 +27,16 @@ use crate::routes::Routes;
 
 /// Time without a reply after which a tunnel counts as stalled.
 ///
-/// The timer starts with the first unanswered packet, and is checked only when QUIC sends. The value exceeds
-/// any terrestrial round trip, and leaves most of the idle timeout for switching paths.
+/// The time is measured from the first unanswered packet, and is checked only when QUIC sends another packet.
+/// The value exceeds any terrestrial round trip. It also leaves most of QUIC's idle timeout for switching to
+/// another path.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// Period after each received packet in which this node may still be acknowledging it. QUIC delays an
-/// acknowledgement by at most 25 ms.
+/// Period after a packet is received during which outgoing packets are assumed to be pure acknowledgements.
+/// QUIC delays an acknowledgement by at most 25 ms.
 ///
-/// Pure acknowledgements get no reply, so packets sent in this period do not start the stall timer.
+/// The peer does not reply to a pure acknowledgement. Packets sent in this period therefore do not start the
+/// timer that detects a stalled tunnel.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_millis(100);
 
 /// Hands a datagram to a relay without waiting, or drops it.
@@ -54,7 +56,9 @@ impl Tunnel {
         Self { state, routes }
     }
 
-    /// Routes datagrams through the relay at `relay`, which sees the peer at `peer`. `send` must not block.
+    /// Routes this tunnel's datagrams through the relay at the address `relay`. `peer` is the peer's address
+    /// as that relay observes it. The tunnel calls `send` to hand a datagram to the relay, and `send` must
+    /// not block.
     pub fn use_relay(
         &self,
         relay: SocketAddr,
@@ -73,8 +77,10 @@ impl Tunnel {
         self.routes.inject(self.state.address, datagram).await;
     }
 
-    /// Attributes UDP datagrams from `address` to this tunnel. The caller must have verified that the peer
-    /// receives there. Returns `false` while a connection or a dial uses that address directly.
+    /// Makes this tunnel accept UDP datagrams from `address` as coming from its peer. The caller must have
+    /// verified that the peer receives datagrams at `address`.
+    ///
+    /// Returns `false` if a connection or a dial is using `address` directly, without a tunnel.
     #[must_use]
     pub fn accept_direct(&self, address: SocketAddr) -> bool {
         self.routes.add_alias(address, &self.state)

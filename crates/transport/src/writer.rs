@@ -55,11 +55,11 @@ async fn control(mut out: OutStream) -> Result<(), LinkLost> {
     Ok(())
 }
 
-/// Completes when the connection is lost or the peer stops reading the stream. A writer with nothing to write
-/// would otherwise notice neither event.
+/// Completes when the connection is lost or the peer stops reading the stream. A lane's writer task waits on
+/// this future, because it would not notice either event while it has nothing to write.
 ///
-/// During a graceful close, the peer is expected to stop reading. The function `control` handles that case
-/// instead.
+/// During a graceful close, the peer is expected to stop reading. That case is left to the function
+/// `control`.
 async fn unexpected_close(
     link: &LinkShared,
     stopped: impl Future<Output = Result<Option<VarInt>, StoppedError>>,

@@ -40,8 +40,8 @@ pub(crate) struct TaskFrame {
     pub(crate) id: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) payload: Bytes,
-    /// Whether the submitter is republishing the task because it has not received an outcome. Workers must
-    /// then rerun the task, even if they remember it as finished.
+    /// Whether the submitter is republishing the task because it has not received the task's outcome. If this
+    /// flag is set, the task must be run again, even by a worker that remembers it as finished.
     #[prost(bool, tag = "3")]
     pub(crate) again: bool,
 }
@@ -67,7 +67,8 @@ pub(crate) struct OutcomeFrame {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ReadyFrame {
-    /// Whether this notice is a reply to a new worker's `Ready`. Workers do not reply to a reply.
+    /// Whether this `Ready` notice is a reply to the `Ready` notice of a new worker. Workers do not answer a
+    /// notice that has this flag set.
     #[prost(bool, tag = "1")]
     pub(crate) answer: bool,
 }

@@ -31,8 +31,8 @@ pub(crate) type Time = Duration;
 /// all members.
 pub(crate) const STEP: Duration = Duration::from_millis(250);
 
-/// Time after which a claim expires unless it is renewed. It spans a few renewal intervals, and is about the
-/// time needed to detect a crash.
+/// Time after which a worker's claim on a task expires unless the worker renews it. The time spans a few
+/// renewal intervals, and is about as long as the mesh needs to detect a crashed member.
 pub(crate) const LEASE: Duration = Duration::from_secs(15);
 
 /// Interval between lease renewals. It is short enough for a lease to survive two lost renewals.
@@ -43,21 +43,23 @@ const RENEWED_EVERY: Duration = Duration::from_secs(5);
 const REPEATED_AFTER: Duration = Duration::from_secs(30);
 const REPEATED_AFTER_MAX: Duration = Duration::from_secs(600);
 
-/// Maximum number of unclaimed tasks that a submitter republishes when a new worker appears. This is more
-/// than a worker can start at once. The submitter republishes the remaining tasks later, when their regular
-/// republish timers expire.
+/// Maximum number of unclaimed tasks that a submitter republishes immediately when a new worker appears. The
+/// limit exceeds the number of tasks that a worker can start at once. The submitter republishes its remaining
+/// tasks later, when their regular republish timers expire.
 const REPEATED_AT_ONCE: usize = 32;
 
 /// Minimum interval at which a submitter republishes its tasks for new workers. Without it, one member could
 /// trigger a flood of messages by repeating its `Ready` notice.
 const NEWCOMERS_EVERY: Duration = Duration::from_secs(1);
 
-/// Maximum number of open tasks from all submitters, and maximum total size of their payloads in bytes. At
-/// either limit, this member ignores new tasks from other members and leaves them to other workers.
+/// Limits on the unfinished tasks that this member tracks, from all submitters. `TASKS_MAX` limits their
+/// number, and `BYTES_MAX` limits the total size of their payloads in bytes. At either limit, this member
+/// ignores new tasks from other members and leaves them to other workers.
 pub(crate) const TASKS_MAX: usize = 16_384;
 pub(crate) const BYTES_MAX: usize = 64 << 20;
 
-/// Number of finished task ids retained, so that a task that arrives after its outcome is not started.
+/// Number of ids of finished tasks that this member remembers. A task's notice can arrive after its outcome,
+/// and the remembered id keeps this member from starting such a task.
 const FINISHED_MAX: usize = 65_536;
 
 /// An action for the driver to execute.
@@ -99,7 +101,7 @@ pub(crate) struct Ledger {
     me: NodeId,
     /// Maximum number of tasks run concurrently. With 0, this member claims none.
     slots: usize,
-    /// The known workers, including this member once it serves.
+    /// The known workers. This member is included once it has started to accept tasks.
     workers: Workers,
     tasks: BTreeMap<TaskId, Entry>,
     // Invariant: the total payload size of all entries.
@@ -227,10 +229,11 @@ impl Ledger {
         self.assign(now);
     }
 
-    /// Removes a worker that is gone, and frees its claims.
+    /// Removes the worker `node` after it has left, failed or rejoined, and frees the tasks that it had
+    /// claimed.
     ///
-    /// If the worker has rejoined, `joined` is its new epoch. The call does nothing if this member has
-    /// already received a notice from the worker in that epoch.
+    /// If the worker has rejoined, `joined` is its new epoch. In that case, the call does nothing if this
+    /// member has already received a notice from the worker in the new epoch.
     pub(crate) fn gone(&mut self, now: Time, node: NodeId, joined: Option<Epoch>) {
         if node == self.me || joined.is_some_and(|joined| self.workers.is_known_since(node, joined)) {
             return;
@@ -268,8 +271,8 @@ impl Ledger {
         self.assign(now);
     }
 
-    /// Drops the tasks submitted by a member that has left, except those running locally, and frees its
-    /// claims.
+    /// Handles the departure of the member `node`. Frees the tasks that `node` had claimed, and drops the
+    /// tasks that it had submitted, unless they are running on this member.
     pub(crate) fn left(&mut self, now: Time, node: NodeId) {
         let theirs = |entry: &Entry| entry.task.as_ref().is_some_and(|(from, _)| *from == node);
         let void = self.tasks.iter().filter(|(id, entry)| theirs(entry) && !self.running.contains(id));
@@ -404,8 +407,8 @@ impl Ledger {
 
     /// Returns when to republish a task that this member submitted, in case slow workers missed it.
     ///
-    /// Returns `None` while the task is claimed. Also returns `None` if no worker can have missed the task,
-    /// because it was never claimed and no other worker is known.
+    /// Returns `None` while the task is claimed. Also returns `None` if the task was never claimed and no
+    /// other worker is known, since in that case no worker can have missed the task.
     fn repeat_at(&self, entry: &Entry) -> Option<Time> {
         let own = entry.task.as_ref().is_some_and(|(from, _)| *from == self.me);
         let missed = entry.attempt > 0 || self.workers.has_others();

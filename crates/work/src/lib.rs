@@ -75,10 +75,11 @@ pub type Outcome = Result<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 type Worker = Arc<dyn Fn(Task) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send + Sync>;
 
-/// A queue of tasks in a channel of a mesh. Cheap to clone.
+/// A handle to a queue of tasks in one channel of a mesh. Cheap to clone.
 ///
-/// Dropping the last handle aborts this member's running tasks and releases them to other workers. Until
-/// then, the queue counts as a handle of the mesh.
+/// Dropping the last `WorkQueue` handle aborts this member's running tasks and releases them to other
+/// workers. As long as a `WorkQueue` exists, it keeps this node in the mesh, like a clone of the `Mesh`
+/// handle.
 #[derive(Debug, Clone)]
 pub struct WorkQueue {
     commands: mpsc::Sender<Command>,
@@ -103,12 +104,14 @@ pub enum WorkError {
 }
 
 impl WorkQueue {
-    /// Opens the queue in `channel`, which must have the same name on all members and carry nothing else.
-    /// Open it once per node and clone the handle: two queues on one node do not receive each other's
-    /// notices.
+    /// Opens the work queue in `channel`. All members must use the same channel name, and the channel must
+    /// carry nothing else. Must be called within a tokio runtime.
     ///
-    /// This subscribes to the mesh's events, so an application that wants the events of its own join must
-    /// call [`Mesh::events`] first. Must be called within a tokio runtime.
+    /// Open the queue once per node, and clone the handle if needed. Two queues that are opened separately on
+    /// one node do not receive each other's messages.
+    ///
+    /// This function subscribes to the mesh's events. An application that wants the events from its own join
+    /// must therefore call [`Mesh::events`] before this function.
     #[must_use]
     pub fn new(mesh: &Mesh, channel: impl AsRef<str>) -> Self {
         let (commands, commands_in) = mpsc::channel(COMMANDS_MAX);

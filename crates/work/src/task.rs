@@ -50,9 +50,12 @@ impl fmt::Debug for TaskId {
 pub struct Task {
     /// The id of the task.
     pub id: TaskId,
-    /// The attempt number, starting at 1. Each takeover increments it, so `(id, attempt)` is a fencing token:
-    /// a store that the task writes to can reject an older attempt. Workers on different sides of a partition
-    /// may use the same number.
+    /// The number of this attempt to run the task, starting at 1. It is incremented whenever a worker takes
+    /// the task over.
+    ///
+    /// `(id, attempt)` can therefore serve as a fencing token: a store that the task writes to can reject
+    /// writes from an older attempt. However, workers on different sides of a partition may use the same
+    /// attempt number.
     pub attempt: u32,
     /// The member that submitted the task.
     pub from: NodeId,

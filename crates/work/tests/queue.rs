@@ -31,7 +31,8 @@ impl World {
         Self { network, meshes: Vec::new(), started: Notes::default(), done: Notes::default() }
     }
 
-    /// Starts a member that has the first one as its seed, and opens the queue.
+    /// Starts a member that joins the mesh through the first member's address, and opens the work queue on
+    /// it.
     async fn join(&mut self) -> (Mesh, WorkQueue) {
         let address = |place| SocketAddr::from(([10, 0, 0, place], 4000));
         let place = u8::try_from(self.meshes.len() + 1).unwrap();

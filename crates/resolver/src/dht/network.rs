@@ -46,12 +46,13 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// for this timeout if any DHT node is unresponsive.
 const SHORT_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Maximum number of items that this node stores for other DHT users. The node begins to store such items
-/// after a quarter of an hour, when it becomes a DHT server. The limit reduces memory use from tens of MiB to
-/// a few hundred KiB.
+/// Maximum number of items that the local DHT node stores for other DHT users. The node begins to store such
+/// items after a quarter of an hour, when it becomes a DHT server. With this limit, the items take a few
+/// hundred KiB of memory instead of tens of MiB.
 const SERVED_MAX: usize = 100;
 
-/// Maximum nodes saved for the next bootstrap: two routing table buckets.
+/// Maximum number of remote DHT nodes that are remembered when the local DHT node stops. They are used to
+/// bootstrap its next start. The number equals the capacity of two routing table buckets.
 const REMEMBERED_MAX: usize = 40;
 
 /// Manages the on-demand DHT node and its bootstrap hosts.
@@ -169,8 +170,9 @@ impl Drop for Network {
 }
 
 impl DhtHandle {
-    /// Starts a separate DHT node with a short request timeout, using `replicas` as its bootstrap nodes. The
-    /// node stops when the last clone of the handle is dropped.
+    /// Starts a separate DHT node with a short request timeout. Its bootstrap nodes are `replicas`, the DHT
+    /// nodes known to store the item that the caller wants to write. The node stops when the last clone of
+    /// the handle is dropped.
     pub(super) async fn with_short_timeout(replicas: Vec<SocketAddrV4>) -> Result<Self, ResolverError> {
         start(replicas, SHORT_NODE_TIMEOUT).await
     }
@@ -218,7 +220,8 @@ pub(super) enum WriteError {
     Failed(String),
 }
 
-/// A stream of an item's versions, which ends with the lookup.
+/// A stream of the versions of one mutable DHT item, as its replicas return them. The stream ends when the
+/// DHT lookup ends.
 pub(super) struct Versions(GetStream<MutableItem>);
 
 impl Versions {

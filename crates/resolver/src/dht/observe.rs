@@ -13,7 +13,8 @@ use tokio::time::{Instant, timeout_at};
 /// Prefix of a ping response that reports an IPv4 address. Bencoded keys are sorted, so `ip` comes first.
 const RESPONSE_PREFIX: &[u8] = b"d2:ip6:";
 
-/// Number of pings per DHT node, and the timeout of each.
+/// Retry settings for pinging one DHT node. `ATTEMPTS` is the number of pings, and `WAIT` is the timeout of
+/// each ping.
 const ATTEMPTS: usize = 3;
 const WAIT: Duration = Duration::from_millis(500);
 

@@ -29,10 +29,11 @@ const ITEM_LENGTH: usize = 992;
 const NONCE_LENGTH: usize = 24;
 const TAG_LENGTH: usize = 16;
 
-/// Bytes available for the plaintext.
+/// Number of bytes available for plaintext in one encrypted DHT item.
 const CONTENT_LENGTH: usize = ITEM_LENGTH - NONCE_LENGTH - TAG_LENGTH;
 
-/// Maximum sequence number of a DHT item. Slots change daily, and normal use never reaches it within a day.
+/// Maximum sequence number that this resolver uses for a mutable DHT item. A mesh moves to new items every
+/// day, and normal use never reaches this number within a day.
 const SEQUENCE_MAX: i64 = 1 << 32;
 
 const SECONDS_OF_DAY: u64 = 86_400;
@@ -96,8 +97,11 @@ pub(super) fn slot_of(root: &[u8; 32], node: &NodeId, now_s: u64, lost: u8) -> S
     Slot::new(root, now_s / SECONDS_OF_DAY, index)
 }
 
-/// Returns the slots to search: today's, and either yesterday's or tomorrow's, whichever day is nearer.
-/// Members take up to half an hour to move to a new day's slots, and clocks can be hours off.
+/// Returns the slots (mutable DHT items that list nodes) to search at `now_s`, in seconds since 1970 UTC.
+///
+/// Slots change at midnight UTC. The result has today's slots, and those of either yesterday or tomorrow,
+/// whichever day is nearer. The second day is needed because members take up to half an hour to move to a new
+/// day's slots, and because clocks can be hours off.
 pub(super) fn slots_at(root: &[u8; 32], now_s: u64) -> Vec<Slot> {
     let today = now_s / SECONDS_OF_DAY;
     let is_morning = now_s % SECONDS_OF_DAY < SECONDS_OF_DAY / 2;
@@ -117,15 +121,17 @@ pub(super) enum Presence {
     Missing,
 }
 
-/// Age in minutes at which a node rewrites its entry. DHT nodes expire items after two hours (BEP 44), so the
-/// node gets three attempts before that.
+/// Age in minutes at which a node rewrites its own entry in the DHT. DHT nodes expire an item after two hours
+/// (BEP 44), so the node has three attempts to rewrite the entry before it expires.
 const REWRITE_MIN: u32 = 30;
 
-/// Age in minutes at which an entry's node is presumed gone. Equal to the DHT's item lifetime.
+/// Age in minutes of a DHT entry at which the node that it lists is presumed gone. The value equals the
+/// lifetime of a DHT item.
 pub(super) const FRESH_MIN: u32 = 120;
 
-/// Age in minutes at which an entry is removed from a slot. Any node that writes the slot removes such
-/// entries. The age is high, so that a writer with a wrong clock does not remove all other nodes.
+/// Age in minutes at which a node's entry is removed from a slot (a mutable DHT item that lists nodes). Any
+/// node that writes the slot removes entries of this age. The threshold is high, so that a writer with a
+/// wrong clock does not remove the entries of all other nodes.
 const DROPPED_MIN: u32 = 24 * 60;
 
 pub(super) fn presence(entries: &[DhtEntry], me: &DhtEntry) -> Presence {
@@ -145,13 +151,14 @@ pub(super) fn with_entry(mut others: Vec<DhtEntry>, me: DhtEntry) -> DhtSlot {
     DhtSlot { entries: std::iter::once(me).chain(others).collect() }
 }
 
-/// Returns the up-to-date versions of a slot among those that its replicas returned, newest first.
+/// Returns the up-to-date versions of a slot (a mutable DHT item), newest first. `versions` holds what the
+/// slot's replicas returned, with the sequence numbers.
 ///
 /// Versions older than the most common one are dropped. They come from replicas that missed a write, and
-/// would restore withdrawn entries.
+/// would restore entries that have been withdrawn.
 ///
-/// Taking only the highest sequence number would be wrong. Numbering restarts when the item expires, and one
-/// replica may still hold a higher number from before.
+/// The version with the highest sequence number is not necessarily the newest. Numbering restarts when the
+/// item expires, and one replica may still hold a higher number from before the expiry.
 pub(super) fn current(mut versions: Vec<(i64, DhtSlot)>) -> impl Iterator<Item = DhtSlot> {
     versions.sort_by_key(|(sequence, _)| Reverse(*sequence));
     let groups = versions.chunk_by(|one, other| one.0 == other.0);
@@ -177,8 +184,9 @@ pub(super) const fn age(entry: &DhtEntry, now_min: u32) -> u32 {
     entry.written_min.abs_diff(now_min)
 }
 
-/// Returns the next sequence number, or `None` if it is out of range. An attacker can block a slot of an open
-/// mesh by exhausting the range.
+/// Returns the sequence number for the next write of a DHT item whose highest known number is `latest`.
+/// Returns `None` if the next number is out of range. That happens if an attacker has blocked the item of an
+/// open mesh by writing a very high number.
 pub(super) fn next_sequence(latest: Option<i64>) -> Option<i64> {
     let next = latest.unwrap_or(0).checked_add(1)?;
     (1..=SEQUENCE_MAX).contains(&next).then_some(next)

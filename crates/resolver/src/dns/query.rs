@@ -23,22 +23,25 @@ use crate::ended::without_result;
 use crate::host::HOST_ADDRESSES_MAX;
 use crate::resolver::{Found, ResolverError};
 
-/// Maximum number of SRV hosts to resolve, and of TXT records to read. This is twice the number of peers that
-/// a node asks for, since some may be down.
+/// Maximum number of SRV hosts to resolve for one name, and also the maximum number of TXT records to read.
+/// The limit is twice the number of peers that a node asks a resolver for, because some of the listed hosts
+/// may be down.
 const HOSTS_MAX: usize = 32;
 
 /// Upper bound on an answer's TTL. Even if a zone sets an excessive TTL, the resolver finds a host's new
 /// address within this time.
 const TTL_MAX: Duration = Duration::from_secs(3600);
 
-/// Delay of each of the two fallback steps for an unanswered AAAA query. Some DNS forwarders drop AAAA
-/// queries (RFC 4074 section 4.1).
+/// How long to wait for an AAAA answer before falling back to IPv4. Some DNS forwarders drop AAAA queries
+/// (RFC 4074 section 4.1).
 ///
-/// If a combined A and AAAA lookup takes longer than this delay, the resolver also queries the A records
-/// alone. It then waits for this delay once more before it uses only the A records.
+/// The delay applies twice. If a combined A and AAAA lookup takes longer than the delay, the resolver also
+/// queries the A records alone. If the combined lookup is still unanswered after a second delay, the resolver
+/// uses only the A records.
 const AAAA_WAIT: Duration = Duration::from_millis(750);
 
-/// The partial result so far, which a caller gets if it stops waiting.
+/// The result that a DNS query has produced so far, if any. A caller gets this partial result if it stops
+/// waiting before the query ends.
 pub(super) type Progress = Option<Result<Vec<Listed>, ResolverError>>;
 
 pub(super) struct Query {
@@ -57,8 +60,8 @@ pub(super) struct Answer {
     pub(super) listed: Vec<Listed>,
     /// When the shortest TTL among the records expires.
     pub(super) until: Instant,
-    /// When a node was last added to this answer, if that happened after the caller had stopped waiting.
-    /// Reset to `None` once another caller has used the answer.
+    /// The time at which a node was last added to this answer after the caller had stopped waiting. It is
+    /// `None` if no node was added that late, or once a later caller has used the answer.
     pub(super) late: Option<Instant>,
 }
 

@@ -65,9 +65,11 @@ impl Servers {
         servers.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Returns the first answer that has records. Queries the next server when the previous one has no
-    /// records, fails or takes longer than `HEAD_START`. Calls `denied` when one server answers negatively
-    /// while others may still answer. Cancel safe.
+    /// Queries the name servers in order, and returns the first answer that has records. Cancel safe.
+    ///
+    /// The next server is queried when the previous one has no records, fails, or takes longer than
+    /// `HEAD_START`. The callback `denied` is called when one server answers negatively while other servers
+    /// may still answer.
     pub(super) async fn ask<T, F>(
         &self,
         query: impl Fn(TokioResolver) -> F,

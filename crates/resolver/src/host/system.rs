@@ -19,8 +19,9 @@ use tokio::task::spawn_blocking;
 /// never cached: those lookups are cheap to repeat, and the host's addresses may change.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// Cache lifetime of a late answer, which is one that arrived after its caller had stopped waiting. It equals
-/// the longest interval between a node's resolve attempts.
+/// How long the answer of a host name lookup is cached if it arrived after its caller had stopped waiting.
+/// The value equals the longest interval between a node's resolve attempts, so that the next attempt can use
+/// the answer.
 pub(crate) const LATE_ANSWER_TTL: Duration = Duration::from_secs(60);
 
 /// A cache of answers that arrived after their callers had stopped waiting. Maps a host name and port to the

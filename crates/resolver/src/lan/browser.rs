@@ -23,8 +23,8 @@ use crate::resolver::{Found, ResolverError};
 /// Delay before resubscribing after a subscription has ended.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 
-/// Minimum interval between queries. RFC 6762 section 5.2 requires one second, and answers take at most half
-/// a second.
+/// Minimum interval between mDNS queries. RFC 6762 section 5.2 requires at least one second. Answers arrive
+/// within half a second, so the interval also leaves time for all answers to the previous query.
 const QUERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
 
 /// This process's announcements, by mesh and node.
@@ -71,8 +71,10 @@ impl Browser {
         Ok(())
     }
 
-    /// Sends a new query unless the last one is recent. The daemon's own queries back off quickly, so they
-    /// may miss a new interface or a lost answer.
+    /// Sends a new mDNS query, unless the last one is recent.
+    ///
+    /// The mDNS daemon also queries by itself, but the interval between its queries grows quickly. Relying on
+    /// those alone could miss the nodes on a new interface, or a node whose answer was lost.
     pub(super) fn requery(&self, service: &ServiceDaemon) -> Result<(), ResolverError> {
         if let Some(tasks) = &mut *lock(&self.tasks)
             && tasks.asked.elapsed() >= QUERY_INTERVAL_MIN

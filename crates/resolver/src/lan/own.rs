@@ -25,9 +25,9 @@ impl OwnAddresses {
 
     /// Returns the addresses in `found` that this process has not announced, or `None` if there are none.
     ///
-    /// `found` is an announcement under one of this process's own instance names, so such addresses belong to
-    /// another process with the same identity. The result has no node id, because a node would not dial its
-    /// own id.
+    /// `found` is an mDNS announcement under one of this process's own instance names. Any address in it that
+    /// this process did not announce therefore belongs to another process with the same identity. The result
+    /// omits the node id, because a node refuses to dial its own id.
     pub(super) fn foreign(&self, found: &Found) -> Option<Found> {
         let mut addresses = found.addresses.clone();
         addresses.retain(|address| !self.0.contains(&(address.ip(), address.port())));

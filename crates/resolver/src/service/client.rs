@@ -21,8 +21,8 @@ const IDLE: Duration = Duration::from_secs(15);
 
 /// Timeout for a reply on a reused connection to a directory that has only one address.
 ///
-/// A reused connection may be dead, so the timeout leaves time to reconnect within the same call. It is still
-/// longer than the directory's fsync on a busy disk.
+/// A reused connection may be dead. The timeout is short enough to leave time for reconnecting within the
+/// same resolver call. It is still longer than the time that the directory needs for an fsync on a busy disk.
 const REUSED_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for a reply on a reused connection to a directory that has several addresses. It is short, so that
@@ -285,8 +285,8 @@ impl Client {
     }
 }
 
-/// Returns whether a reply is final. A reply is final if another address of the directory would give the same
-/// one.
+/// Returns whether a directory's reply is final, meaning that a retry at another address of the directory
+/// would get the same reply.
 const fn is_settled(reply: &ResolverReply) -> bool {
     !matches!(reply, ResolverReply::Refused(ResolverRefusal { kind: ResolverRefusalKind::Unavailable, .. }))
 }

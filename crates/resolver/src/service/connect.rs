@@ -16,18 +16,20 @@ use crate::resolver::ResolverError;
 use crate::service::Setup;
 use crate::uri::{DirectoryProof, ServiceAddress};
 
-/// Delay between dials to successive addresses of a directory. With this delay, two attempts fit well within
-/// the 2 s target for failover. A directory on the same continent answers in half of the delay.
+/// Delay between dials to successive addresses of a directory.
+///
+/// Failover to another address should take at most 2 s, and two dials with this delay fit well within that
+/// time. A directory on the same continent answers in half of the delay, before the next dial starts.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Delay before dialing an address that has failed before.
+/// Delay before dialing a directory address that earlier accepted a connection and then failed.
 ///
-/// It applies to addresses that accepted a connection and then failed. Without the delay, a nearby hung
-/// server would always connect before a distant working one, and every call would fail.
+/// Without the delay, a nearby hung server would always connect before a distant working one, and every call
+/// would fail.
 ///
-/// The delay is enough for a working address to complete a handshake around the world with one lost packet,
-/// which costs a second (RFC 9002 section 6.2.2). If only the failed address works, enough of the call's 5 s
-/// remains to dial it.
+/// The delay gives a working address time to complete a handshake around the world, even with one lost
+/// packet, which costs a second (RFC 9002 section 6.2.2). If only the previously failed address works, enough
+/// of a resolver call's 5 s timeout remains to dial it.
 const HEAD_START_OVER_BAD: Duration = Duration::from_secs(3);
 
 /// How long to wait for the remaining host name lookups once one address is known. An answer that arrives
@@ -76,7 +78,7 @@ pub(super) struct Connector {
     /// Addresses that accepted a connection and then failed, oldest failure first. The connector dials them
     /// in this order, after all other addresses. Holds at most [`CANDIDATES_MAX`] entries.
     bad: Vec<SocketAddr>,
-    /// Number of candidate addresses in the last attempt.
+    /// Number of directory addresses that were available to dial in the last connection attempt.
     places: usize,
     failures: u32,
     /// The end of the current backoff, and the error to return until then.

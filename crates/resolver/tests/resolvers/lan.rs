@@ -48,7 +48,8 @@ fn skip(test: &str, reason: &str) {
     std::io::Write::write_all(&mut file, format!("{test}: {reason}\n").as_bytes()).unwrap();
 }
 
-/// Sends a datagram to a group on loopback and receives it.
+/// Checks that multicast works on the loopback interface, by sending a datagram to a multicast group and
+/// receiving it.
 fn multicast_on_loopback() -> std::io::Result<()> {
     use std::net::Ipv4Addr;
     let group = Ipv4Addr::new(239, 255, 77, 1);

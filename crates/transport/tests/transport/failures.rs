@@ -11,8 +11,10 @@ use tokio::runtime::{Builder, Runtime};
 use crate::port::ReservedPort;
 use crate::support::*;
 
-/// Builds a runtime with one worker thread. With two, one thread could still send close frames during
-/// shutdown for the connections that the other drops.
+/// Builds a runtime with one worker thread, which a test can shut down to simulate a crash.
+///
+/// With two threads, one could drop connections during the shutdown while the other still sends their close
+/// frames. The peer would then see a clean close.
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
 }

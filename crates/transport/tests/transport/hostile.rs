@@ -212,8 +212,10 @@ async fn garbage_on_the_port_is_ignored() {
     connect(&pair.a, &pair.b, pair.b.local_address(), &pair.b_identity).await;
 }
 
-/// Clients on 127.0.0.1 validate their addresses and then stall. Linux routes all of 127.0.0.0/8 to loopback,
-/// which provides a second network.
+/// Checks that stalled handshakes from one subnet do not block a client in another subnet.
+///
+/// The stalling clients use 127.0.0.1, and stop after address validation. Linux routes all of 127.0.0.0/8 to
+/// loopback, so another address in that range serves as the second subnet.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_handshakes_of_one_network_do_not_lock_out_another() {

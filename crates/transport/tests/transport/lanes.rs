@@ -11,7 +11,8 @@ use peerchannel_wire::{ControlFrame, Disconnect, DisconnectReason};
 
 use crate::support::*;
 
-/// An empty Welcome. The transport only inspects the frame type.
+/// An encoded `Welcome` frame with an empty body. That is enough for these tests, because the transport
+/// inspects only the frame type.
 const WELCOME: [u8; 2] = [2 << 3 | 2, 0];
 
 fn disconnect() -> Bytes {
@@ -294,7 +295,8 @@ async fn lanes_that_arrive_early_wait_until_link_is_established() {
     assert_eq!(bodies, ["early", "early too"]);
 }
 
-/// The frames must arrive however late this side establishes the link, even if the peer is gone by then.
+/// Checks that frames sent between a `Welcome` and a `Disconnect` are delivered however late the receiver
+/// establishes the link, even if the sender is gone by then.
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_sent_between_the_welcome_and_an_immediate_disconnect_are_delivered() {
     let pair = pair().await;
@@ -360,8 +362,10 @@ async fn datagrams_are_routed_by_link_number() {
     assert_eq!(pair.b.stats().traffic.datagrams_dropped, 1);
 }
 
-/// The dialer reads no data lane before it has the Welcome, so data must not use up the flow control credit
-/// first. The test runs on one thread, where the data writers that `establish` spawns run before the control
+/// Checks that a burst of data frames cannot use up the flow control credit before the `Welcome` frame is
+/// sent. The link would deadlock, because the dialer reads no data lane until it has the `Welcome`.
+///
+/// The test runs on one thread, so the data lane writers that `establish` spawns run before the control lane
 /// writer.
 #[tokio::test]
 async fn initial_data_burst_does_not_block_the_welcome_frame() {

@@ -99,7 +99,7 @@ impl Pair {
         pair
     }
 
-    /// Lets time pass for these nodes.
+    /// Runs the nodes with the indexes in `who`, and advances their clocks by `time`.
     fn run(&self, time: Duration, who: &[usize]) {
         for _ in 0..time.as_millis() / TICK.as_millis() {
             for index in who {

@@ -19,8 +19,9 @@ use tokio::task::JoinHandle;
 /// Test timeout: five times the longest specified duration, the 9.5 s for detecting a dead peer.
 pub(crate) const HANG: Duration = Duration::from_secs(50);
 
-/// Records a measured duration and its specified limit. Only `cargo xtask test --timings` enforces the limit,
-/// because concurrent tests distort the timing of a normal run.
+/// Records the `measured` duration of an operation and its documented limit, `stated`. Only
+/// `cargo xtask test --timings` enforces the limit, because concurrent tests distort the timing of a normal
+/// run.
 pub(crate) fn timing(name: &str, stated: Duration, measured: Duration) {
     let Some(file) = std::env::var_os("PEERCHANNEL_TIMINGS") else { return };
     let mut file = std::fs::OpenOptions::new().append(true).create(true).open(file).unwrap();
@@ -192,7 +193,8 @@ impl Path {
         Self { address, forwarding, moves }
     }
 
-    /// Changes the source address that the far end sees, from the next packet on, and returns it.
+    /// Simulates NAT rebinding: forwards the dialer's packets from a new source address, starting with the
+    /// next packet. Returns the new address.
     pub(crate) async fn rebind(&self) -> SocketAddr {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = socket.local_addr().unwrap();

@@ -36,7 +36,7 @@ struct Swarm {
 }
 
 impl Swarm {
-    /// Starts the nodes. Returns `None` if the test is skipped.
+    /// Starts a private DHT of libtorrent nodes. Returns `None` if the test has to be skipped.
     fn start() -> Option<Self> {
         let probe = Command::new(PYTHON).args(["-c", "import libtorrent"]).output();
         if !probe.is_ok_and(|probe| probe.status.success()) {

@@ -19,10 +19,12 @@ use super::{MESH, at};
 
 const DNSMASQ: &str = "/usr/sbin/dnsmasq";
 
-/// Set in the process that runs inside the namespaces.
+/// Name of the environment variable that marks the test process that was re-executed inside the network and
+/// mount namespaces.
 const INSIDE: &str = "PEERCHANNEL_DNS_TEST_INSIDE";
 
-/// Prepares the namespaces and runs its arguments.
+/// A shell script that sets up the test's network and mount namespaces, and then executes its arguments as a
+/// command.
 const SETUP: &str = r#"set -e
 replace() { file=$(mktemp); printf "$2" > "$file"; mount --bind "$file" "$1"; rm "$file"; }
 ip link set lo up
@@ -115,7 +117,7 @@ fn proxy(socket: &Arc<UdpSocket>, upstream: SocketAddr, delay: fn(RecordType) ->
     }
 }
 
-/// Wraps a resolver in the timeout that a node applies.
+/// Wraps `resolver` in a composite resolver, so that its calls have the same timeout as in a real node.
 fn limited(resolver: impl Resolver + 'static) -> CompositeResolver {
     CompositeResolver::new([Arc::new(resolver) as Arc<dyn Resolver>])
 }
@@ -128,7 +130,8 @@ fn fixed(host: &str) -> CompositeResolver {
     limited(StaticResolver::new([host.parse().unwrap()]))
 }
 
-/// Asserts that the private host is found within `lookups` attempts.
+/// Asserts that `resolver` finds the address listed under the test's private DNS name, in at most `lookups`
+/// resolve calls.
 async fn check(resolver: CompositeResolver, lookups: usize) {
     let mut found = resolver.resolve(MESH, 16).await;
     for _ in 1..lookups {
