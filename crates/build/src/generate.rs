@@ -1,7 +1,7 @@
-//! Generates the code of a service: a proxy, a handler trait and a dispatcher.
+//! Code generation for a protobuf service: a proxy, a handler trait and a dispatcher.
 //!
-//! Only contract-specific code is generated; everything else is in `peerchannel::service`. See
-//! `tests/generated/chat.rs` for an example of the output.
+//! Only the code that depends on the `.proto` file is generated; everything else is in
+//! `peerchannel::service`. See `tests/generated/chat.rs` for an example of the output.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Tests the generated code and the rejection of unsupported services.
+//! Tests of the generated service code, and of the rejection of unsupported services.
 //!
 //! The tests of `crates/examples/classic-chat` run the generated code between nodes.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers fail by panicking")]

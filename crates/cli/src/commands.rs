@@ -1,4 +1,4 @@
-//! The commands, one file each.
+//! The implementations of the subcommands, with one module for each.
 
 mod archive;
 mod bars;

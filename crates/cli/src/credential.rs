@@ -1,5 +1,5 @@
-//! Loads the credential for joining: certificate files, and the mesh password from a file, a variable or a
-//! prompt, never from the command line.
+//! Loading of the credential for joining a mesh: certificate files and the mesh password. The password comes
+//! from a file, a variable or a prompt, never from the command line.
 
 mod certificate;
 

@@ -1,4 +1,4 @@
-//! Command failures: an exit status other than 0, and a one-line message.
+//! The error type of the commands, which determines the nonzero exit status and the one-line error message.
 
 use std::error::Error;
 use std::fmt;

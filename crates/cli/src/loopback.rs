@@ -1,4 +1,4 @@
-//! Checks that UDP works over loopback. The demo needs it, and it is the first check of `doctor`.
+//! A check that UDP works over loopback. `demo` needs loopback UDP, and `doctor` checks it first.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

@@ -1,4 +1,5 @@
-//! Tracks messages that a command lost or did not print, for warnings on stderr and the exit status.
+//! Tracking of the messages that a command lost or did not print. Such losses cause warnings on stderr and
+//! determine the exit status.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Turns mesh events into deduplicated notes for the user, printed on stderr.
+//! Conversion of mesh events into deduplicated notices for the user, which are printed on stderr.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};

@@ -1,7 +1,8 @@
-//! Writes lines to stdout from a dedicated thread, through a bounded queue, flushing each line.
+//! Line output to stdout. A dedicated thread takes lines from a bounded queue, and writes and flushes each.
 //!
-//! A slow reader of stdout blocks the writing task, but never the mesh. First this queue fills up, and then
-//! the subscription. A full subscription either applies backpressure or reports how many messages it dropped.
+//! A slow reader of stdout blocks the task that produces the lines, but never the mesh. First this queue
+//! fills up, and then the task's subscription does. A full subscription either applies backpressure or
+//! reports how many messages it dropped.
 
 use std::io::{self, Write as _};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Watches the password file, and applies a new password to the joined mesh without a restart.
+//! Polling of the password file, so that a new password applies to the joined mesh without a restart.
 
 use std::fs::Metadata;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Reads one whole payload, byte for byte and up to a limit.
+//! Reading of a message payload from a file or stdin, byte for byte and up to a size limit.
 
 use std::fs::File;
 use std::io::{self, Read};

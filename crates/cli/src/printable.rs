@@ -1,4 +1,4 @@
-//! Escapes untrusted text for the terminal, so that it cannot move the cursor or forge a line.
+//! Escaping of untrusted text for the terminal, so that the text cannot move the cursor or forge a line.
 
 use std::ffi::OsStr;
 

@@ -1,5 +1,5 @@
-//! Detects permanent admission failures: those caused by this node's own credential, which retrying cannot
-//! fix.
+//! Detection of permanent admission failures. These are caused by this node's own credential, so retrying
+//! cannot fix them.
 
 use std::time::Duration;
 

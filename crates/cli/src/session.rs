@@ -1,4 +1,4 @@
-//! Joins a mesh from the command-line options, and leaves it cleanly.
+//! Shared code with which the commands join a mesh according to their options, and leave it cleanly.
 
 pub(crate) mod hint;
 

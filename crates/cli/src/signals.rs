@@ -1,4 +1,5 @@
-//! Shutdown signals: Ctrl-C everywhere, SIGTERM and SIGHUP where they exist. `nohup` is respected.
+//! Handling of shutdown signals: Ctrl-C everywhere, and SIGTERM and SIGHUP where they exist. SIGHUP is
+//! ignored under `nohup`.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Explains a failed direct message, using the recipient's known status.
+//! Error messages for a failed direct message, made more specific by the recipient's member status.
 
 use peerchannel::error::DirectFailureReason;
 use peerchannel::{DirectError, MemberStatus, Mesh, NodeId};

@@ -1,4 +1,5 @@
-//! Monitors a mesh while a command waits: reports connection problems, and fails on permanent ones.
+//! Monitoring of a mesh while a command waits. Connection problems are printed, and permanent ones make the
+//! command fail.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The files of the page, embedded as they are in `web/`.
+//! The static files of the dashboard's web page, embedded unchanged from `web/`.
 
 /// An embedded file.
 pub(crate) struct Asset {

@@ -1,4 +1,4 @@
-//! Timestamps and rates as the page shows them.
+//! Helpers that compute timestamps and rates for the dashboard's web page.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,5 +1,5 @@
-//! Accepts HTTP connections, and limits their number and idle time. These limits apply before the access
-//! token is checked.
+//! The HTTP accept loop, which limits the number of connections and their idle time. These limits apply
+//! before the access token is checked.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A topology in Graphviz's DOT language.
+//! Rendering of a mesh topology in Graphviz's DOT language.
 
 use peerchannel::{PathKind, Printable};
 

@@ -1,4 +1,4 @@
-//! An error response.
+//! The error response of the dashboard's HTTP handlers.
 
 use axum::Json;
 use axum::extract::rejection::JsonRejection;

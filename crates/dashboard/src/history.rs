@@ -1,4 +1,5 @@
-//! Reads a bounded page of a channel's history or latest values, through a short-lived subscription.
+//! Reading of one size-limited page of a channel's history or latest values, through a short-lived
+//! subscription.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Tracks the archives that the dashboard has seen, including those that are no longer in the member table.
-//! Performs no I/O.
+//! The list of archives that the dashboard has seen, including those that are no longer in the member table.
+//! This module performs no I/O.
 
 use std::collections::BTreeMap;
 

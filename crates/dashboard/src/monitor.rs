@@ -1,4 +1,4 @@
-//! The loop that watches a mesh and produces one update a second for all open pages.
+//! The loop that monitors a mesh and produces one update per second for all open dashboard pages.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The HTTP server: the page's files, its stream of updates, and its actions.
+//! The dashboard's HTTP server. It serves the web page's files, streams updates to the page, and handles the
+//! user's actions.
 
 use std::fmt;
 use std::io;

@@ -1,4 +1,5 @@
-//! Collects a [`Topology`]: selects the members to poll, and combines their diagnostics reports.
+//! Collection of a [`Topology`]. This module selects the members to poll, and combines their diagnostics
+//! reports.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Tracks the traffic of each channel as the dashboard's own subscription sees it: rates, gaps and recent
+//! Traffic statistics for each channel, as the dashboard's own subscription sees it: rates, gaps and recent
 //! messages.
 //!
 //! The list of recent messages (the *tail*) is a sample in which each channel gets a fair share, so a busy

@@ -1,4 +1,4 @@
-//! Tests the server over HTTP, as a browser or another local user would reach it.
+//! Tests of the dashboard's server, which send HTTP requests as a browser or another local user would.
 #![allow(clippy::unwrap_used)] // Helpers of tests.
 
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Answers to requests, sent in the background so that a dead requester does not stall a server loop.
+//! Background sending of replies to requests, so that a dead requester does not stall the application's
+//! request loop.
 
 use std::sync::Mutex;
 

@@ -1,7 +1,8 @@
-//! Copies small payloads into shared blocks.
+//! An arena allocator that copies small payloads into shared blocks.
 //!
-//! A payload is allocated by a Python thread and freed by a network thread. That bypasses the allocator's
-//! per-thread cache, so one allocation per message would be the largest single cost of publishing.
+//! A payload is allocated by a Python thread and freed by a network thread. Freeing on another thread
+//! bypasses the allocator's per-thread cache. One allocation per message would therefore be the largest
+//! single cost of publishing.
 
 use bytes::{Bytes, BytesMut};
 

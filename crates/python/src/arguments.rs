@@ -1,4 +1,4 @@
-//! Converts Python arguments to the library's types.
+//! Conversion of Python arguments to the library's types.
 
 use std::time::Duration;
 

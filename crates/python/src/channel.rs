@@ -1,4 +1,4 @@
-//! A channel, and the receipt for a published message.
+//! The Python classes for a channel and for the receipt of a published message.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};

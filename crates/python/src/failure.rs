@@ -1,4 +1,5 @@
-//! Carries errors from any thread to the exception classes of `peerchannel._errors`.
+//! An error type that any thread can construct, and its conversion to the exception classes of
+//! `peerchannel._errors`.
 
 use std::fmt::Display;
 use std::sync::OnceLock;

@@ -1,4 +1,4 @@
-//! Turns the keyword arguments of `peerchannel.join` into a [`Join`].
+//! Conversion of the keyword arguments of `peerchannel.join` into a [`Join`].
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Queues the library's `tracing` events for a Python thread, which hands them to `logging`.
+//! A bridge from the library's `tracing` events to Python's `logging`. The events are queued, and a Python
+//! thread logs them.
 
 use std::fmt::{self, Write as _};
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -1,4 +1,4 @@
-//! A joined mesh.
+//! The Python class for a joined mesh.
 
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,5 @@
-//! A received message. Its attributes are converted on access, so a reader pays only for those it uses.
+//! The Python class for a received message. Its attributes are converted on access, so a reader pays only for
+//! those it uses.
 
 use std::borrow::Cow;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

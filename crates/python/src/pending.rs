@@ -1,4 +1,4 @@
-//! An operation in progress: a future that Python threads poll.
+//! The Python class for an operation in progress, which wraps a future that Python threads poll.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,5 @@
-//! A stream of messages, events, direct messages or requests, shared by any number of readers.
+//! The Python class for a stream of messages, events, direct messages or requests. Any number of readers can
+//! share one stream.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
-//! The tokio runtime of this process, and the values that belong to it.
+//! The tokio runtime of this process, and a wrapper for values that must not be used after a fork.
 //!
-//! A forked child inherits the runtime's memory and locks without its threads. It therefore starts a runtime
-//! of its own, and neither uses nor drops what it inherited.
+//! A forked child inherits the runtime's memory and locks without its threads. The child therefore starts a
+//! runtime of its own, and neither uses nor drops what it inherited.
 
 use std::num::NonZeroUsize;
 use std::sync::Mutex;

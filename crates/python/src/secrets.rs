@@ -1,4 +1,4 @@
-//! Reads password and ticket files by the same rules as the `peerchannel` command.
+//! Reading of password and ticket files, by the same rules as in the `peerchannel` command.
 
 use std::fs::File;
 use std::path::Path;

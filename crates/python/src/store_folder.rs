@@ -1,4 +1,5 @@
-//! The tools for a store's folder. They run on the calling thread, without the GIL.
+//! Python bindings for inspecting and maintaining the folder of a message store. The operations run on the
+//! calling thread, without the GIL.
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The store's reports as dataclasses of `peerchannel._values`.
+//! Conversion of the message store's reports to dataclasses of `peerchannel._values`.
 
 use peerchannel::Channels;
 use peerchannel::store::{

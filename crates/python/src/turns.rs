@@ -1,7 +1,7 @@
-//! Keeps the publishes of a channel in call order.
+//! Per-channel locks that make publishes take effect in call order.
 //!
 //! The library orders only the publishes that have reached its queue. A publish that has to wait is first
-//! moved to a task, and a later call could overtake it meanwhile.
+//! moved to a task. Without a lock, a later call could overtake it during that move.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};

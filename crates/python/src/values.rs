@@ -1,4 +1,5 @@
-//! The library's results as Python objects, most of them dataclasses of `peerchannel._values`.
+//! Conversion of the library's results to Python objects, most of which are dataclasses of
+//! `peerchannel._values`.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! Wakes an asyncio event loop from the runtime's threads, without the GIL.
+//! A mechanism by which the tokio runtime's threads wake an asyncio event loop without taking the GIL.
 
 #[cfg(unix)]
 use std::io::{Read as _, Write as _};

@@ -1,4 +1,5 @@
-//! Parses and formats durations (`30s`, `500ms`, `2m`, `1h`, or plain seconds), dates, sizes and booleans.
+//! Parsing and formatting of option values: durations (`30s`, `500ms`, `2m`, `1h`, or plain seconds), dates,
+//! sizes and booleans.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! The options of every command.
+//! The global options, which every command accepts.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Merges options from three sources: the command line overrides `PEERCHANNEL_*` variables, which override
-//! the file.
+//! Merging of options from three sources. The command line overrides `PEERCHANNEL_*` variables, which
+//! override the configuration file.
 //!
 //! The mesh options are declared once, for clap. Variables and file entries are converted to arguments for
 //! the same parser, so all three sources have the same syntax and error messages. Errors are prefixed with

@@ -1,4 +1,5 @@
-//! Expands paths that the shell does not expand: those in a configuration file, in a variable, or after `=`.
+//! Expansion of paths that the shell leaves unexpanded: those in a configuration file, in an environment
+//! variable, or in `--option=PATH`.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! `archive`: a member that only stores messages on disk and serves them.
+//! The `archive` command, which runs a member that only stores messages on disk and serves them.
 
 use crate::args::{ArchiveArgs, Settings};
 use crate::failure::Failure;

@@ -1,4 +1,4 @@
-//! `chat`: full screen on a terminal, plain lines when piped.
+//! The `chat` command, which uses a full-screen interface on a terminal and plain lines when piped.
 
 mod conversation;
 mod editor;

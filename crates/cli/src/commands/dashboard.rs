@@ -1,4 +1,4 @@
-//! `dashboard`: a member that serves a live web page of the mesh.
+//! The `dashboard` command, which joins a mesh and serves a live web page about it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `send-file` and `receive-files`.
+//! The `send-file` and `receive-files` commands.
 
 mod deliveries;
 mod receive;

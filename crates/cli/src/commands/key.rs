@@ -1,4 +1,4 @@
-//! `key`: node identities and passphrases.
+//! The `key` command, which creates node identities and passphrases.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `store`: an operator's tools for the folder of a message store.
+//! The `store` command, which inspects and maintains the folder of a message store.
 
 mod json;
 mod text;

@@ -1,4 +1,4 @@
-//! The certificate that the options name.
+//! Selection of a member's certificate files from the command's options.
 
 use std::path::Path;
 

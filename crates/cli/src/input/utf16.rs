@@ -1,4 +1,4 @@
-//! Converts a stream of UTF-16 to UTF-8.
+//! A streaming converter from UTF-16 to UTF-8.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Read};

@@ -1,5 +1,4 @@
-//! Checks that docs/json.md documents exactly the events, commands, fields and reason codes that the code
-//! has.
+//! Tests that docs/json.md documents exactly the events, commands, fields and reason codes that the code has.
 
 use std::collections::{BTreeMap, BTreeSet};
 

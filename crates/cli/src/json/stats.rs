@@ -1,4 +1,4 @@
-//! The `stats` event.
+//! The `stats` event of `node --json`, which reports the node's statistics.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,5 +1,5 @@
-//! Builds the command lines that error messages suggest, including the options needed to reach this process's
-//! mesh.
+//! Construction of the command lines that error messages suggest. Each includes the options needed to reach
+//! the mesh that this process joined.
 
 use std::sync::OnceLock;
 

@@ -1,4 +1,5 @@
-//! Access to the files written by each release, and the nodes and password that appear in them.
+//! Test helpers that give access to the fixtures, which are files written by earlier releases. Also defines
+//! the nodes and the password that appear in those files.
 
 use std::fs::{self, File};
 use std::io::{Seek as _, SeekFrom, Write as _};

@@ -1,4 +1,4 @@
-//! The files written by release 0.2.0 open with all their content.
+//! Tests that the current build reads the files written by release 0.2.0 without losing any content.
 //!
 //! These tests use only the command and public APIs. `fixtures/README.md` describes the files.
 

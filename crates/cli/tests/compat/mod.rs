@@ -1,4 +1,4 @@
-//! Compatibility with the pinned releases.
+//! Tests of compatibility with earlier releases: reading their files, and sharing a mesh with their binaries.
 
 mod fixtures;
 mod formats_0_1;

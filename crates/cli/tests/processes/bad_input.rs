@@ -1,4 +1,5 @@
-//! Errors for bad input name the problem, the offending value and the remedy.
+//! End-to-end tests of the command's errors for bad input. Each error must name the problem, the offending
+//! value and the remedy.
 
 use std::net::UdpSocket;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Bans between real processes: both sides learn the reason, other members are unaffected, and a ban can be
-//! lifted.
+//! End-to-end tests of banning a node. Both sides must learn the reason, other members must be unaffected,
+//! and it must be possible to lift the ban.
 
 use std::time::Duration;
 

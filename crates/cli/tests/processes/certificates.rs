@@ -1,4 +1,5 @@
-//! A mesh with certificates from `peerchannel cert`, from creating the CA to expelling a member.
+//! End-to-end tests of a mesh that uses certificates from `peerchannel cert`, from creating the CA to
+//! expelling a member.
 
 #[cfg(unix)]
 mod formats;

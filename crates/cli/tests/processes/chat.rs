@@ -1,4 +1,4 @@
-//! `chat` as a real process: file offers and the full-screen interface.
+//! End-to-end tests of the `chat` command's file offers and full-screen interface.
 
 #[cfg(target_os = "linux")]
 mod terminal;

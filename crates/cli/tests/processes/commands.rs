@@ -1,4 +1,4 @@
-//! The user-facing commands, as real processes.
+//! End-to-end tests of the user-facing commands, such as `publish`, `subscribe` and `doctor`.
 
 #[cfg(unix)]
 mod manual;

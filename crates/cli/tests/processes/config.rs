@@ -1,4 +1,5 @@
-//! `peerchannel config`: the annotated default file and the precedence of settings.
+//! End-to-end tests of `peerchannel config`. They cover the annotated default file and the precedence of
+//! settings.
 
 use std::time::Duration;
 

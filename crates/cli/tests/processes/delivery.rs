@@ -1,4 +1,4 @@
-//! Exit status 0 means that the messages were delivered.
+//! End-to-end tests that `publish` and `subscribe` exit with status 0 only if the messages were delivered.
 
 use std::io::Read as _;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Real processes that find each other only through a directory, including one that crashes.
+//! End-to-end tests of nodes that discover each other only through a directory, including a crash of the
+//! directory.
 
 use std::time::{Duration, Instant};
 

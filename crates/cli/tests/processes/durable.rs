@@ -1,4 +1,5 @@
-//! Archives, receipts, the outbox and patterns, tested by killing real processes.
+//! End-to-end tests of durable channels: archives, storage receipts, the outbox and channel patterns. The
+//! tests kill processes to check that stored messages survive.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};

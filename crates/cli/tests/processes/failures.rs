@@ -1,4 +1,4 @@
-//! Crashes, restarts and graceful shutdowns of real processes.
+//! End-to-end tests of node crashes, restarts and graceful shutdowns.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

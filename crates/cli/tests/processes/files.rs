@@ -1,4 +1,4 @@
-//! File transfer between processes.
+//! End-to-end tests of file transfer with `send-file` and `receive-files`.
 
 #[cfg(unix)]
 mod folders;

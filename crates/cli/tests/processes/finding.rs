@@ -1,4 +1,5 @@
-//! Real processes that form a mesh from only its name and a resolver, with one test per resolver.
+//! End-to-end tests of discovery, with one test per resolver. The nodes must form a mesh from only its name
+//! and that resolver.
 //!
 //! Each test case is a `Row`. It gives a function that starts six nodes, and the expected output of `doctor`
 //! for a mesh without members.

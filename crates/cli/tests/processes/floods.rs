@@ -1,8 +1,8 @@
-//! Floods from unauthenticated peers. The tests measure a flood's cost to a member, relative to a normal load
-//! of 1000 messages per second, and check that the mesh keeps working.
+//! Tests that flood a member with traffic from unauthenticated peers. They measure the flood's cost to the
+//! member, relative to a normal load of 1000 messages per second, and check that the mesh keeps working.
 //!
 //! `cargo test --workspace --test processes floods::full -- --nocapture` prints the table of docs/attacks.md.
-//! The figures come from `/proc`, so this runs only on Linux.
+//! The figures come from `/proc`, so these tests run only on Linux.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};

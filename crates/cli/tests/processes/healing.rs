@@ -1,4 +1,4 @@
-//! Real processes that are partitioned or suspended.
+//! End-to-end tests of recovery after a network partition or a suspended process.
 //!
 //! Each test ends its outage as soon as the nodes have detected it. The `healing` tests of the `peerchannel`
 //! crate cover outages of a minute and assert the documented time limits, in virtual time.

@@ -1,4 +1,4 @@
-//! History and cursors, as scripts use them: real processes.
+//! End-to-end tests of reading message history and of resuming a subscription from a cursor.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! LAN discovery with only a mesh name and a password.
+//! End-to-end tests of LAN discovery by nodes that have only a mesh name and a password.
 //!
 //! The test network consists of namespaces connected by veth pairs, so no traffic reaches the machine's real
 //! networks.

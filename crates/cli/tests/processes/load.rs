@@ -1,6 +1,6 @@
-//! Ten processes publish continuously while three of them are killed in turn.
+//! A load test in which ten processes publish continuously while three of them are killed in turn.
 //!
-//! Every surviving node receives every message of the other survivors, once and in order. Restarted nodes
+//! Every surviving node must receive every message of the other survivors, once and in order. Restarted nodes
 //! recover these messages from history. A subscriber is killed too, and resumes from its cursor.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
-//! The shell examples of the README and the getting-started guide work as written.
+//! Tests that run the shell examples of the README and the getting-started guide as written.
 //!
-//! A page runs in one shell, in an empty folder and a network namespace, with the built binary as
-//! `peerchannel`. [`page`] describes how examples are read.
+//! All examples of one document run in one shell, in an empty folder and a network namespace, with the built
+//! binary as `peerchannel`. [`page`] describes how examples are extracted.
 
 mod page;
 mod shell;

@@ -1,4 +1,5 @@
-//! Five real processes publish concurrently, and each receives every message once and in order.
+//! An end-to-end test in which five processes publish concurrently. Each must receive every message of the
+//! others once and in order.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! Address changes on the host of a node that has open links.
+//! End-to-end tests that change the IP address of a node's host while the node has open links.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Real processes behind NATs: tickets, paths in `status`, proxies, several services, and the diagnostics of
-//! `doctor` and stalled transfers.
+//! End-to-end tests of nodes behind NATs. They cover tickets, the paths shown by `status`, HTTP proxies,
+//! multiple directory instances, and the diagnostics printed by `doctor` and by stalled file transfers.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! The JSON commands of `node --json`, tested with real processes.
+//! End-to-end tests of the JSON commands of `node --json`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The metrics and log events of a node match docs/observability.md exactly.
+//! Tests that a node's metrics and log events match docs/observability.md exactly.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};

@@ -1,5 +1,5 @@
-//! Password rotation in a running mesh: members with the new password stay connected, and the others are
-//! dropped when the old one expires.
+//! End-to-end tests of changing the password of a running mesh. Members with the new password stay connected,
+//! and the others are dropped when the old password expires.
 
 use std::time::Duration;
 

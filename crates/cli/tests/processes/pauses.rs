@@ -1,4 +1,4 @@
-//! Real processes keep their links when they are suspended for less than the idle timeout.
+//! An end-to-end test that nodes keep their links when a process is stopped for less than the idle timeout.
 
 use std::thread::sleep;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! A node with a wrong password is refused, both sides report why, and the node learns nothing about the
-//! mesh.
+//! End-to-end tests of joining with a wrong password. The node must be refused and learn nothing about the
+//! mesh, and both sides must report the reason.
 
 use std::time::Duration;
 

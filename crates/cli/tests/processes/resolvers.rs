@@ -1,4 +1,5 @@
-//! A running mesh with resolvers that are down, unresponsive, wrong or empty.
+//! An end-to-end test that a mesh keeps running when its resolvers are down, are unresponsive, or return
+//! wrong or no addresses.
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;

@@ -1,4 +1,5 @@
-//! Files and names as users save and paste them, and keys as orchestrators mount them.
+//! End-to-end tests of input in the forms that other software produces: files saved by editors, pasted names
+//! and tickets, and keys mounted by container orchestrators.
 
 use std::fs;
 use std::process::Command;

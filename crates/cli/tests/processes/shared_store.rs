@@ -1,4 +1,5 @@
-//! Directory processes that share one database and are killed, suspended and replaced.
+//! End-to-end tests of directory instances that share one database, while instances are killed, suspended and
+//! replaced.
 
 mod compare;
 mod failover;

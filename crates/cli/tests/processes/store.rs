@@ -1,4 +1,4 @@
-//! The `store` commands while an archive is running, and stores on a full file system.
+//! End-to-end tests of the `store` commands while an archive is running, and of stores on a full file system.
 
 use std::fs;
 use std::path::PathBuf;

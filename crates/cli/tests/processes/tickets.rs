@@ -1,5 +1,5 @@
-//! Tests with real processes that a ticket admits a node without the password, unless the ticket is expired,
-//! used up or revoked.
+//! End-to-end tests of joining a mesh with a ticket instead of the password. Expired, used-up and revoked
+//! tickets must be refused.
 
 use std::time::{Duration, Instant};
 

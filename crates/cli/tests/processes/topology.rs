@@ -1,4 +1,5 @@
-//! `topology` and `dashboard` with real processes. The page itself is tested in a browser.
+//! End-to-end tests of the `topology` and `dashboard` commands. Separate browser tests cover the web page
+//! itself.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

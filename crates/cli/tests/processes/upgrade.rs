@@ -1,7 +1,7 @@
-//! Rolling upgrade and downgrade of a mesh of real processes.
+//! An end-to-end test of a rolling upgrade and downgrade of a mesh.
 //!
 //! By default, this build stands in for the older release: with all optional features disabled, it offers
-//! what the first release does. If `PEERCHANNEL_OLDER` is set, the tests use the binary at that path instead.
+//! what the first release does. If `PEERCHANNEL_OLDER` is set, the test uses the binary at that path instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Tests the monitor against full nodes in a simulated network, in virtual time.
+//! Tests of the dashboard's monitor loop, with complete nodes on a simulated network in virtual time.
 
 mod archives;
 

@@ -1,8 +1,8 @@
-//! Builds the content of the CA's next CRL.
+//! Construction of the CA's next certificate revocation list (CRL).
 //!
 //! Each CRL extends the previous one, so a revocation is never dropped and the CRL number never decreases.
-//! Members would report either as a rollback. This holds even if the register of issued certificates is
-//! restored from a backup or the clock goes back.
+//! Members would report either as a rollback. Both properties hold even if the register of issued
+//! certificates is restored from a backup or the clock goes back.
 
 use std::collections::BTreeMap;
 use std::path::Path;

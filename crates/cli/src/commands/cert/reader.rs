@@ -1,4 +1,5 @@
-//! Reads certificate and key files, decrypting them with the passphrase from `--key-password-file`.
+//! Reading of certificate and key files. Encrypted files are decrypted with the passphrase from
+//! `--key-password-file`.
 
 use std::fs::File;
 use std::io::Read as _;

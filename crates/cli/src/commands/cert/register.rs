@@ -1,4 +1,5 @@
-//! The register of issued certificates: one line each, so that they can be revoked by name.
+//! The CA's register file, which has one line per issued certificate so that certificates can be revoked by
+//! member name.
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,5 +1,5 @@
-//! Member labels in the chat. A label is the member's name, or `name#node` if another member has the same
-//! name.
+//! The labels by which the chat displays members. A label is the member's name, or `name#node` if another
+//! member has the same name.
 
 use std::collections::HashMap;
 

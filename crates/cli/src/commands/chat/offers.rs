@@ -1,4 +1,5 @@
-//! File offers from the chat. A separate task handles them, so that the chat never blocks on disk I/O.
+//! The offering of files from within the chat. A separate task handles the offers, so that the chat never
+//! blocks on disk I/O.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Renders the chat screen as text, and checks that the README's screenshots match it.
+//! Tests that the README's screenshots match the chat screen, and helpers that render the screen as text.
 
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;

@@ -1,4 +1,4 @@
-//! Parses and executes chat input. Shared by the line-mode and full-screen chats.
+//! Parsing and execution of chat input, shared by the line-mode and full-screen chats.
 
 use std::num::NonZeroU32;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Verifies the messages that one demo member received against those that the others published.
+//! Verification of the messages that one demo member received against those that the others published.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

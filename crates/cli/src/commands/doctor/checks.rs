@@ -1,5 +1,5 @@
-//! Checks of the local machine. None sends traffic off the machine, except DNS lookups of configured host
-//! names.
+//! The `doctor` checks of the local machine. They send no traffic off the machine, except DNS lookups of
+//! configured host names.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};

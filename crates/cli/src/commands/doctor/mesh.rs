@@ -1,4 +1,4 @@
-//! The mesh check: joins briefly and reports what happens.
+//! The `doctor` check that briefly joins a mesh and reports whether discovery and admission work.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The checks of the network between this node and a mesh: UDP, path MTU, NAT and relays.
+//! The `doctor` checks of the network between this node and a mesh: UDP, path MTU, NAT and relays.
 
 use peerchannel::{Mesh, NatKind, NetworkReport, Status, UdpReach};
 

@@ -1,4 +1,4 @@
-//! Tracks which members have received which files of a `send-file` run, to decide when it is finished.
+//! Tracking of which members have received which files, from which `send-file` decides when it is finished.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The propagation filter of `node --json`: rules that a script sets.
+//! The propagation filter of `node --json`. It applies rules, set by JSON commands, that decide whether a
+//! message is delivered and forwarded.
 
 use peerchannel::{Filter, FilterView, Verdict};
 

@@ -1,9 +1,9 @@
-//! Selects the channels whose messages `node --json` reports. All channels are selected until a command
-//! changes that.
+//! Selection of the channels whose messages `node --json` reports. All channels are selected until a JSON
+//! command changes the selection.
 //!
-//! The node keeps one subscription to all channels for its whole lifetime, and this module filters its
-//! messages. Changing the selection therefore neither misses nor repeats a message. A channel that starts
-//! with history gets its own subscription, and is filtered out of the main one.
+//! The node keeps one subscription to all channels for its whole lifetime, and this module filters that
+//! subscription's messages. Changing the selection therefore neither misses nor repeats a message. A channel
+//! that starts with history gets its own subscription, and is filtered out of the main one.
 
 use std::collections::BTreeSet;
 

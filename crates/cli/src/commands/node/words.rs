@@ -1,4 +1,5 @@
-//! Extracts command and field names from the parser's error messages, for the test of docs/json.md.
+//! Test helpers that extract command and field names from the JSON parser's error messages. The names are
+//! compared with docs/json.md.
 
 use std::collections::BTreeSet;
 

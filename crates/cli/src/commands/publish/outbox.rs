@@ -1,4 +1,5 @@
-//! `publish --store`: a message is durable once it is in the outbox, even if no member is reachable.
+//! The `publish --store` mode, which writes each message to an on-disk outbox before sending it. The message
+//! is then durable even if no member is reachable.
 
 use std::time::Duration;
 

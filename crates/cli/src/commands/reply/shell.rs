@@ -1,6 +1,8 @@
-//! Runs the command of `reply --command` for one request, bounded in time and output.
+//! Execution of the `reply --command` shell command for one request, with limits on its run time and output
+//! size.
 //!
-//! Only the operator's own text reaches the shell. The payload is written to stdin.
+//! The shell interprets only the operator's command text. The request's payload is written to the command's
+//! stdin.
 
 use std::ffi::OsString;
 use std::io;

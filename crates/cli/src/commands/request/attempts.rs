@@ -1,4 +1,4 @@
-//! Decides which member to ask next, and when a request is finished.
+//! The retry policy of the `request` command: which member to ask next, and when the request is finished.
 //!
 //! The library's `request_any` and `request_all` ask only the members that are known at the time of the call,
 //! and each only once. A process that has just joined must also wait for members to appear or to start

@@ -1,4 +1,4 @@
-//! Loads the directory's certificate from `--cert` and `--key`.
+//! Loading of the directory's certificate from `--cert` and `--key`.
 //!
 //! The certificate lets members identify the directory without knowing its key. The directory polls the files
 //! for changes, as members do, so a renewed certificate needs no restart.

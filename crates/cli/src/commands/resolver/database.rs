@@ -1,4 +1,5 @@
-//! `--store postgres://…`: the database that several directories share.
+//! Support for `resolver serve --store postgres://…`, which stores registrations in a database that several
+//! directories can share.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! The directory's metrics: one table for `--report` and for `--metrics`.
+//! The directory's metrics. One table defines them for both `--report` output and the `--metrics` endpoint.
 
 use std::time::Duration;
 

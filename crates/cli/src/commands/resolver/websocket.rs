@@ -1,4 +1,4 @@
-//! `--relay-listen`: the service over TLS and WebSocket.
+//! The `--relay-listen` option, which makes the directory also accept clients over TLS and WebSocket.
 
 use peerchannel::CertificateFiles;
 use peerchannel_resolver_service::{Server, TlsIdentity};

@@ -1,4 +1,4 @@
-//! Merges the subscriptions of several selections. A selection is one `--channel` or `--match` option.
+//! Merging of the subscriptions of several selections. A selection is one `--channel` or `--match` option.
 //!
 //! Each selection has its own subscription, history and cursor. If several selections match a channel, only
 //! the first prints its messages, and the others drop them. Each message is thus printed once without any

@@ -1,4 +1,4 @@
-//! How a current node handles features that release 0.1.0 lacks.
+//! Tests of how a current node handles a peer of release 0.1.0, which lacks some newer features.
 
 use serde_json::Value;
 

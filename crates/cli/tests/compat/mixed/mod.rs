@@ -1,7 +1,7 @@
-//! Meshes of old and new binaries. `cargo xtask compat mesh` runs these tests.
+//! Tests of meshes that mix an old and a new build of the command. `cargo xtask compat mesh` runs them.
 //!
-//! Each scenario takes two builds and runs twice, with their roles swapped. `PEERCHANNEL_OLDER` names
-//! the old binary. The scenarios in this file apply to every release.
+//! Each scenario takes two builds and runs twice, with their roles swapped. `PEERCHANNEL_OLDER` names the old
+//! binary. The scenarios in this file apply to every release.
 
 use std::fs;
 use std::ops::Range;

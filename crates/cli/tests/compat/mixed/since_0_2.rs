@@ -1,4 +1,4 @@
-//! Features that release 0.2.0 introduced.
+//! Mixed-version tests of the features that release 0.2.0 introduced.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Certificates, keys and CRLs as other tools write them.
+//! Tests that the command reads certificates, keys and CRLs in the formats that other tools write.
 
 use super::workbench::{Workbench, remedy};
 use crate::common::{ONLINE, Proc};

@@ -1,4 +1,4 @@
-//! Ed25519 keys of other tools as identities.
+//! Tests of using Ed25519 keys from OpenSSH and OpenSSL as node identities.
 
 use data_encoding::{BASE64, HEXLOWER};
 

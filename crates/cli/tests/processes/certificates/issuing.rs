@@ -1,4 +1,4 @@
-//! The CA folder, and verification of its certificates with OpenSSL.
+//! Tests of the CA folder that `peerchannel cert` maintains. OpenSSL verifies the issued certificates.
 
 use super::workbench::Workbench;
 

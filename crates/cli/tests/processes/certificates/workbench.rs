@@ -1,4 +1,5 @@
-//! A folder in which tests make their files with the real `openssl` and `ssh-keygen`.
+//! A test helper that provides a temporary folder, in which tests create files with `openssl` and
+//! `ssh-keygen`.
 
 use std::fs;
 use std::process::Command;

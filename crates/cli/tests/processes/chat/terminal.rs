@@ -1,4 +1,5 @@
-//! A command on a terminal of 80 columns, which `script` of util-linux provides.
+//! A test helper that runs a command on a pseudo-terminal of 80 columns, using the `script` program of
+//! util-linux.
 
 use std::io::Read as _;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Completions in real shells, and man pages in real `man`.
+//! Tests that load the generated completion scripts in real shells, and render the man pages with `man`.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! `pub` and `sub` in shell pipelines: exact bytes, arguments, and several channels.
+//! End-to-end tests of `publish` and `subscribe` in shell pipelines. They cover byte-exact payloads, messages
+//! passed as arguments, and subscribing to several channels.
 
 use std::fs::{self, File};
 

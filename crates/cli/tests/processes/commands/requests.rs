@@ -1,4 +1,4 @@
-//! `request` and `reply`, with real child processes.
+//! End-to-end tests of the `request` and `reply` commands.
 
 use std::fs::{self, File};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Virtual hosts: network namespaces connected by veth pairs.
+//! A test helper that creates virtual hosts, which are network namespaces connected by veth pairs.
 
 use std::io::Write as _;
 use std::path::Path;

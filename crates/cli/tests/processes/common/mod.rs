@@ -1,8 +1,8 @@
-//! Test harness that starts `peerchannel` processes, reads their output and always kills them.
+//! A test harness that starts `peerchannel` processes, reads their output and always kills them.
 //!
-//! Each wait takes a `promised` argument, the time within which the operation should finish. The wait times
-//! out after five times that duration. `cargo xtask test --timings` checks the measured times. A panic or a
-//! logged error on a process's stderr always fails its test.
+//! Each function that waits takes a `promised` argument, the time within which the operation should finish.
+//! The wait times out after five times that duration. `cargo xtask test --timings` checks the measured times.
+//! A panic or a logged error on a process's stderr always fails the test.
 
 #[cfg(target_os = "linux")]
 pub(crate) mod cable;

@@ -1,4 +1,5 @@
-//! Folders, several files at once, names and metadata.
+//! End-to-end tests of transferring folders and several files at once, and of how file names and metadata are
+//! preserved.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

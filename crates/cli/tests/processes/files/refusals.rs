@@ -1,4 +1,5 @@
-//! Receivers that cannot store a folder, or share their `--dir`.
+//! End-to-end tests of file receivers that cannot store an offered folder, and of two receivers that use the
+//! same `--dir`.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Shells and terminals in network namespaces, with the built binary on their `PATH`.
+//! Test helpers that run shells and terminals in network namespaces, with the built binary on their `PATH`.
 
 use std::io::{Read as _, Write as _};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Compares how `psql` and a directory treat the same connection string.
+//! Test helpers for comparing how `psql` and a directory treat the same connection string.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};

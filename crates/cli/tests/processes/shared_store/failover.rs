@@ -1,4 +1,4 @@
-//! A directory selects among several hosts as `psql` does, and skips hosts that hang.
+//! Tests that a directory chooses among several database hosts as `psql` does, and skips hosts that hang.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A directory behind PgBouncer in transaction mode.
+//! A test of a directory that reaches its database through PgBouncer in transaction pooling mode.
 
 use std::fs::{self, File, Permissions};
 use std::net::TcpListener;

@@ -1,4 +1,4 @@
-//! The TLS parameters of a connection string behave as in `psql`.
+//! Tests that a directory interprets the TLS parameters of a database connection string as `psql` does.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,4 @@
-//! Archives in the topology, and pages of their history.
+//! Tests of how the dashboard shows archives and reads pages of their history.
 
 use peerchannel::{Limits, SimulatedDisk, StoreOptions};
 use serde_json::json;
