@@ -96,7 +96,7 @@ fn faults(service: &Service) -> Vec<String> {
     faults
 }
 
-/// Builds a doc comment from the comments in the `.proto` file, followed by the generator's own text in
+/// Builds a doc comment from two parts: the comments in the `.proto` file, and then the generator's own text,
 /// `ours`.
 fn docs(comments: &Comments, ours: &str) -> String {
     let mut text = String::new();
@@ -246,7 +246,7 @@ fn handler_method(method: &Method) -> String {
     )
 }
 
-/// Generates the dispatcher that routes calls to the handler.
+/// Generates the dispatcher, which routes incoming calls to the methods of the service's handler trait.
 fn calls(service: &Service) -> String {
     let name = &service.name;
     let arm = |method: &Method| {

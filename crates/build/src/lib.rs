@@ -71,7 +71,7 @@ pub enum Error {
     // The source's `Debug` includes the file and line; its `Display` does not.
     #[error("{0:?}")]
     Proto(#[from] protox::Error),
-    /// Some services are unsupported. Holds one message for each problem.
+    /// Some services in the `.proto` files are unsupported. Holds one error message for each problem.
     #[error("{}", .0.join("\n"))]
     Services(Vec<String>),
     /// The code could not be written, for example because `OUT_DIR` is not set outside a build script.
@@ -144,8 +144,8 @@ pub fn compile_with(
     if faults.is_empty() { Ok(()) } else { Err(Error::Services(faults)) }
 }
 
-/// Makes cargo rerun the build script when `file` changes. Folders are not watched: they may contain build
-/// output, which changes on every build.
+/// Makes cargo rerun the build script when `file` changes. Folders are deliberately not watched, because they
+/// may contain build output, which changes on every build.
 fn watch(file: &Path) {
     println!("cargo:rerun-if-changed={}", file.display());
 }

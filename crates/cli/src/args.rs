@@ -38,10 +38,12 @@ pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use store::ArchiveArgs;
 pub(crate) use store_tools::{ChannelFilter, StoreCommand, StoreTarget};
 
-/// Maximum number of demo nodes. Each has its own port and keys, and briefly uses 64 MiB while it joins.
+/// Maximum number of nodes in the `demo` command. Each node has its own port and keys, and briefly uses 64
+/// MiB while it joins.
 pub(crate) const DEMO_NODES_MAX: u16 = 32;
 
-/// Maximum number of nodes in a demo with a dashboard, which starts them a few at a time.
+/// Maximum number of nodes in `demo --dashboard`. That mode can run more nodes than a plain demo, because it
+/// does not start them all at once.
 pub(crate) const LIVE_DEMO_NODES_MAX: u16 = 256;
 
 const ABOUT: &str = "Serverless multiparty messaging: named meshes, ordered exactly-once delivery, \

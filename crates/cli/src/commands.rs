@@ -31,7 +31,7 @@ use crate::args::{Command, KeyCommand, ResolverCommand, Settings};
 use crate::failure::Failure;
 use crate::signals::Stop;
 
-/// Default duration of a ban.
+/// Default duration for which a node is banned.
 const BAN_TIME: Duration = Duration::from_secs(60 * 60);
 
 /// Runs a command to completion.

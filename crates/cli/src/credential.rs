@@ -21,7 +21,7 @@ use crate::signals::Stop;
 /// that an overlong password is reported as such and not as an oversized file.
 const FILE_BYTES_MAX: usize = 64 * 1024;
 
-/// The variable that holds the password if no credential option is given.
+/// The environment variable that holds the mesh password if no credential option is given.
 const VARIABLE: &str = "PEERCHANNEL_PASSWORD";
 
 /// The credential with which to join.
@@ -198,8 +198,8 @@ mod terminal {
     }
 }
 
-/// Describes a variable in an error message. Text that does not look like a variable name is omitted, since
-/// it may be the password itself.
+/// Returns the text by which an error message refers to the environment variable `name`. If `name` does not
+/// look like a variable name, it is omitted, because the user may have passed the password itself.
 fn variable_text(name: &str) -> String {
     let is_name = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
     if name.chars().all(is_name) { format!("the variable {name}") } else { "that variable".to_owned() }

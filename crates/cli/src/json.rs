@@ -171,7 +171,7 @@ pub(crate) enum Line {
     /// This node left while it was the custodian of a range of messages, and no other member took over
     /// custody.
     HandoffFailed { channel: String, from: String, epoch: u64, first: u64, last: u64 },
-    /// Messages may be missing, although no gap identifies them.
+    /// Messages may be missing, but their sequence numbers are unknown, so no gap can be reported.
     Incomplete { channel: Option<String>, reason: &'static str, detail: String },
     /// Items were dropped because stdout was read too slowly.
     Lagged { missed: u64, what: &'static str },
@@ -296,7 +296,7 @@ impl Metadata {
     }
 }
 
-/// The fields of `message`.
+/// The fields of a `message` event.
 #[derive(Debug, Serialize)]
 pub(crate) struct MessageLine {
     channel: String,
@@ -318,7 +318,7 @@ pub(crate) struct MessageLine {
     history: bool,
 }
 
-/// One member of `members`.
+/// One member in the list of a `members` event.
 #[derive(Debug, Serialize)]
 pub(crate) struct MemberLine {
     node: String,
@@ -336,7 +336,7 @@ pub(crate) struct MemberLine {
     archive: bool,
 }
 
-/// One node of `bans`.
+/// One banned node in the list of a `bans` event.
 #[derive(Debug, Serialize)]
 pub(crate) struct BanLine {
     node: String,

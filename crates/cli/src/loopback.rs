@@ -17,7 +17,7 @@ pub(crate) fn echo_v6() -> io::Result<()> {
     echo(SocketAddr::from((Ipv6Addr::LOCALHOST, 0)))
 }
 
-/// Returns the likely cause of a failed test on 127.0.0.1, with its remedy.
+/// Returns the likely reason why UDP does not work on 127.0.0.1, with a remedy.
 pub(crate) fn advice() -> &'static str {
     let up = if_addrs::get_if_addrs().map(|all| all.iter().any(if_addrs::Interface::is_loopback));
     match up {

@@ -8,7 +8,8 @@ use peerchannel::{Incoming, IncompleteReason};
 use crate::failure::Failure;
 use crate::output::tell;
 
-/// Minimum interval between warnings. Stdout has every loss report, and the final error has their total.
+/// Minimum interval between warnings on stderr about lost messages. Rate limiting hides nothing: every loss
+/// is also reported on stdout, and the final error gives the total.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the command waits, after a signal, for the reader of stdout to take the remaining messages.

@@ -24,14 +24,14 @@ use crate::output::tell;
 /// Maximum size of a request head, in bytes. A scraper never sends more.
 const HEAD_MAX: usize = 8 * 1024;
 
-/// Timeout for a request and its response. It is short, so that idle connections cannot occupy all request
-/// slots for long. A scraper gives up after 10 s.
+/// Timeout for reading one HTTP request and writing its response. It is short, so that idle connections
+/// cannot occupy all request slots for long. For comparison, a Prometheus scraper gives up after 10 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of concurrent requests. Further connections wait in the listen backlog.
 const REQUESTS_MAX: usize = 64;
 
-/// The content type of the text format.
+/// The HTTP content type of the Prometheus text format.
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Starts the metrics server if `--metrics` is configured.

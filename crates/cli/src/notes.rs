@@ -11,11 +11,12 @@ use crate::output;
 use crate::printable::printable;
 use crate::refusals::explained;
 
-/// Number of distinct notes remembered for deduplication. Older ones may be repeated.
+/// Number of distinct notices that are remembered so that the user sees each only once. A notice that has
+/// been evicted may be printed again.
 const REPORTED_MAX: usize = 64;
 
-/// Maximum number of tracked members. The same limit applies separately to former neighbors. Beyond the
-/// limit, a notice to the user may be missing or spurious.
+/// Maximum number of members, and separately of former neighbors, that are remembered in order to decide
+/// which events to report. Beyond the limit, a notice to the user may be missing or spurious.
 const NODES_MAX: usize = 1024;
 
 /// Selects the events worth reporting, and suppresses repeats while the node retries.
@@ -234,8 +235,8 @@ impl Notes {
     }
 }
 
-/// Returns a description of the mismatch if `reason` shows that the peer belongs to another mesh, with the
-/// same name but a different credential.
+/// Returns a description of the credential mismatch if `reason` shows that the peer belongs to another mesh.
+/// Such a mesh has the same name but a different credential.
 const fn foreign(reason: &Refusal) -> Option<&'static str> {
     match reason {
         Refusal::BadCredential => Some("a different password"),

@@ -24,7 +24,7 @@ const FINISH_TIME: Duration = Duration::from_millis(300);
 /// Interval between checks for a closed stdout: responsive for the user, and cheap.
 const READER_CHECK: Duration = Duration::from_millis(250);
 
-/// The reader of stdout has gone.
+/// The error returned when stdout has been closed by its reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Closed;
 

@@ -12,14 +12,15 @@ use crate::args::MeshOptions;
 use crate::credential;
 use crate::failure::with_causes;
 
-/// Interval between checks of the file, the same as for certificate files.
+/// Interval at which the password file is checked for changes. Certificate files are checked at the same
+/// interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Default overlap period, during which the previous password is still accepted. It leaves time to distribute
-/// the new password file to all machines.
+/// Default period after a password change in which the previous password is still accepted. It leaves time to
+/// distribute the new password file to all machines.
 pub(crate) const OVERLAP: Duration = Duration::from_secs(60 * 60);
 
-/// Number of consecutive checks that must find the file missing before a warning.
+/// Number of consecutive checks that must find the password file missing before a warning is printed.
 const MISSING_CHECKS_MAX: u32 = 3;
 
 /// Debounce period after a password change.
@@ -48,10 +49,11 @@ impl PasswordFile {
         Some(Self { path, overlap: options.password_overlap.unwrap_or(OVERLAP), stamp, taken: None })
     }
 
-    /// Applies a new password; the old one stays valid for the overlap period.
+    /// Applies a new mesh password. The old password is still accepted for the period set by
+    /// `--password-overlap`.
     ///
-    /// If the operator later writes the same new password again, the overlap ends at once. The second write
-    /// signals that all members have the new password.
+    /// If the operator later writes the same new password to the file again, the old one expires at once.
+    /// That second write signals that all members have the new password.
     async fn change(
         &mut self,
         mesh: &Mesh,

@@ -7,7 +7,8 @@ use crate::args::Payload;
 use crate::failure::Failure;
 use crate::signals::Stop;
 
-/// Reads a payload of at most `limit` bytes. `advice` says what to do about a larger one.
+/// Reads a payload of at most `limit` bytes. If the payload is larger, the error includes `advice` as the
+/// remedy.
 pub(crate) async fn read(
     payload: Payload,
     limit: usize,
@@ -35,7 +36,8 @@ pub(crate) async fn read(
     Ok(bytes)
 }
 
-/// Reads to the end, or to one byte beyond the limit.
+/// Reads all of `source`, but at most `limit + 1` bytes. The extra byte lets the caller detect oversized
+/// input.
 fn read_beyond(source: impl Read, limit: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     source.take((limit as u64).saturating_add(1)).read_to_end(&mut bytes)?;

@@ -10,15 +10,15 @@ use tokio::time::{Instant, sleep_until};
 /// from a node of another mesh that has the same name but a different credential.
 pub(crate) const REFUSED_GRACE: Duration = Duration::from_secs(1);
 
-/// Grace period after other members have refused this node's ticket, in which the ticket's issuer may still
-/// admit the node. The issuer may take as long as a dial timeout to answer.
+/// Time for which this node keeps waiting for its ticket's issuer to admit it, after other members have
+/// refused the ticket. The issuer may take as long as a dial timeout to answer.
 const INVITER_GRACE: Duration = Duration::from_secs(6);
 
 /// The message for a refused password.
 pub(crate) const WRONG_PASSWORD: &str = "wrong password for this mesh";
 
-/// Returns a grace period and a remedy if `reason` is a permanent refusal. During the grace period, another
-/// peer may still admit this node.
+/// If `reason` is a permanent refusal, returns how long to wait before giving up, and a remedy for the user.
+/// The wait allows another peer to admit this node.
 fn advice(reason: &Refusal) -> Option<(Duration, String)> {
     let (grace, text) = match reason {
         Refusal::BadCredential => (REFUSED_GRACE, format!("{WRONG_PASSWORD}: ask a member for it")),
@@ -96,8 +96,8 @@ impl RefusalTracker {
         false
     }
 
-    /// Waits until the grace period of a permanent refusal has expired, and returns the refusal's
-    /// explanation.
+    /// Waits until a peer has permanently refused this node, and the grace period for admission by another
+    /// peer has expired. Returns the refusal's explanation.
     pub(crate) async fn final_refusal(&self) -> String {
         match &self.verdict {
             Some((due, why)) => {

@@ -80,7 +80,8 @@ pub(crate) async fn join_as(
     join_with(role, mesh, settings.complete(options), settings, stop).await
 }
 
-/// Joins with `options` that are already merged with the variables and the file.
+/// Joins a mesh with `options` that have already been merged with the environment variables and the
+/// configuration file.
 async fn join_with(
     role: Role,
     mesh: Option<&str>,
@@ -243,8 +244,8 @@ pub(crate) fn checked_config(options: &MeshOptions) -> Result<Config, Failure> {
     }
 }
 
-/// Builds the usage error for invalid neighbor limits, which suggests the nearest valid limits. To resolve a
-/// conflict, the suggestion keeps the user's `max`, lowers `ideal` to fit, and then lowers `min`.
+/// Builds the usage error for invalid neighbor limits. The error suggests the nearest valid limits: it keeps
+/// the user's `max`, lowers `ideal` to fit, and then lowers `min`.
 fn neighbors_failure(options: &MeshOptions, [min, ideal, max]: [usize; 3]) -> Failure {
     const MOST: usize = 64;
     let flags =
@@ -263,8 +264,9 @@ pub(crate) async fn leave(mesh: &Mesh) {
     leave_as_consumer(mesh, |_| false).await;
 }
 
-/// Like [`leave`], but does not warn about channels for which `consumed` returns true. This process has read
-/// those messages, and the last subscriber of a mesh has no reason to hand them off.
+/// Leaves the mesh like [`leave`], but omits the warning about messages that could not be handed off, for the
+/// channels where `consumed` returns true. This process has read those messages, and the last subscriber of a
+/// mesh has no reason to hand them off.
 ///
 /// The warning is still printed if a member is suspended or has failed, because that member may lack the
 /// messages.

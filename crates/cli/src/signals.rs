@@ -61,8 +61,8 @@ impl Signals {
     }
 }
 
-/// Returns whether SIGHUP appears to be ignored, as under `nohup`. In that case no handler must be installed,
-/// or the signal would stop the process after all.
+/// Returns whether SIGHUP appears to be ignored, as under `nohup`. The caller must then not install a SIGHUP
+/// handler, because the handler would make the signal stop the process.
 #[cfg(unix)]
 fn is_under_nohup() -> bool {
     use std::io::IsTerminal as _;

@@ -14,7 +14,7 @@ use crate::args::{duration_value, parse_bool, parse_duration, parse_size, unknow
 /// A tunable parameter of the library's configuration.
 #[derive(Debug)]
 pub(crate) struct Key {
-    /// The field's name in the library.
+    /// The name of the parameter's field in the library's `Config`.
     pub(crate) name: &'static str,
     /// The description shown to the user.
     pub(crate) about: &'static str,
@@ -164,9 +164,9 @@ impl FromStr for Tuned {
     }
 }
 
-/// Applies the explicit values, and adjusts defaults that would conflict with them. For a repeated key the
-/// later value wins. Explicit values are never adjusted: the library's validation reports conflicts between
-/// them.
+/// Applies the tuning values that the user set to `config`, and adjusts any defaults that would conflict with
+/// them. For a repeated key, the later value wins. The user's values are never adjusted; if they conflict
+/// with each other, the library's validation reports it.
 pub(crate) fn apply(tuned: &[Tuned], config: &mut Config) {
     let size = |name| {
         tuned.iter().rev().find_map(|tuned| match tuned.value {

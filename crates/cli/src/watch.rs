@@ -41,8 +41,8 @@ pub(crate) async fn watch(mesh: &Mesh, mut events: Events, alone_timeout: Option
     }
 }
 
-/// Delay before a command prints a notice that it has found no member. Multicast and directory lookups have
-/// finished by then, and most meshes are found within a second.
+/// Delay before a command prints a notice that it has found no member. By then, multicast and directory
+/// lookups have finished. Most meshes are found within a second.
 pub(crate) const ALONE_TIME: Duration = Duration::from_secs(10);
 
 /// Resolves if no member is found within [`ALONE_TIME`], and otherwise never.

@@ -9,14 +9,15 @@ use serde::{Serialize, Serializer};
 use crate::clock::millis;
 use crate::topology::{label, text};
 
-/// One archive. It is identified by its store, and stays listed after its member has gone.
+/// One archive in a mesh's topology. An archive is identified by its store, and stays listed after the member
+/// that ran it has gone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Archive {
     /// The id of the archive's store. Archives of release 0.2.0 do not report one.
     #[serde(serialize_with = "store_text")]
     pub store: Option<StoreId>,
-    /// The member that runs the archive, or last did.
+    /// The member that runs the archive. If the archive is absent, the member that last ran it.
     #[serde(serialize_with = "text")]
     pub node: NodeId,
     /// The name of the member that runs the archive.
@@ -24,11 +25,13 @@ pub struct Archive {
     pub name: MemberName,
     /// The archive's most serious problem, if any.
     pub problem: Option<ArchiveProblem>,
-    /// The latest report, which is stale if the archive is absent or unreachable.
+    /// The archive's latest report about its store. The report is stale if the archive is absent or
+    /// unreachable.
     pub report: Option<ArchiveReport>,
 }
 
-/// Why an archive needs attention. The `Display` text is a phrase that can follow the words "the archive".
+/// The reason why an archive needs attention. `Display` gives a phrase that completes a sentence beginning
+/// with "the archive".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -49,11 +52,11 @@ pub enum ArchiveProblem {
 pub struct ArchiveReport {
     /// The archive's retention rules, in order. A long list is truncated.
     pub rules: Vec<ArchiveRule>,
-    /// Number of further rules omitted from `rules`.
+    /// Number of retention rules that were omitted from `rules` because the list was truncated.
     pub omitted_rules: u64,
     /// Stored bytes that count against a retention limit, summed over all rules.
     pub bytes: u64,
-    /// The sum of the rules' limits, in bytes.
+    /// The sum of the size limits of all retention rules, in bytes.
     pub bytes_max: u64,
     /// Size of the store's files, in bytes.
     pub disk_bytes: u64,
@@ -61,7 +64,7 @@ pub struct ArchiveReport {
     pub free_bytes: Option<u64>,
     /// Number of archived messages.
     pub messages: u64,
-    /// Number of latest values, including deletions.
+    /// Number of keys for which the archive stores a latest value, including deleted keys.
     pub values: u64,
     /// Number of times that the archive has found damage in its store.
     pub damage_count: u64,
@@ -81,18 +84,20 @@ pub struct ArchiveReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ArchiveRule {
-    /// The pattern of the channels that the rule retains; `None` for all. Untrusted text.
+    /// The pattern of the channels that the rule retains, or `None` for all channels. The text comes from
+    /// another member and is untrusted.
     pub pattern: Option<String>,
     /// Stored bytes that count against `bytes_max`.
     pub bytes: u64,
     /// The rule's size limit, in bytes.
     pub bytes_max: u64,
-    /// The age limit in ms.
+    /// The maximum age of the messages that the rule retains, in ms, if it has an age limit.
     pub age_max_ms: Option<u64>,
 }
 
 impl Archive {
-    /// Returns the member's name, or its short id if it has none. Untrusted text.
+    /// Returns the name of the member that runs the archive, or the member's short node id if it has no name.
+    /// The text comes from another member and is untrusted.
     #[must_use]
     pub fn label(&self) -> String {
         label(&self.name, self.node)

@@ -59,7 +59,7 @@ pub(crate) const ASSETS: &[Asset] = assets![
 ];
 
 impl Asset {
-    /// Returns the asset's URL path, relative to the token prefix.
+    /// Returns the asset's URL path, relative to the access token that begins every dashboard URL path.
     pub(crate) fn url_path(&self) -> &'static str {
         match self.file.trim_start_matches("src/") {
             "index.html" => "",

@@ -22,7 +22,7 @@ const HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The secret in the URL: 128 random bits.
+/// The access token in the dashboard's URL: a secret of 128 random bits.
 #[derive(Clone)]
 pub(crate) struct Token(Arc<str>);
 

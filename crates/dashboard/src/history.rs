@@ -12,15 +12,16 @@ use tokio::time::timeout;
 use crate::failure::Failure;
 use crate::traffic::Preview;
 
-/// Maximum number of rows per page: a few hundred kB of previews.
+/// Maximum number of rows in one page of channel history. A full page holds a few hundred kB of message
+/// previews.
 const ROWS_MAX: usize = 500;
 
 /// Maximum number of distinct warnings per page of history. The limit exceeds the number of possible reasons
 /// for an incomplete history.
 const WARNINGS_MAX: usize = 16;
 
-/// Timeout for reading a page of history. A replay waits 3 s for an unresponsive source, so this timeout
-/// leaves time for several retries.
+/// Timeout for reading a page of channel history. The library waits 3 s for an unresponsive archive or
+/// member, so this timeout leaves time for several retries.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Deserialize)]
@@ -47,7 +48,7 @@ pub(crate) struct Page {
     rows: VecDeque<Row>,
     /// Reports of possible loss that cannot be expressed as a gap.
     warnings: BTreeSet<String>,
-    /// Whether rows were omitted because of the row limit.
+    /// Whether rows were omitted because the page of history reached its row limit.
     truncated: bool,
     timed_out: bool,
     #[serde(skip)]

@@ -68,7 +68,7 @@ impl Inventory {
         self.trim();
     }
 
-    /// Hides an absent archive until it returns.
+    /// Hides the absent archive `key` from the dashboard's list until the archive runs again.
     pub(crate) fn dismiss(&mut self, key: &str) {
         if let Some(entry) = self.entries.get_mut(key) {
             entry.is_dismissed = entry.is_absent();

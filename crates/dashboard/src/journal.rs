@@ -15,16 +15,17 @@ use crate::archive::{Archive, ArchiveProblem};
 use crate::clock::unix_ms;
 use crate::topology::{Topology, label};
 
-/// Number of recent events retained for newly connected pages.
+/// Number of recent events that the event log retains, to send to newly connected browser pages.
 const EVENTS_MAX: usize = 200;
 
-/// Quiet period that ends a burst of member failures or recoveries. The journal logs each burst as one
-/// incident.
+/// Time without a further member failure or recovery after which a burst of them counts as ended. The event
+/// log shows each burst as one incident.
 const BURST_GAP: Duration = Duration::from_secs(4);
 
-/// Maximum number of message losses that are logged individually per second. The same limit applies
-/// separately to slow members. Both kinds of event come in bursts, and without a limit they would push member
-/// failures out of the log.
+/// Maximum number of message losses that the event log lists individually per second. The same limit applies
+/// separately to events about slow members.
+///
+/// Both kinds of event come in bursts. Without a limit, they would push member failures out of the log.
 const DIGEST_MAX: usize = 3;
 
 /// Maximum number of members whose epoch is remembered. The epoch shows whether a returning member was

@@ -14,7 +14,8 @@ use crate::survey::Survey;
 use crate::topology::Topology;
 use crate::traffic::{Preview, Summary, Traffic};
 
-/// A complete page update. `events` and `messages` overlap with those of earlier updates.
+/// One complete update for the dashboard's web page. Its `events` and `messages` may repeat entries of
+/// earlier updates.
 #[derive(Debug)]
 pub(crate) struct Update {
     time: u64,
@@ -24,7 +25,7 @@ pub(crate) struct Update {
     messages: Vec<Preview>,
 }
 
-/// The ids of the last event and the last message sent to a page.
+/// The ids of the last event and the last message that were sent to one browser page.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     event: u64,

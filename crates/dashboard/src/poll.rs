@@ -12,7 +12,8 @@ use crate::readings::Readings;
 /// How often members are polled and the page is updated.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum backoff after failed requests, each of which costs a dial or an admission.
+/// Maximum backoff after failed diagnostics requests to a member. Each retry costs a dial or an admission
+/// handshake.
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
 
 /// A handle to the task that polls one member. The task ends when the handle is dropped, or when the member

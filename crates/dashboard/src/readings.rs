@@ -47,8 +47,8 @@ impl Readings {
         }
     }
 
-    /// Returns whether this member needs no further polls for a snapshot: it has sent two reports, or a poll
-    /// has failed.
+    /// Returns whether a topology snapshot needs no further polls of this member. That is the case once the
+    /// member has sent two reports, or a poll has failed.
     pub(crate) const fn is_settled(&self) -> bool {
         self.previous.is_some() || self.failure.is_some()
     }

@@ -28,11 +28,12 @@ use crate::guard::{Token, guard};
 use crate::history::{Page, Query};
 use crate::monitor::{Seen, Update, monitor};
 
-/// Maximum number of pages that receive updates concurrently. Each costs one serialization per second.
+/// Maximum number of browser pages that receive updates concurrently. The server serializes one update per
+/// second for each page.
 const PAGES_MAX: usize = 32;
 
-/// Maximum number of concurrent history requests, equal to the number of replays that a node runs in
-/// parallel.
+/// Maximum number of concurrent HTTP requests for channel history. It equals the number of history reads that
+/// a node runs in parallel.
 const READS_MAX: usize = 4;
 
 /// Timeout for each of the two steps of publishing from the web page. First the mesh must accept the message,
@@ -48,30 +49,33 @@ pub struct Dashboard {
     demo: Option<mpsc::Sender<DemoRequest>>,
 }
 
-/// A click on one of the [demo controls](Dashboard::demo_controls).
+/// A request that the web page sends when the user clicks one of the [demo
+/// controls](Dashboard::demo_controls).
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct DemoRequest {
     /// The requested action.
     pub action: DemoAction,
-    /// The channel for the result. The page displays the text of an error.
+    /// The channel on which to send the result of the action. If the result is an error, the web page
+    /// displays its text.
     pub reply: oneshot::Sender<Result<(), String>>,
 }
 
 /// An action requested through a demo control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DemoAction {
-    /// Stop this node as a crash would.
+    /// Stop the node with the given id abruptly, as a crash would.
     Kill(NodeId),
     /// Start one more node.
     Add,
 }
 
 impl Dashboard {
-    /// Listens on a TCP port of 127.0.0.1; 0 is any free one. Cancel safe.
+    /// Creates a dashboard that listens on the TCP port `port` of 127.0.0.1. Port 0 selects any free port.
+    /// Cancel safe.
     ///
     /// # Errors
-    /// The port cannot be bound.
+    /// Fails if the port cannot be bound.
     pub async fn bind(port: u16) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         Ok(Self { address: listener.local_addr()?, listener, token: Token::generate(), demo: None })
@@ -83,8 +87,8 @@ impl Dashboard {
         format!("http://{}/{}/", self.address, self.token.as_str())
     }
 
-    /// Adds buttons that kill and add nodes, and returns the receiver of their requests. The caller runs the
-    /// nodes and handles the requests.
+    /// Adds buttons for killing and adding nodes to the web page. Returns a receiver that yields a request
+    /// for each click. The dashboard does not run nodes itself, so the caller must handle these requests.
     pub fn demo_controls(&mut self) -> mpsc::Receiver<DemoRequest> {
         // Further requests wait in their connections.
         let (sender, requests) = mpsc::channel(1);
@@ -92,12 +96,13 @@ impl Dashboard {
         requests
     }
 
-    /// Serves the page until the node leaves the mesh. Dropping the future stops the polling and closes all
-    /// sockets.
+    /// Serves the web page until the node leaves the mesh. Dropping the future stops polling the members and
+    /// closes all sockets.
     ///
-    /// The dashboard subscribes to all channels. Join as [`Role::Transient`](peerchannel::Role::Transient),
-    /// so that the dashboard's acknowledgements do not commit messages. Also enable
-    /// [echo](peerchannel::Join::echo), so that the page shows the messages published from it.
+    /// The dashboard subscribes to all channels. Join `mesh` as
+    /// [`Role::Transient`](peerchannel::Role::Transient), so that the dashboard's acknowledgements do not
+    /// commit messages. Also enable [echo](peerchannel::Join::echo), so that the page shows the messages that
+    /// the user publishes through it.
     pub async fn serve(self, mesh: Mesh) {
         let (sender, updates) = watch::channel(None);
         let pages = Arc::new(Semaphore::new(PAGES_MAX));
@@ -149,7 +154,7 @@ fn router(token: Token, shared: Arc<Shared>) -> Router {
         .with_state(shared)
 }
 
-/// Streams updates as server-sent events. A slow page skips updates.
+/// Streams updates to one browser page as server-sent events. A page that reads slowly misses some updates.
 async fn updates(State(shared): State<Arc<Shared>>) -> Result<impl IntoResponse, Failure> {
     let permit = shared.pages.clone().try_acquire_owned();
     let permit =

@@ -24,13 +24,14 @@ const STAGGER: Duration = Duration::from_millis(10);
 const LINGER: Duration = Duration::from_secs(5);
 
 impl Topology {
-    /// Collects a snapshot by polling every member until it has reported twice, or until `timeout` expires.
-    /// Two reports are needed to compute rates. This takes a little over a second if all members answer.
+    /// Collects a snapshot of the mesh's topology. Polls every member until it has reported twice, or until
+    /// `timeout` expires. Two reports are needed to compute rates. Collecting takes a little over a second if
+    /// all members answer.
     ///
-    /// Wait for [the members](Mesh::wait_members) first. Cancel safe.
+    /// Before calling this, wait for [the member list](Mesh::wait_members). Cancel safe.
     ///
     /// # Errors
-    /// [`Left`].
+    /// [`Left`] if this node has left the mesh.
     pub async fn of(mesh: &Mesh, timeout: Duration) -> Result<Self, Left> {
         let (mut survey, began) = (Survey::new(mesh.clone()), Instant::now());
         let mut topology = survey.refresh().await?;

@@ -22,7 +22,7 @@ pub struct Topology {
     pub observer: NodeId,
     /// Number of members in the mesh; an estimate for a very large mesh.
     pub size: usize,
-    /// Whether `members` lists every member. It holds at most 512.
+    /// Whether `members` lists every member of the mesh. The list holds at most 512 members.
     pub complete: bool,
     /// Number of connected components among the members that report their links; normally 1.
     pub partitions: usize,
@@ -31,7 +31,8 @@ pub struct Topology {
     /// The links, sorted by the node ids of their ends. If both ends have sent a report, a link is included
     /// only if both reports list it.
     pub links: Vec<Link>,
-    /// The archives, including absent ones that the observer knows of.
+    /// The mesh's archives. The list includes archives that are no longer running, if the member that
+    /// collected the snapshot knows of them.
     pub archives: Vec<Archive>,
 }
 
@@ -45,16 +46,16 @@ pub struct Member {
     /// The member's name, which may be empty and need not be unique.
     #[serde(serialize_with = "text")]
     pub name: MemberName,
-    /// The member's state in the observer's member table.
+    /// The member's state, as seen by the member that collected the topology.
     pub status: MemberState,
     /// Whether the member stores messages on disk.
     pub archive: bool,
     /// The addresses that the member advertises.
     pub addresses: Vec<SocketAddr>,
-    /// The index of the member's partition, or `None` if the member has no report. The observer's partition
-    /// has index 0.
+    /// The index of the network partition that the member is in, or `None` if the member has no diagnostics
+    /// report. The member that collected the topology is in partition 0.
     pub partition: Option<usize>,
-    /// Whether the member answers diagnostics requests.
+    /// The state of the member's diagnostics report: current, pending, or the reason why there is none.
     pub data: ReportState,
     /// Why the member is slow, if it has been slow within the last 5 s.
     pub slow: Option<&'static str>,
@@ -62,7 +63,7 @@ pub struct Member {
     pub diagnostics: Option<Counters>,
 }
 
-/// A member's state in the observer's member table.
+/// A member's state, as seen by the member that collected the topology.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -77,7 +78,7 @@ pub enum MemberState {
     Left,
 }
 
-/// Whether a member answers diagnostics requests.
+/// The state of a member's diagnostics report: current, pending, or the reason why there is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -115,7 +116,7 @@ pub struct Counters {
     pub queue_bytes: u64,
     /// Bytes of messages retained for other members.
     pub retained_bytes: u64,
-    /// Traffic rates between the last two reports.
+    /// The member's traffic rates, computed from its last two diagnostics reports.
     pub rates: Option<Rates>,
 }
 
@@ -137,10 +138,10 @@ pub struct Rates {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Link {
-    /// The end with the lower id.
+    /// The end of the link that has the lower node id.
     #[serde(serialize_with = "text")]
     pub a: NodeId,
-    /// The other end.
+    /// The end of the link that has the higher node id.
     #[serde(serialize_with = "text")]
     pub b: NodeId,
     /// The round-trip time in ms: the lower of the two ends' measurements.
@@ -148,7 +149,8 @@ pub struct Link {
     /// Whether the link is direct, hole-punched or relayed.
     #[serde(serialize_with = "path_name")]
     pub path: PathKind,
-    /// Bytes per second from `a` to `b`; `None` until an end has reported the link twice.
+    /// Bytes per second from `a` to `b`. The rate is computed from two reports, so it is `None` until one of
+    /// the link's ends has reported the link twice.
     pub a_to_b: Option<f64>,
     /// Bytes per second from `b` to `a`.
     pub b_to_a: Option<f64>,
@@ -159,7 +161,8 @@ pub struct Link {
 }
 
 impl Member {
-    /// Returns the member's name, or its short id if it has none. Untrusted text.
+    /// Returns the member's name, or its short node id if it has no name. The name is chosen by the member
+    /// and is untrusted.
     #[must_use]
     pub fn label(&self) -> String {
         label(&self.name, self.node)
@@ -171,10 +174,11 @@ pub(crate) fn label(name: &MemberName, node: NodeId) -> String {
 }
 
 impl Topology {
-    /// Assigns each member a partition index. `links` has every link that any member reports.
+    /// Assigns each member the index of its network partition. `links` has every link that any member
+    /// reports.
     ///
-    /// The links between members that send no reports are unknown, so this assumes that those members are all
-    /// connected to each other. A partition is thus shown only when it is certain.
+    /// Some members send no reports, so the links between them are unknown. This function assumes that those
+    /// members are all connected to each other. A partition is thus shown only when it is certain.
     pub(crate) fn find_partitions(&mut self, links: impl IntoIterator<Item = (NodeId, NodeId)>) {
         let reports = |member: &Member| member.data == ReportState::Ok && member.status == MemberState::Alive;
         // `None` stands for all members that do not report.

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 
 use crate::clock::{millis, per_second, unix_ms};
 
-/// Maximum number of listed channels. When the list is full, idle channels are evicted.
+/// Maximum number of channels whose traffic the dashboard lists. When the list is full, idle channels are
+/// evicted.
 const CHANNELS_MAX: usize = 256;
 
 /// Time without messages after which a channel or publisher is idle.
@@ -30,7 +31,7 @@ const SAMPLE_MAX: usize = 20;
 /// Maximum length of the list of recent messages.
 const TAIL_MAX: usize = 200;
 
-/// Maximum number of payload bytes in a preview.
+/// Maximum number of payload bytes that the dashboard shows as the preview of a message.
 const PREVIEW_MAX: usize = 512;
 
 #[derive(Debug, Clone, Serialize)]
@@ -165,7 +166,7 @@ impl Traffic {
         }
     }
 
-    /// Returns the newest sampled messages, oldest first.
+    /// Returns previews of the recent messages that were sampled for the web page, oldest first.
     pub(crate) fn tail(&self) -> Vec<Preview> {
         self.tail.iter().cloned().collect()
     }

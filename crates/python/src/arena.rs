@@ -6,20 +6,20 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// Maximum block size, in bytes. An idle channel retains one block.
+/// Maximum size of a shared block of payloads, in bytes. An idle channel retains one block.
 const BLOCK_MAX: usize = 8 * 1024;
 
-/// Largest payload copied into a block. Larger ones get their own allocation, so that at most an eighth of a
-/// block is wasted.
+/// Size of the largest payload that is copied into a shared block. Larger payloads get their own allocation,
+/// so that at most an eighth of a block is wasted.
 const PAYLOAD_MAX: usize = BLOCK_MAX / 8;
 
-/// The block that payloads are currently copied into. An arena serves one channel, so its payloads are freed
-/// in order.
+/// An allocator that copies payloads into its current shared block. Each arena serves one channel, so its
+/// payloads are freed in the order in which they were allocated.
 #[derive(Default)]
 pub(crate) struct Arena {
     block: BytesMut,
-    /// Size of the last block. It starts small and doubles, because `mesh.channel(name).publish(..)` creates
-    /// an arena for a single payload.
+    /// Size of the most recently allocated block. The size starts small and doubles with each block. A small
+    /// start matters because `mesh.channel(name).publish(..)` creates an arena for a single payload.
     block_size: usize,
 }
 

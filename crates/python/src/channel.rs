@@ -20,8 +20,8 @@ use crate::request;
 use crate::runtime::{Local, Runtime};
 use crate::turns::Turn;
 
-/// How long `publish` waits for a first neighbor once the offline buffer is full. Equals the default connect
-/// timeout.
+/// How long `publish` waits for a first neighbor when the buffer for messages published offline is full. It
+/// equals the library's default connect timeout.
 const NEIGHBOR_WAIT: Duration = Duration::from_secs(10);
 
 /// A channel of a mesh.
@@ -73,7 +73,8 @@ impl Channel {
 
 #[pymethods]
 impl Channel {
-    /// Returns a `Published` if the message is accepted at once, and otherwise a `Pending` for one.
+    /// Publishes a message. Returns a `Published` if the mesh accepts the message at once. Otherwise returns
+    /// a `Pending` that resolves to the `Published`.
     #[expect(clippy::needless_pass_by_value, reason = "PyO3 extracts arguments by value")]
     fn publish<'py>(
         &self,

@@ -59,8 +59,8 @@ impl Failure {
     }
 }
 
-/// Signals that the exit handler is leaving all meshes. Daemon threads that still use one then end with
-/// `SystemExit`, which prints no traceback.
+/// Records that the interpreter's exit handler has begun to leave all meshes. A daemon thread that still uses
+/// a mesh then ends with `SystemExit`, which prints no traceback.
 #[pyfunction]
 pub(crate) fn begin_exit() {
     EXITING.get_or_init(|| thread::current().id());
@@ -71,7 +71,8 @@ pub(crate) fn is_exiting_elsewhere() -> bool {
     EXITING.get().is_some_and(|exiting| *exiting != thread::current().id())
 }
 
-/// This conversion needs the GIL. Only Python threads run it, and they already hold the GIL.
+/// Converts a failure to a Python exception. The conversion needs the GIL, but only Python threads run it,
+/// and they already hold the GIL.
 impl From<Failure> for PyErr {
     fn from(failure: Failure) -> Self {
         Python::attach(|py| failure.exception(py).unwrap_or_else(|error| error))
@@ -154,7 +155,8 @@ impl From<CommitError> for Failure {
     }
 }
 
-/// Maps an error's `Left` variant to `Closed`, and converts the others with a function.
+/// Implements `From<E> for Failure` for each listed error type. The error's `Left` variant becomes the Python
+/// exception `Closed`. The given function converts the other variants.
 macro_rules! raises {
     ($($error:ident => $convert:expr),* $(,)?) => {$(
         impl From<$error> for Failure {

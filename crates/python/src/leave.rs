@@ -15,8 +15,8 @@ use crate::lock;
 
 /// Tracks this node's messages that must be committed before it leaves.
 pub(crate) struct Ledger {
-    /// The newest message of each channel. Once it is committed, so are the channel's earlier messages. The
-    /// core limits the number of channels.
+    /// The newest message that this node published in each channel. Once that message is committed, so are
+    /// the channel's earlier messages. The map is bounded because the core limits the number of channels.
     newest: Mutex<BTreeMap<ChannelName, Arc<Published>>>,
     outbox: Option<OutboxWatch>,
 }
@@ -65,10 +65,11 @@ impl Ledger {
 /// Tracks whether the outbox holds every uncommitted message. It reads the mesh's events as they arrive, so
 /// that their queue does not overflow.
 struct OutboxWatch {
-    /// Becomes `true` if the event stream ends without a store failure. The channel closes at the first
-    /// failure.
+    /// Becomes `true` if the mesh's event stream ends without a store failure. At the first failure, this
+    /// watch channel closes instead.
     complete: watch::Receiver<bool>,
-    /// Aborts the task when dropped, because its `Events` keep the mesh joined.
+    /// The task that reads the mesh's events. It is aborted when this field is dropped, because the task's
+    /// `Events` handle would keep the mesh joined.
     _task: JoinSet<()>,
 }
 

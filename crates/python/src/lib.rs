@@ -56,8 +56,8 @@ mod _native {
     const VERSION: &str = env!("CARGO_PKG_VERSION");
 }
 
-/// Locks a mutex, ignoring poisoning: the panic has already surfaced as an exception, and every update in
-/// this crate is a single step.
+/// Locks a mutex, ignoring poisoning. That is safe because every update in this crate is a single step, so a
+/// panic cannot leave one half done. The panic itself has already been raised as a Python exception.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -19,7 +19,7 @@ const RECORDS_MAX: usize = 4096;
 /// The target under which every mesh event is logged at the debug level.
 const EVENTS: &str = "peerchannel::log";
 
-/// Mesh events that explain why a script finds no mesh. They become warnings.
+/// Names of the mesh events that explain why a script finds no mesh. They are logged as warnings.
 const SERIOUS_EVENTS: [&str; 2] = ["refused", "resolver_failed"];
 
 // The numeric levels of Python's `logging`.

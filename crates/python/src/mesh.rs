@@ -22,7 +22,8 @@ use crate::runtime::{Local, Runtime};
 use crate::turns::Turns;
 use crate::values::ToPython;
 
-/// How long leaving waits for in-flight answers, even without a `leave_timeout`: a few round trips.
+/// How long leaving the mesh waits for replies to requests that are still being sent. It allows for a few
+/// round trips, and applies even if no `leave_timeout` is set.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
 /// A joined mesh.

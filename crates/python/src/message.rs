@@ -35,10 +35,11 @@ pub(crate) struct Message {
     history: bool,
 }
 
-/// The fields of a [`Message`] in their order, with the time in milliseconds.
+/// The pickled form of a [`Message`]: its fields in declaration order, with the publish time in milliseconds.
 type Pickled<B> = (String, String, String, u64, u64, String, u64, B, B, bool, bool);
 
-/// A function, and the arguments from which it restores the message.
+/// The result of `__reduce__` for `pickle`: a function that restores a message, and the arguments to call it
+/// with.
 type Reduced<'py, 'a> = (Bound<'py, PyAny>, (Pickled<&'a [u8]>,));
 
 impl From<peerchannel::Message> for Message {

@@ -68,8 +68,8 @@ impl Pending {
 
 #[pymethods]
 impl Pending {
-    /// Returns the result if it is ready, or else this object. In that case, the object's `id()` is added to
-    /// `wakeups` when the operation should be polled again.
+    /// Polls the operation once. Returns the result if it is ready. Otherwise returns this `Pending` object,
+    /// and later adds the object's `id()` to `wakeups` when the operation should be polled again.
     fn poll<'py>(slf: Bound<'py, Self>, wakeups: &Wakeups) -> PyResult<Bound<'py, PyAny>> {
         match slf.get().advance(&wakeups.waker(slf.as_ptr().addr()))? {
             Poll::Ready(outcome) => outcome(slf.py()),
@@ -98,7 +98,8 @@ impl Pending {
     }
 }
 
-/// Fails with `TimedOut` and "`what` within N s" if `future` takes longer than `limit`.
+/// Awaits `future` for at most `limit`, if there is a limit. On timeout, fails with `TimedOut` and the
+/// message "`what` within N s".
 pub(crate) async fn within<T, E: Into<Failure>>(
     limit: Option<Seconds>,
     what: &str,

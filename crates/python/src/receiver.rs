@@ -29,7 +29,8 @@ struct Shared {
     runtime: &'static Runtime,
     source: Mutex<Source>,
     readers: Arc<Readers>,
-    /// A waker that wakes all `readers`. It is needed because the underlying stream stores only one waker.
+    /// A waker that wakes every task in `readers`. It is needed because the underlying stream stores only one
+    /// waker.
     waker: Waker,
 }
 
@@ -56,8 +57,9 @@ impl Receiver {
         Self(Local::new(runtime, Arc::new(shared)))
     }
 
-    /// Applies the options of `subscribe`. With history it blocks for one exchange with the local driver,
-    /// so that the subscription exists when the call returns.
+    /// Applies the keyword arguments of Python's `subscribe` to `subscription`, and returns a receiver for
+    /// it. If history is requested, this blocks for one exchange with the local driver, so that the
+    /// subscription exists when the call returns.
     pub(crate) fn subscribe<'py>(
         py: Python<'py>,
         runtime: &'static Runtime,
@@ -84,7 +86,8 @@ impl Receiver {
 
 #[pymethods]
 impl Receiver {
-    /// Returns the next item, `None` at the end of the stream, or a `Pending` for either.
+    /// Returns the next item, or `None` at the end of the stream. If neither is ready yet, returns a
+    /// `Pending` that resolves to one of them.
     fn next<'py>(&self, py: Python<'py>, timeout: Option<Seconds>) -> PyResult<Bound<'py, PyAny>> {
         let shared = self.0.get()?;
         if let Poll::Ready(item) = shared.poll() {
@@ -135,8 +138,8 @@ impl Shared {
     }
 }
 
-/// Polls a temporary `next` future once. The library's `next` futures are stateless: the waker stays
-/// registered when they are dropped.
+/// Creates one of the library's `next` futures, polls it once and drops it. Dropping it is harmless: these
+/// futures hold no state, and the waker stays registered with the stream.
 fn poll_item<T>(
     next: impl Future<Output = Option<T>>,
     context: &mut Context<'_>,
@@ -168,8 +171,8 @@ impl ToPython for Item {
     }
 }
 
-/// Returns the history that the options request. A cursor takes precedence over the other options, so those
-/// matter only in a program's first run, before it has a cursor.
+/// Returns the history that the options of `subscribe` request. A cursor takes precedence over the other
+/// history options. Those therefore matter only in a program's first run, before it has saved a cursor.
 fn history(options: &Options<'_>) -> PyResult<Option<History>> {
     let first_run = match (options.get("last")?, options.get("since")?, options.flag("latest")?) {
         (None, None, false) => None,

@@ -99,7 +99,8 @@ pub(crate) async fn find_members(joined: &Joined, limit: Duration) -> Result<Dur
     Ok(limit.saturating_sub(began.elapsed()))
 }
 
-/// Makes a timeout error report the caller's whole limit, not the remainder after [`find_members`].
+/// Makes a timeout error report `limit`, the caller's whole timeout. Otherwise the error would report only
+/// the time that remained after [`find_members`].
 pub(crate) fn with_full_timeout(error: RequestError, limit: Duration) -> RequestError {
     if matches!(error, RequestError::TimedOut(_)) { RequestError::TimedOut(limit) } else { error }
 }

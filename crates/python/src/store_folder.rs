@@ -17,7 +17,8 @@ use crate::values::ToPython;
 /// is busy.
 const CHUNK_MESSAGES: usize = 1024;
 
-/// Total payload size at which a chunk is delivered early, which bounds its memory.
+/// Total payload size, in bytes, at which a chunk of exported messages is handed to Python before it is full.
+/// This bounds the chunk's memory.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// The folder of a store.

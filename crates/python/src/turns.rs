@@ -11,11 +11,12 @@ use peerchannel::ChannelName;
 use crate::arena::Arena;
 use crate::lock;
 
-/// The publish lock of each channel that has a handle.
+/// The publish locks, by channel name. A channel has a lock while any handle to that channel exists.
 #[derive(Default)]
 pub(crate) struct Turns(Mutex<BTreeMap<ChannelName, Weak<Turn>>>);
 
-/// A channel's fair publish lock, which also guards its arena. Shared by all handles of the channel.
+/// A fair lock that orders the publishes in one channel, and guards the arena into which their payloads are
+/// copied. All handles of the channel share it.
 pub(crate) struct Turn {
     queue: tokio::sync::Mutex<Arena>,
     channel: ChannelName,
@@ -35,7 +36,8 @@ impl Turns {
 }
 
 impl Turn {
-    /// Acquires the lock, in the order of the callers' first polls. Dropping the future leaves the queue.
+    /// Acquires the channel's publish lock. Callers get the lock in the order in which their futures were
+    /// first polled. Dropping the future gives up its position in the queue.
     pub(crate) async fn take(&self) -> tokio::sync::MutexGuard<'_, Arena> {
         self.queue.lock().await
     }

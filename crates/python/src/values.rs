@@ -15,7 +15,8 @@ use crate::failure::Failure;
 use crate::message::Message;
 use crate::store_values::damage_fields;
 
-/// Like [`IntoPyObject`], which cannot be implemented here for the library's types.
+/// Conversion to a Python object. This trait stands in for [`IntoPyObject`], which the orphan rule forbids
+/// this crate to implement for the library's types.
 pub(crate) trait ToPython {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>>;
 }

@@ -21,7 +21,7 @@ use crate::tuning::{KEYS, Tuned};
 /// Maximum size of a configuration file, in bytes: a thousand times what the options need.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// The prefix of all variables.
+/// The prefix of all environment variables that set options.
 const PREFIX: &str = "PEERCHANNEL_";
 
 /// The options from one source: the command line, the environment or the configuration file.
@@ -48,12 +48,13 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Fills a command's unset options from the variables and the file.
+    /// Fills a command's unset options from the environment variables and the configuration file.
     pub(crate) fn complete(&self, options: MeshOptions) -> MeshOptions {
         options.over(self.variables.mesh.clone().over(self.file.mesh.clone()))
     }
 
-    /// Returns the name and options of each source, highest precedence first.
+    /// Returns the name and options of each configuration source (command line, environment and file),
+    /// highest precedence first.
     pub(crate) fn sources(&self, options: MeshOptions) -> [(&'static str, Layer); 3] {
         [
             ("command line", Layer { general: self.flags.clone(), mesh: options }),
@@ -63,7 +64,7 @@ impl Settings {
     }
 }
 
-/// Reads the variables and the file.
+/// Loads the settings from the `PEERCHANNEL_*` environment variables and the configuration file.
 pub(crate) fn load(global: &Global) -> Result<Settings, Failure> {
     let variables = from_variables(|name| std::env::var_os(name))?;
     let path = global.config.clone().or_else(|| std::env::var_os("PEERCHANNEL_CONFIG").map(Into::into));
@@ -208,7 +209,8 @@ fn option_of(option: &str, value: &OsStr) -> OsString {
     typed
 }
 
-/// Parses arguments as a layer. The error is the first line of clap's message, without its prefix.
+/// Parses command-line arguments into a `Layer` of options. On failure, returns the first line of clap's
+/// error message, without its prefix.
 fn parse(typed: &[OsString]) -> Result<Layer, String> {
     Layer::try_parse_from(typed).map_err(|error| {
         let text = error.to_string();

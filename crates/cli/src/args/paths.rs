@@ -18,8 +18,8 @@ pub(super) fn expand_home(path: PathBuf) -> PathBuf {
     }
 }
 
-/// Resolves `path` against the folder of the configuration file `config`. Does so only if `path` exists in
-/// that folder but not in the working directory.
+/// Makes `path` relative to the folder of the configuration file `config`, if `path` exists in that folder
+/// but not in the working directory.
 pub(super) fn resolve_beside_config(config: &Path, path: &mut PathBuf) {
     let beside = config.with_file_name(&path);
     if !path.exists() && beside.exists() {

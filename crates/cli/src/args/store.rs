@@ -57,7 +57,8 @@ pub(crate) struct Keep {
 impl FromStr for Keep {
     type Err = String;
 
-    /// Parses the limits from the right, because a pattern may contain commas.
+    /// Parses a `--keep` value. The `bytes` and `age` limits are split off from the right, because the
+    /// channel pattern may contain commas.
     fn from_str(text: &str) -> Result<Self, String> {
         let (mut rest, mut limits) = (text, Limits::default());
         while let Some((before, last)) = rest.rsplit_once(',')

@@ -11,7 +11,7 @@ const BAR: &str =
 
 const COUNT_BAR: &str = "{spinner} {wide_msg} [{bar:20}] {human_pos}/{human_len} {eta}";
 
-/// The template used while the total size is unknown.
+/// The progress bar template that is used while the total size is unknown.
 const SPINNER: &str = "{spinner} {wide_msg}";
 
 /// Interval between redraws of a bar that makes no progress. The redraws show that the process is alive.

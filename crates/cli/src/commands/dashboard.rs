@@ -56,7 +56,7 @@ pub(super) async fn bind(port: Option<u16>) -> Result<Dashboard, Failure> {
     })
 }
 
-/// Prints the URL, alone on stdout, and serves the page.
+/// Prints the dashboard's URL, and nothing else, to stdout, and then serves the web page.
 pub(super) async fn serve(dashboard: Dashboard, mesh: Mesh) -> Result<(), Failure> {
     tell("Open this URL in a browser; Ctrl-C stops. Whoever has it can read all channels and publish.");
     say(&dashboard.url())?;

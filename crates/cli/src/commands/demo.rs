@@ -30,32 +30,33 @@ use crate::signals::Stop;
 /// Base timeout for the whole demo.
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 
-/// Additional timeout per node. Password stretching alone takes up to half a second.
+/// Time added to the demo's timeout for each node. A node's password key derivation alone takes up to half a
+/// second.
 const TIME_PER_NODE: Duration = Duration::from_secs(1);
 
-/// Target number of message transmissions in the load phase, summed over all links. A machine with two cores
-/// needs about a second for this load. `--messages` overrides the target.
+/// Target number of message transmissions in the demo's load phase, summed over all links. A machine with two
+/// cores needs about a second for this load. `--messages` overrides the target.
 const LOAD_COPIES: usize = 112_000;
 
-/// Upper bound on the default number of messages per member in the load phase.
+/// Upper bound on the default number of messages that each member publishes in the demo's load phase.
 const LOAD_MESSAGES_MAX: usize = 250;
 
 /// The mesh's name.
 const MESH: &str = "demo";
 
-/// The channel used in both the latency phase and the load phase.
+/// The channel in which the demo publishes, both when it measures latency and when it measures throughput.
 const CHANNEL: &str = "demo";
 
-/// Messages that each member publishes in the latency phase.
+/// Number of messages that each member publishes while the demo measures latency.
 const LATENCY_MESSAGES: u32 = 20;
 
-/// Interval between a member's messages in the latency phase.
+/// Interval between a member's messages while the demo measures latency.
 const LATENCY_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Message size in the latency phase, in bytes: a chat line.
+/// Message size while the demo measures latency, in bytes. It is about the size of a chat line.
 const LATENCY_BYTES: usize = 64;
 
-/// Message size in the load phase, in bytes.
+/// Message size while the demo measures throughput under load, in bytes.
 const LOAD_BYTES: usize = 1024;
 
 /// Interval between redraws of the progress line.
@@ -215,7 +216,8 @@ async fn form(members: &[Mesh], started: Instant) -> Result<Duration, Failure> {
 /// Largest mesh that is fully connected (the library's default).
 const FULL_MESH_MAX: usize = 9;
 
-/// Links that each member of a larger mesh should have (the library's default minimum).
+/// Number of links that each demo member should have if the mesh is too large to be fully connected. It
+/// equals the library's default minimum.
 const LINKS_WANTED: u64 = 6;
 
 async fn shape(members: &[Mesh]) -> Result<String, Failure> {

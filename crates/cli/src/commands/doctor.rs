@@ -14,7 +14,7 @@ use crate::signals::Stop;
 pub(super) enum Finding {
     /// The check passed.
     Ok(String),
-    /// Functional but degraded. The text suggests a fix.
+    /// The check found something that works but is degraded. The text suggests a fix.
     Warn(String),
     /// The check failed. The text suggests a fix.
     Fail(String),

@@ -19,11 +19,12 @@ use crate::signals::Stop;
 /// Default lifetime of an admitting ticket.
 const ADMIT_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long to wait for the last newcomer to become a neighbor. It needs that link to learn of the other
-/// members.
+/// How long `invite --uses` waits for the last admitted newcomer to become its neighbor before it exits. The
+/// newcomer needs that link to learn of the other members.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Joins briefly, so that the ticket names live nodes, and then creates or revokes the ticket.
+/// Runs `invite`, which creates or revokes a ticket. It first joins the mesh briefly, so that a new ticket
+/// can name live nodes.
 pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     // Never overwrite: the file may be the only copy of a valid ticket, or unrelated.
     if let Some(path) = args.out.as_ref().filter(|path| path.symlink_metadata().is_ok()) {
@@ -63,7 +64,8 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
     result
 }
 
-/// Issues a limited-use ticket that only this process accepts, and runs until it is used up.
+/// Issues a limited-use ticket whose holders only this process can admit, and runs until the ticket is used
+/// up.
 async fn admit_newcomers(
     mesh: &Mesh,
     mut events: Events,

@@ -43,7 +43,7 @@ const COMMAND_BYTES_MAX: usize = 6 * 1024 * 1024 + 64 * 1024;
 /// Maximum number of unacknowledged direct messages (a guess).
 const DIRECTS_MAX: usize = 64;
 
-/// How long `leave` waits for earlier publishes that are blocked by backpressure.
+/// How long the `leave` command waits for earlier `publish` commands that are blocked by backpressure.
 const PUBLISH_DRAIN: Duration = Duration::from_secs(1);
 
 /// Runs the node until a `leave` command or a signal.

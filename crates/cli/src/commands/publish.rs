@@ -27,7 +27,7 @@ const OUTSTANDING_MAX: usize = 4096;
 /// Maximum number of messages listed individually in an error. The rest are only counted.
 const NAMED_MAX: usize = 20;
 
-/// The hint for a reliable message that is too large.
+/// The hint added to the error when a reliable message is too large.
 const TOO_LARGE_HINT: &str =
     "the `send-file` command sends any size, `--tuning max_message=SIZE` allows more";
 
@@ -130,8 +130,8 @@ impl Source {
     }
 }
 
-/// Publishes all input and waits until it is committed. Returns the error that ended the run, if any. Errors
-/// of individual messages are recorded in the `Ledger` instead.
+/// Publishes all input and waits until the messages are committed. Returns the error that stopped publishing,
+/// if any. Errors of individual messages are recorded in the `Ledger` instead.
 async fn publish_all(
     mesh: &Mesh,
     channel: &Channel,
@@ -252,7 +252,7 @@ async fn publish(
 struct Ledger {
     /// Number of lines read. A message is identified by its line number.
     read: u64,
-    /// Whether the input has been read to its end.
+    /// Whether the command has read its input to the end.
     has_all: bool,
     /// Whether this node has had a neighbor.
     was_online: bool,
@@ -280,8 +280,9 @@ impl Ledger {
         }
     }
 
-    /// Waits up to `time_limit` for `published` to be acknowledged. If this node has never had a neighbor, it
-    /// first waits for one. The timeout for finding a neighbor is enforced separately, by `watch`.
+    /// Waits up to `time_limit` for `published` to be acknowledged. If this node has never had a neighbor,
+    /// this method first waits for one. That first wait is not limited here, because `watch` enforces the
+    /// timeout for finding a neighbor.
     async fn await_ack(
         &mut self,
         mesh: &Mesh,
@@ -301,7 +302,8 @@ impl Ledger {
         }
     }
 
-    /// Resolves when an outstanding message is not committed in time. Cancel safe.
+    /// Resolves with an error message if an outstanding message is not acknowledged within `time_limit`.
+    /// Never resolves if all are acknowledged. Cancel safe.
     async fn stalled(&mut self, mesh: &Mesh, time_limit: Duration) -> String {
         while let Some((_, oldest)) = self.outstanding.front().cloned() {
             if let Err(why) = self.await_ack(mesh, &oldest, time_limit).await {

@@ -18,8 +18,8 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// Grace period at shutdown, in which running requests report their cancellation to the requesters. The whole
-/// shutdown, including leaving the mesh, takes under two seconds.
+/// Time that running requests get at shutdown to report their cancellation to the requesters. It is short
+/// enough that the whole shutdown, including leaving the mesh, takes under two seconds.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
 /// Answers requests until `--count` is reached or a signal arrives.

@@ -30,10 +30,11 @@ use crate::signals::Stop;
 /// The `--store` value that selects the non-persistent store.
 const MEMORY: &str = "memory";
 
-/// Maximum number of addresses in the printed URI, since clients try them sequentially.
+/// Maximum number of addresses in the resolver URI that the directory prints. The list is kept short because
+/// clients try the addresses one after another.
 const ADDRESSES_MAX: usize = 4;
 
-/// Minimum interval between reports.
+/// Minimum interval that `--report` may set between two metric reports.
 const REPORT_MIN: Duration = Duration::from_millis(100);
 
 /// Runs the directory until a signal.

@@ -20,13 +20,13 @@ use crate::watch::watch;
 /// that its initial links are established.
 const QUIET: Duration = Duration::from_millis(400);
 
-/// Maximum time to wait for a `QUIET` period without events.
+/// Maximum time for which the command waits, after joining, for mesh events to pause for the `QUIET` period.
 const QUIET_LIMIT: Duration = Duration::from_secs(3);
 
 /// Minimum interval of `--watch`. Faster output would be unreadable.
 const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Moves the cursor home and clears the screen.
+/// The ANSI escape sequence that moves the cursor home and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
 /// Prints the members of the mesh.

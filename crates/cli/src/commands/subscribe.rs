@@ -20,10 +20,11 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::{no_member_text, watch};
 
-/// Tuning values that enlarge the subscription's limits, so that it can hold a long history.
+/// Tuning values that enlarge a subscription's queue, so that it can hold a long history.
 ///
-/// The byte limit is four times the default retention. History may use only half of the limit, and a 256-byte
-/// message counts as twice its size. The item limit is the byte limit divided by 256.
+/// The byte limit is four times the default size of a node's retention, for two reasons. History may use only
+/// half of the queue, and a 256-byte message is charged twice its size. The item limit is the byte limit
+/// divided by 256.
 const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_items=1048576"];
 
 /// Prints messages until `--count` is reached, `--timeout` expires or a signal arrives.
@@ -132,8 +133,8 @@ async fn begin(
     Ok(merged)
 }
 
-/// Resolves when the timeout expires. Prints a note if no member was found, so that the user does not mistake
-/// the silence for an idle mesh.
+/// Resolves when the `--timeout` of `subscribe` expires. If no member was found by then, it prints a note, so
+/// that the user does not mistake the lack of output for an idle mesh.
 async fn after(mesh: &Mesh, time: Option<Duration>) {
     let Some(time) = time else { return std::future::pending().await };
     let (found, ()) = tokio::join!(tokio::time::timeout(time, mesh.wait_online()), tokio::time::sleep(time));
@@ -169,7 +170,7 @@ struct Printer {
 }
 
 impl Printer {
-    /// Prints until the count is reached or the subscription ends. Cancel safe.
+    /// Prints messages until `--count` is reached or the subscription ends. Cancel safe.
     async fn print(&mut self) -> Result<(), Ended> {
         loop {
             if let Some(bytes) = &self.unwritten {
@@ -214,7 +215,8 @@ impl Printer {
         checkpoint.save(cursors).await.map_err(Ended::Checkpoint)
     }
 
-    /// Writes everything received so far, however long the reader takes, and saves the cursors.
+    /// Writes all messages received so far to stdout, however slowly stdout is read, and then saves the
+    /// cursors.
     async fn finish(&mut self) -> Result<(), Ended> {
         self.subscription.close();
         self.print().await?;

@@ -34,8 +34,8 @@ pub(super) fn files(options: &MeshOptions) -> Result<Option<CertificateFiles>, F
     Ok(Some(options.crl.iter().fold(files, CertificateFiles::revocations)))
 }
 
-/// Returns whether a certificate file is known to contain no key. A pipe is not checked, since it can be read
-/// only once.
+/// Returns whether a certificate file is known to contain no private key. A pipe is not checked, since it can
+/// be read only once.
 fn lacks_key(path: &Path) -> bool {
     path.is_file()
         && CertificateFiles::read(path)

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::*;
 use crate::commands::node_request_words as request_words;
 
-/// The source file whose string literals the document must list.
+/// The source of `words.rs`. Its string literals are the reason codes that docs/json.md must list.
 const WORDS: &str = include_str!("words.rs");
 
-/// A section of the document: its fields and its examples.
+/// A section of docs/json.md, with the fields and examples of one command or event.
 #[derive(Debug, Default)]
 struct Section {
     fields: BTreeSet<String>,
@@ -20,7 +20,7 @@ fn document() -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
-/// Parses the third-level sections of the part "Commands" or "Events".
+/// Parses the third-level sections under the heading `part` ("Commands" or "Events") of docs/json.md.
 fn sections(part: &str) -> BTreeMap<String, Section> {
     let text = document();
     let part = text.split("\n## ").find(|text| text.starts_with(part)).unwrap();
@@ -42,7 +42,8 @@ fn sections(part: &str) -> BTreeMap<String, Section> {
     part.split("\n### ").skip(1).map(read).collect()
 }
 
-/// Returns an object's field names except `skip`, with `list[].field` for the fields of objects in a list.
+/// Returns the field names of a JSON object, except `skip`. The fields of objects inside a list are named
+/// `list[].field`.
 fn names(object: &Value, skip: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for (name, value) in object.as_object().unwrap().iter().filter(|(name, _)| *name != skip) {
@@ -296,7 +297,7 @@ fn node_help_matches_commands_and_fields() {
     assert_eq!(shown, request_words::commands());
 }
 
-/// Every reason code that a script may see appears in backticks in the document.
+/// Checks that every reason code that a script may see appears in backticks in docs/json.md.
 #[test]
 fn every_reason_code_is_documented() {
     let (text, mut count) = (document(), 0);

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::Line;
 
-/// The fields of `stats`.
+/// The fields of a `stats` event.
 #[derive(Debug, Serialize)]
 pub(crate) struct StatsLine {
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]

@@ -87,7 +87,8 @@ impl Fixtures {
     }
 
     /// Corrupts the last byte of a file that the sender has already hashed. The sender then cannot serve the
-    /// last piece, so the receiver must take it from the fixture's partial download.
+    /// file's last piece. The transfer therefore succeeds only if the receiver reuses that piece from the
+    /// partial download in the fixtures.
     pub(super) fn damage_last_byte(&self, name: &str) {
         let mut file = File::options().write(true).open(self.path(name)).unwrap();
         let modified = file.metadata().unwrap().modified().unwrap();
@@ -105,7 +106,8 @@ impl Fixtures {
     }
 }
 
-/// Copies a directory tree and restores the mode that keys need, which git does not keep.
+/// Copies a directory tree and makes the copied files readable only by their owner. Key files need that mode,
+/// and git does not preserve it.
 fn copy_owner_only(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {

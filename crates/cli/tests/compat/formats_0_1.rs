@@ -240,8 +240,8 @@ async fn mdns_announcement_resolves_to_its_node() {
     use peerchannel_resolver::{LanOptions, LanResolver};
     use socket2::{Domain, Socket, Type};
 
-    /// Maximum number of attempts, each of which waits up to 1.5 s. Retries are needed because a packet sent
-    /// before the resolver listens is lost.
+    /// Maximum number of attempts to deliver the mDNS announcement, each of which waits up to 1.5 s. Retries
+    /// are needed because a packet sent before the resolver listens is lost.
     const ATTEMPTS_MAX: usize = 30;
 
     // A private port on loopback keeps the packet from the network and from other responders.

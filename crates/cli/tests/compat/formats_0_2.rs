@@ -135,7 +135,7 @@ fn partial_folder_download_resumes_without_refetching() {
     assert_eq!(fs::read_dir(fixtures.path("downloads")).unwrap().count(), 1, "partial files remain");
 }
 
-/// A node that serves the recorded archive.
+/// A node that serves the archive stored in the fixtures.
 struct Archive {
     node: Proc,
     fixtures: Fixtures,

@@ -36,8 +36,8 @@ fn path(place: &Place, name: &str) -> String {
     place.path(name).display().to_string()
 }
 
-/// Starts a node of the mesh `plant`. It takes its certificate from the folder `shown`, and the CA and CRL
-/// from the folder `trusted`.
+/// Starts a node of the mesh `plant`. The node takes its own certificate from the folder `shown`, and the CA
+/// certificate and CRL from the folder `trusted`.
 fn node(label: &str, shown: &Path, trusted: &Path, at: Option<&str>, more: &[&str]) -> Proc {
     let mut command = peerchannel(["node", "plant", "--json", "--listen", "127.0.0.1:0"]);
     // The first node has no seed, so it gets the discard port (9).

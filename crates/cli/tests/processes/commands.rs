@@ -122,7 +122,8 @@ fn subscribe_command_prints_messages_until_its_count_or_timeout_is_reached() {
     run(open_end, "", ONLINE).expect(0, &[]);
 }
 
-/// Unlike a closed pipe, a full disk is an error.
+/// Checks that a write error such as a full disk makes `subscribe` fail. A closed pipe, by contrast, is a
+/// normal end.
 #[cfg(target_os = "linux")]
 #[test]
 fn subscribe_fails_if_stdout_or_the_cursor_file_is_unwritable() {
@@ -148,7 +149,8 @@ fn subscribe_fails_if_stdout_or_the_cursor_file_is_unwritable() {
     run(command, "", ONLINE).expect(1, &["no-such-folder/place: cannot write it"]);
 }
 
-/// `receive-files --count 1 && use-the-file` must not continue without the file.
+/// Checks the exit status on which a script such as `receive-files --count 1 && use-the-file` relies. The
+/// script must not continue without the file.
 #[cfg(unix)]
 #[test]
 fn command_exits_with_1_if_terminated_before_count_is_reached() {

@@ -102,7 +102,8 @@ fn publish_fails_if_only_a_short_lived_node_has_the_messages() {
 mod full {
     use super::*;
 
-    /// `PEERCHANNEL_ONE_SHOTS` sets how many messages are published with each credential.
+    /// Runs many short-lived publishers. The variable `PEERCHANNEL_ONE_SHOTS` sets how many messages are
+    /// published with each credential.
     #[test]
     fn concurrent_one_shot_publishers_on_a_lan_lose_nothing() {
         let cable = match common::cable::Cable::new() {

@@ -121,7 +121,8 @@ fn join(at: &str) -> Join {
     Mesh::join("m").open().listen("127.0.0.1:0".parse().unwrap()).resolver(format!("static:{at}"))
 }
 
-/// Returns the message numbers in a store, reading up to the largest number in `end`.
+/// Returns the numbers in the payloads of the messages stored in `folder`. Reading stops at the largest
+/// number in `end`.
 async fn numbers_in(folder: &Path, end: &BTreeSet<u64>) -> BTreeSet<u64> {
     let alone = join(NO_SEED).store(folder).await.unwrap();
     let reader = join(&alone.local_address().to_string()).await.unwrap();
@@ -151,7 +152,8 @@ mod full {
     }
 }
 
-/// Every round uses a new publisher, so messages lost in a kill cannot be repaired afterwards.
+/// Kills archives `kills` times while they store messages. Every round uses a new publisher, so a message
+/// lost in a kill cannot be fetched again afterwards.
 async fn kill_archives_under_load(kills: u64) {
     const LANES: u64 = 4;
     let place = Arc::new(Place::open());

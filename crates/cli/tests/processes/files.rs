@@ -195,7 +195,8 @@ fn receiver_exits_1_after_storage_error() {
 mod full {
     use super::*;
 
-    /// `PEERCHANNEL_FILE_MIB=1024` gives the file size cited in docs/feature-guarantees.md.
+    /// Checks that a transfer's memory use is bounded. Set `PEERCHANNEL_FILE_MIB=1024` to use the file size
+    /// cited in docs/feature-guarantees.md.
     #[test]
     fn memory_does_not_grow_with_file_size() {
         let size = std::env::var("PEERCHANNEL_FILE_MIB").map_or(FILE_MIB, |text| text.parse().unwrap());

@@ -36,8 +36,8 @@ struct Row {
     /// The name of the discovery method.
     by: &'static str,
     heard: Duration,
-    /// Creates an open or password mesh. The password also determines the key under which a resolver lists
-    /// the mesh.
+    /// Creates the test environment, for either an open mesh or one with a password. A password also
+    /// determines the key under which a resolver lists the mesh.
     place: fn() -> Place,
     /// Starts the nodes, or returns why this machine cannot.
     start: fn(&Place) -> Result<Six, String>,
@@ -48,12 +48,12 @@ struct Row {
 /// Builds a command from arguments, to run on the nodes' network.
 type CommandBuilder = Box<dyn Fn(&[&str]) -> Command>;
 
-/// Six running nodes and their infrastructure.
+/// Six running nodes, and the servers and sockets through which they discover each other.
 struct Six {
     nodes: Vec<Proc>,
-    /// Builds the command of a late joiner.
+    /// Builds the command for a node that joins after the first six.
     command: CommandBuilder,
-    /// The resolver URIs for a late joiner.
+    /// The resolver URIs for a node that joins after the first six.
     resolvers: Vec<String>,
     /// Servers and sockets that must stay alive during the test.
     needed: Vec<Box<dyn Any>>,
@@ -261,7 +261,8 @@ fn by_lan(place: &Place) -> Result<Six, String> {
     Ok(Six { nodes, resolvers: Vec::new(), command, needed: Vec::new() })
 }
 
-/// Starts six nodes and a DNS server that lists them once they run, as an orchestrator's would.
+/// Starts six nodes and a DNS server. The server lists the nodes once they are running, as a container
+/// orchestrator's DNS would.
 fn by_dns(place: &Place) -> Result<Six, String> {
     by_dns_beside(place, &[])
 }

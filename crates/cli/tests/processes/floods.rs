@@ -28,8 +28,8 @@ const PER_SECOND: u32 = 1000;
 /// Target for the CPU cost of an attack, as a multiple of the baseline load.
 const FACTOR: f64 = 2.0;
 
-/// Maximum memory growth over all attacks, in bytes. It allows for 1024 connections of 36 KB each, 1024
-/// streams, and memory retained by the allocator.
+/// Maximum growth of the flooded node's memory over all attacks, in bytes. It allows for 1024 connections of
+/// 36 KB each, 1024 streams, and memory retained by the allocator.
 const MEMORY_MAX: u64 = 128 << 20;
 
 const HALF_OPEN: usize = 10_000;
@@ -102,8 +102,9 @@ fn destination_cid(packet: &[u8]) -> Option<&[u8]> {
     packet.get(6..6 + length)
 }
 
-/// Starts handshakes that stall after the ClientHello. To stall them, a relay drops all later client packets,
-/// including the close. It also drops all server packets except Retry.
+/// Starts handshakes that stall after the ClientHello. They pass through a relay, which drops all later
+/// packets from the client, including its close. The relay also drops all packets from the server except
+/// Retry.
 async fn half_open(victim: SocketAddr) -> usize {
     let relay = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let stranger = RawClient::new(relay.local_addr().unwrap(), TransportConfig::default());

@@ -20,8 +20,8 @@ const KNOWN_FAILED: Duration = Duration::from_secs(15);
 #[cfg(unix)]
 const REJOIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// Time limit for a node to report a gap. The gap covers messages that were evicted or will never be
-/// retransmitted.
+/// Time limit for a node to receive the messages that it missed during an outage, or to report a gap for
+/// them. A gap covers messages that were evicted or will never be retransmitted.
 const RECOVERED: Duration = Duration::from_secs(35);
 
 const HALF: usize = 6;

@@ -14,7 +14,8 @@ use crate::common::{Place, skip, timing};
 /// section 5.2).
 const FOUND: Duration = Duration::from_secs(10);
 
-/// Time limit for a direct message, including path setup. It is the same as for any other message.
+/// Time limit for delivering a direct message, including the setup of a path to the recipient. The limit is
+/// no longer than for any other message.
 const SENT: Duration = Duration::from_secs(10);
 
 #[test]

@@ -206,7 +206,8 @@ fn read(lines: BufReader<ChildStdout>, ledger: &Ledger) {
     }
 }
 
-/// Publishes `numbers` as fast as the process reads them, or until it is killed.
+/// Publishes one message for each of `numbers`, as fast as the node process reads its stdin. Stops early if
+/// the process is killed.
 fn write(stdin: &mut ChildStdin, numbers: RangeInclusive<u64>) {
     for number in numbers {
         let line = format!("{{\"cmd\":\"publish\",\"channel\":\"c\",\"payload\":\"{number:<200}\"}}\n");
@@ -216,8 +217,8 @@ fn write(stdin: &mut ChildStdin, numbers: RangeInclusive<u64>) {
     }
 }
 
-/// Publishes `count` messages in `KILLED + 1` parts. Before part N, it waits until the counter in `turns` has
-/// reached N.
+/// Publishes `count` messages in `KILLED + 1` parts. Before it publishes part N, counting from 0, it waits
+/// until the shared counter in `turns` has reached N.
 fn write_in_turns(stdin: &mut ChildStdin, count: u64, turns: &(Mutex<u64>, Condvar)) {
     let part = count / (KILLED as u64 + 1);
     for turn in 0..=KILLED as u64 {
@@ -230,7 +231,8 @@ fn write_in_turns(stdin: &mut ChildStdin, count: u64, turns: &(Mutex<u64>, Condv
 mod full {
     use super::*;
 
-    /// `PEERCHANNEL_MESSAGES=20000` runs twenty times the default load (docs/testing.md).
+    /// Set `PEERCHANNEL_MESSAGES=20000` to run this test with twenty times the default load
+    /// (docs/testing.md).
     #[test]
     fn survivors_lose_nothing_when_3_of_10_nodes_are_killed() {
         let count = std::env::var("PEERCHANNEL_MESSAGES").map_or(MESSAGES, |text| text.parse().unwrap());

@@ -40,10 +40,11 @@ fn ordered_keys(place: &Place) -> [String; 2] {
     keys.map(|(_, path)| path)
 }
 
-/// Starts three linked nodes: bob dials ann, and cleo dials bob. Only the dialer can migrate a connection, so
-/// only bob's link to ann can follow his address change.
+/// Starts three linked nodes: bob dials ann, and cleo dials bob. Only the dialer can migrate a connection.
+/// When bob's address changes, his link to ann can therefore migrate, but his link to cleo cannot.
 ///
-/// Bob's node id is larger than cleo's, so his connection would lose the tie-break of a simultaneous dial.
+/// Bob's node id is larger than cleo's, so a connection that he dials to her would lose the tie-break of a
+/// simultaneous dial.
 fn linked(cable: &Cable, place: &Place) -> [Proc; 3] {
     let at =
         |address: &str, node: &Proc| format!("static:{address}:{}", node.addr().rsplit_once(':').unwrap().1);

@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use crate::common::postgres::Postgres;
 use crate::common::{ONLINE, Place, Proc, command_of, eventually, run, skip};
 
-/// Time limit for `doctor`, which waits for a link, for registered nodes and for echoes.
+/// Time limit for the `doctor` command. It waits for a link, for the nodes that a directory lists,
+/// and for replies to its network probes.
 const DOCTOR_LIMIT: Duration = Duration::from_secs(15);
 
 fn lab() -> Option<Lab> {

@@ -9,15 +9,15 @@ use serde_json::json;
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 
-/// Maximum age of a served metric.
+/// Time within which the metrics endpoint is expected to reflect a change in the node.
 const FRESH: Duration = Duration::from_secs(5);
 
 const DOCUMENT: &str = include_str!("../../../../docs/observability.md");
 
-/// The heading of the metrics that only some nodes export.
+/// The heading in docs/observability.md above the metrics that only some nodes export.
 const OPTIONAL: &str = "\n### Store, outbox and certificate\n";
 
-/// Returns the backticked names in the first column of the table under `heading`.
+/// Returns the backticked names in the first column of the table under `heading` in docs/observability.md.
 fn documented(heading: &str) -> BTreeSet<&'static str> {
     let (_, section) = DOCUMENT.split_once(heading).unwrap();
     let section = section.split("\n##").next().unwrap();

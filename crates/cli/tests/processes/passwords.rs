@@ -9,11 +9,12 @@ use crate::common::{self, ONLINE, Place, Proc, complete, timing};
 
 const NEW: &str = "copper lantern misty walnut fable drum";
 
-/// Period during which both passwords are accepted. It is several times what a busy machine needs to poll the
-/// file and derive the new key.
+/// Period after a password change in which both the old and the new password are accepted. It is several
+/// times what a busy machine needs to poll the password file and derive the new key.
 const OVERLAP: Duration = Duration::from_secs(15);
 
-/// Time limit for disconnecting members without the new password once the overlap has ended.
+/// Time limit for disconnecting the members that lack the new password, counted from when the old password
+/// expires.
 const OUT: Duration = Duration::from_secs(5);
 
 fn node(place: &Place, name: &str, file: &str, at: &[&str]) -> Proc {
@@ -77,7 +78,8 @@ fn mesh_rotates_password_without_downtime() {
     assert!(!eve.all("message").iter().any(|event| event["payload"] == "among us"));
 }
 
-/// Writing the new password a second time ends the overlap immediately, to expel a member.
+/// Checks that writing the new password to the file a second time expires the old password immediately. An
+/// operator does this to expel a member.
 #[test]
 fn writing_the_new_password_again_expires_the_old_one() {
     let place = Place::new();

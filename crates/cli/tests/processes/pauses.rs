@@ -7,19 +7,21 @@ use serde_json::{Value, json};
 
 use crate::common::{ONLINE, Proc, peerchannel};
 
-/// How long one node of each pair is stopped (docs/protocol.md section 1).
+/// How long the test stops one node of each linked pair with SIGSTOP (docs/protocol.md section 1).
 const STOPPED: Duration = Duration::from_secs(5);
 
-/// Number of node pairs. The test stops the dialer in half of the pairs, and the acceptor in the others.
+/// Number of linked node pairs in the test. The test stops the dialer in half of the pairs, and the acceptor
+/// in the others.
 ///
 /// The pairs connect one after another, so each is stopped at a different point in its keep-alive interval.
-/// That point determines how much time is left on both idle timers.
+/// That point determines how much time is left on the idle timers of the pair's two nodes.
 const PAIRS: usize = 12;
 
 /// Delay after linking that lets the links become idle. Only an idle link gets close to its idle timeout.
 const QUIET: Duration = Duration::from_millis(7500);
 
-/// How long the test waits for reports of lost links. By then the peer's idle timer has expired as well.
+/// How long the test waits for reports of lost links after the stopped nodes resume. The wait is long enough
+/// for the idle timer of the other node in each pair to expire too.
 const SHOWN: Duration = Duration::from_secs(2);
 
 fn node(name: &str, resolver: &str) -> Proc {

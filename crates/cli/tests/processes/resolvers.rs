@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, timing};
 
-/// How long the mesh is observed: several backoff intervals of every retry loop.
+/// How long the test observes the mesh. The period spans several backoff intervals of every retry loop in a
+/// node.
 const WATCHED: Duration = Duration::from_secs(30);
 
 /// Time limit for delivery between healthy neighbors on a busy machine.

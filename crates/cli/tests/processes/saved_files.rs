@@ -126,7 +126,8 @@ fn wcf_address_and_nfd_channel_name_are_normalized() {
     }
 }
 
-/// As Kubernetes mounts a Secret: read-only, behind a symbolic link, and readable by the group or by all.
+/// Checks a key file that is mounted as Kubernetes mounts a Secret: read-only, behind a symbolic link, and
+/// readable by the group or by all.
 #[cfg(target_os = "linux")]
 #[test]
 fn read_only_key_works_with_and_without_state_dir() {

@@ -34,8 +34,10 @@ const HANG_FACTOR: u32 = 5;
 
 const CLIENTS: u8 = 16;
 
-/// Number of meshes in which each client registers in turn. With a single mesh, the test could miss a
-/// registration lost in a directory crash, because the client's next write would replace it.
+/// Number of meshes in which each test client registers in turn.
+///
+/// With a single mesh, the client's next write would replace a registration that a directory crash had lost.
+/// The test could then miss the loss.
 const MESHES: u16 = 40;
 
 const fn mesh_of(port: u16) -> MeshKey {

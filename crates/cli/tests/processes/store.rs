@@ -111,8 +111,8 @@ mod full_disk {
     use super::*;
     use crate::common::{command_of, skip};
 
-    /// Shell helpers: `fill` uses up the free space in `disk`, and `pc` runs the command in the mesh at
-    /// `$AT`.
+    /// Shell functions for the full-disk tests. `fill` uses up the free space in the folder `disk`. `pc` runs
+    /// `peerchannel` with the address in `$AT` as its seed.
     const PRELUDE: &str = r#"
         mkdir disk; mount -t tmpfs -o size=8m none disk
         fill() { cat /dev/zero >> disk/junk || true; }

@@ -22,7 +22,7 @@ use crate::new_file::{self, Readers};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// How far `notBefore` is backdated, in case a verifier's clock is behind.
+/// How far a new certificate's `notBefore` time is backdated, in case a verifier's clock is behind.
 const BACKDATED: Duration = Duration::from_secs(3600);
 
 /// Paths of the CA's files.
@@ -219,8 +219,8 @@ impl Authority {
     }
 }
 
-/// Returns the subject key identifier from the CA certificate. Recomputing it could give another value,
-/// because other tools derive it differently from rcgen.
+/// Returns the subject key identifier stored in the CA certificate. It is read rather than recomputed,
+/// because another tool may have created the CA and derived the identifier differently from rcgen.
 fn key_id(der: &[u8]) -> KeyIdMethod {
     let stated = X509Certificate::from_der(der).ok().and_then(|(_, ca)| {
         ca.extensions().iter().find_map(|extension| match extension.parsed_extension() {

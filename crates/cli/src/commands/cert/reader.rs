@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use crate::credential::warn_if_readable_by_others;
 use crate::failure::Failure;
 
-/// Reads certificates and keys with the passphrase, if one was given.
+/// A reader of certificate and key files, which decrypts them if a passphrase was given.
 pub(super) struct Reader {
     passphrase: Option<Zeroizing<Vec<u8>>>,
 }
@@ -24,8 +24,8 @@ impl Reader {
         Ok(Self { passphrase: Some(bytes_of(&file, path)?) })
     }
 
-    /// Reads and decrypts `file`, without reopening `path`. On Windows, a lock on `file` blocks reads through
-    /// any other handle.
+    /// Reads and decrypts the already open `file`. It does not reopen `path`, because on Windows a lock on
+    /// `file` blocks reads through any other handle.
     pub(super) fn read(&self, file: &File, path: &Path) -> Result<X509File, Failure> {
         X509File::decrypt(&bytes_of(file, path)?, self.passphrase.as_ref().map(|bytes| bytes.as_slice()))
             .map_err(|error| Failure::runtime(format!("{}: {error}", path.display())))

@@ -15,7 +15,8 @@ pub(super) struct Entry {
     pub(super) name: String,
 }
 
-/// Parses the register. Each line is `SERIAL REVOKED NAME`, where `REVOKED` is seconds since 1970 or `-`.
+/// Parses the CA's register of issued certificates. Each line is `SERIAL REVOKED NAME`. `REVOKED` is the
+/// revocation time in seconds since 1970, or `-` if the certificate is not revoked.
 pub(super) fn parse(text: &str) -> Result<Vec<Entry>, String> {
     let line = |(index, line): (usize, &str)| {
         let fault = || format!("line {}: expected `SERIAL REVOKED NAME`", index + 1);
@@ -36,7 +37,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Entry>, String> {
     text.lines().enumerate().filter(|(_, line)| !line.is_empty()).map(line).collect()
 }
 
-/// Serializes the register.
+/// Serializes the CA's register of issued certificates, one line per entry.
 pub(super) fn text(entries: &[Entry]) -> String {
     entries.iter().fold(String::new(), |mut text, Entry { serial, revoked, name }| {
         let seconds =

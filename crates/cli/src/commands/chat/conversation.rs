@@ -18,7 +18,7 @@ pub(super) enum Entry {
     Message { name: String, text: String, own: bool },
     /// A notice, such as a mesh event or command output.
     Note(String),
-    /// The status of an offered file. Replaces the earlier entry with the same number.
+    /// The transfer status of an offered file. It replaces the earlier entry with the same file `number`.
     File { number: usize, text: String },
     /// A labeled horizontal separator.
     Rule(&'static str),
@@ -82,12 +82,12 @@ impl Conversation {
         self.back = self.back.saturating_add_signed(rows);
     }
 
-    /// Goes to the latest line.
+    /// Scrolls to the newest line of the conversation.
     pub(super) const fn jump_to_end(&mut self) {
         self.back = 0;
     }
 
-    /// Returns the number of entries added while scrolled back.
+    /// Returns the number of entries that were added while the user was scrolled away from the bottom.
     pub(super) const fn unseen(&self) -> usize {
         self.unseen
     }

@@ -13,7 +13,8 @@ pub(super) const HISTORY_ENDED: &str = "earlier messages end here";
 pub(super) enum InboxItem {
     /// A message or a loss report.
     Incoming(Incoming),
-    /// The end of the history. Emitted only if there were history messages.
+    /// The end of the chat's history messages, after which live messages follow. Emitted only if there was
+    /// any history.
     HistoryEnded,
 }
 
@@ -35,7 +36,8 @@ impl Inbox {
         Self { subscription: channel.subscribe(), epoch: mesh.epoch(), earlier: false, buffered: None }
     }
 
-    /// Subscribes starting with the last messages that members still retain. Does not wait for them.
+    /// Subscribes to the channel, starting with the most recent messages that members still retain. Returns
+    /// without waiting for those messages to arrive.
     pub(super) async fn with_history(mesh: &Mesh, channel: &Channel) -> Result<Self, HistoryError> {
         let inbox = Self::new(mesh, channel);
         let subscription = inbox.subscription.history(History::Last(HISTORY_MAX)).await?;

@@ -32,8 +32,8 @@ pub(super) const COMMIT_TIME: Duration = Duration::from_secs(30);
 pub(super) const LOST: &str =
     "left before any member received the last messages: they are lost (is another member running?)";
 
-/// Timeout for admission to the mesh when the input ends without any message. The chat waits this long before
-/// it exits, so that the known nodes have time to reject a wrong password.
+/// Time for which the chat waits to be admitted to the mesh if its input ends without any message. The wait
+/// gives other nodes time to reject a wrong password before the chat exits.
 const ADMISSION_TIME: Duration = Duration::from_secs(3);
 
 /// Runs the line-mode chat.

@@ -22,26 +22,28 @@ const WAITING_MAX: usize = 8;
 /// Capacity of the queue of status updates. When it is full, the offer task waits, but transfers continue.
 const UPDATES_MAX: usize = 32;
 
-/// Maximum number of members tracked per file, equal to a node's default member limit. Identities are free to
-/// create, so this bounds the memory that fake ones can consume.
+/// Maximum number of downloading members tracked per offered file. It equals a node's default member limit.
+/// Anyone can create new identities, so without a limit fake members could exhaust memory.
 const COUNTED_MAX: usize = 10_000;
 
-/// The default channel of `receive-files`.
+/// The name of the channel in which the chat offers files, which is also the default channel of
+/// `receive-files`.
 const FILES: &str = "files";
 
-/// A file's status update. Replaces the earlier update with the same number.
+/// A status update for an offered file. It replaces the earlier update with the same file number.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FileUpdate {
     pub(super) number: usize,
     pub(super) text: String,
 }
 
-/// A handle to the offer task. Dropping it ends the offers.
+/// A handle to the task that offers the chat's files to other members. Dropping it ends the offers.
 #[derive(Debug)]
 pub(super) struct Offers(mpsc::Sender<PathBuf>);
 
 impl Offers {
-    /// Spawns the offer task, and returns its handle and the receiver of its status updates.
+    /// Spawns the task that offers files to other members. Returns a handle to the task, and a receiver for
+    /// the files' status updates.
     pub(super) fn new(mesh: Mesh, chat: Channel) -> (Self, mpsc::Receiver<FileUpdate>) {
         let (files, waiting) = mpsc::channel(WAITING_MAX);
         let (news, told) = mpsc::channel(UPDATES_MAX);
@@ -58,7 +60,7 @@ impl Offers {
     }
 }
 
-/// The receiver of the status updates was dropped.
+/// The error when a file's status update cannot be sent because the chat has dropped the receiver.
 type ReceiverDropped = mpsc::error::SendError<FileUpdate>;
 
 async fn run(

@@ -50,8 +50,8 @@ pub(super) fn is_command(line: &str) -> bool {
     line.starts_with('/') && !line.starts_with("//")
 }
 
-/// Returns the text of a burst of key events if it looks like a multi-line paste. The Windows console has no
-/// bracketed paste.
+/// Returns the text of a burst of key events if the burst looks like a multi-line paste. This heuristic is
+/// needed because the Windows console has no bracketed paste mode.
 pub(super) fn of_burst(events: &[Event]) -> Option<String> {
     let pressed = events.iter().filter_map(Event::as_key_event).filter(|key| key.kind == KeyEventKind::Press);
     let text: String = pressed
@@ -92,11 +92,11 @@ impl PastedLines {
         }
     }
 
-    /// Times out a paste whose end marker has not arrived. The user may have erased the marker before
-    /// pressing Enter.
+    /// Times out a bracketed paste whose end marker has not arrived. The user may have erased the marker
+    /// before pressing Enter.
     ///
     /// If a paste is in progress, this waits for `PAUSE` and then treats the paste as ended. Otherwise it
-    /// never resolves. Poll it only while no line is queued. Cancel safe.
+    /// never resolves. Poll it only while no input line is queued. Cancel safe.
     pub(super) async fn pause(&mut self) {
         if self.open.is_none() || self.paused {
             std::future::pending::<()>().await;

@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// The length of the sliding window.
+/// Length of the sliding window over which the chat counts messages.
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Minimum interval between samples of the message count. At most 61 samples are therefore retained.
+/// Minimum interval between samples of the message count. The one-minute window therefore holds at most 61
+/// samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A sliding-window message counter.

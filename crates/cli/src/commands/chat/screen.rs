@@ -28,13 +28,15 @@ use crate::printable::printable;
 use crate::session::{self, hint};
 use crate::signals::Stop;
 
-/// Capacity of the key event queue. A large paste gets backpressure and is not lost.
+/// Capacity of the key event queue. When a large paste fills the queue, the key reader waits, so no input is
+/// lost.
 const KEYS_MAX: usize = 256;
 
 /// Maximum number of key events read as one burst: enough for a pasted megabyte.
 const BURST_EVENTS_MAX: usize = 2 << 20;
 
-/// Maximum number of lines or pastes queued for the mesh.
+/// Maximum number of entered lines or pastes that wait to be executed. The queue of their results has the
+/// same capacity.
 const TYPED_MAX: usize = 16;
 
 /// Interval between refreshes of the member list and counters.
@@ -43,11 +45,11 @@ const REFRESH: Duration = Duration::from_millis(500);
 /// Maximum number of messages handled between redraws, so that a burst is not drawn one by one.
 const BURST_MAX: usize = 256;
 
-/// Delay before the chat prints a notice that it is waiting to exit. On exit, the chat waits for its last
-/// message to be committed.
+/// Time for which the exiting chat waits silently for its last message to be committed. After this time it
+/// prints a notice that it is still waiting.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
-/// The usage hint shown at startup. It fits in one row beside the member list.
+/// The usage hint shown when the chat starts. It is short enough to fit in one row beside the member list.
 pub(super) const HINT: &str = "type a message; /help lists commands; PgUp, PgDn scroll";
 
 /// Runs the chat until `/quit`, Ctrl-C or a signal. Restores the terminal before returning.

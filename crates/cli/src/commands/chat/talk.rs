@@ -61,7 +61,7 @@ pub(super) enum Outcome {
     Show(String),
     /// A ticket for the user to copy.
     Invite(String),
-    /// A message was accepted.
+    /// The mesh accepted the input line as a published message.
     Accepted(Published),
     Quit,
 }
@@ -179,7 +179,7 @@ pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &
     }
 }
 
-/// Publishes this member's presence text as its metadata.
+/// Sets this member's presence text, such as a status line, and publishes it as the member's metadata.
 async fn presence(mesh: &Mesh, text: &str) -> Outcome {
     match mesh.set_metadata(text.to_owned()).await {
         Ok(()) if text.is_empty() => Outcome::Show("the others see that you are back".to_owned()),
@@ -192,7 +192,7 @@ async fn member(mesh: &Mesh, to: &str) -> Result<NodeId, String> {
     names::find(&mesh.members().await.map_err(|error| error.to_string())?, to)
 }
 
-/// Finds a banned node by name, or by node id prefix, since it may no longer be a member.
+/// Finds a banned node by name or by node id prefix. A banned node may no longer be in the member list.
 async fn banned(mesh: &Mesh, target: &str) -> Result<NodeId, String> {
     let bans = mesh.bans().await.map_err(|error| error.to_string())?;
     let by_id = bans.iter().map(|ban| ban.node).find(|node| node.to_string().starts_with(target));

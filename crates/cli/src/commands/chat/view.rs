@@ -40,7 +40,7 @@ pub(super) struct StatusLine {
     pub(super) waiting: bool,
 }
 
-/// Everything on the screen.
+/// The state from which the full-screen chat is drawn.
 #[derive(Debug, Default)]
 pub(super) struct View {
     pub(super) title: String,

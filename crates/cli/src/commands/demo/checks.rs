@@ -13,13 +13,13 @@ use super::payload::{self, Clock, Phase};
 /// Maximum number of faults that one member reports in detail.
 const FAULTS_MAX: usize = 5;
 
-/// The expected workload.
+/// The number of messages that the demo's members are expected to publish.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Workload {
     pub(super) members: usize,
-    /// Messages per member in the latency phase.
+    /// Number of messages that each member publishes while the demo measures latency.
     pub(super) latency: u32,
-    /// Messages per member in the load phase.
+    /// Number of messages that each member publishes while the demo measures throughput under load.
     pub(super) load: u32,
 }
 
@@ -29,7 +29,8 @@ impl Workload {
         u64::from(self.latency) + u64::from(self.load)
     }
 
-    /// Returns the expected number of deliveries in a phase: every message to every other member.
+    /// Returns the number of deliveries expected in the given phase of the demo. Every message is delivered
+    /// to every member except its publisher.
     pub(super) fn deliveries(&self, phase: Phase) -> u64 {
         let members = self.members as u64;
         let messages = match phase {
@@ -40,7 +41,8 @@ impl Workload {
     }
 }
 
-/// Shared counters of the deliveries verified by all members, per phase.
+/// Shared counters of the deliveries that the demo's members have verified, one for each phase (latency and
+/// load).
 #[derive(Debug, Clone)]
 pub(super) struct Progress {
     counts: Arc<[AtomicU64; 2]>,
@@ -68,7 +70,7 @@ impl Progress {
         tokio::task::yield_now().await;
     }
 
-    /// Stops the receivers, which then return their verdicts.
+    /// Stops the demo's receiver tasks, each of which then returns its verification result.
     pub(super) fn stop(&self) {
         self.stop.send_replace(true);
     }
@@ -92,7 +94,7 @@ impl Progress {
 pub(super) struct Verdict {
     /// Messages received.
     pub(super) received: u64,
-    /// Publish-to-delivery latencies in the latency phase.
+    /// The time from publish to delivery of each message received in the demo's latency phase.
     pub(super) latencies: Vec<Duration>,
     /// Descriptions of violated guarantees; empty on success.
     pub(super) faults: Vec<String>,

@@ -20,15 +20,15 @@ use crate::commands::key::random_passphrase;
 use crate::failure::Failure;
 use crate::signals::Stop;
 
-/// Maximum number of publishing nodes. Every node tracks the streams of every publisher, and all nodes run in
-/// this process. Two cores cannot run 200 nodes that all publish.
+/// Maximum number of demo nodes that publish. Every node tracks the streams of every publisher, and all nodes
+/// run in this process. The limit is needed because two cores cannot run 200 nodes that all publish.
 const PUBLISHERS_MAX: usize = 8;
 
 /// Interval between a publisher's messages in a small mesh.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Mesh size at which the publish interval is twice `PUBLISH_INTERVAL`. The interval grows with the mesh to
-/// bound the delivery rate.
+/// Mesh size at which a demo node's publish interval is twice `PUBLISH_INTERVAL`. The interval grows with the
+/// number of nodes, so that the total delivery rate stays bounded.
 const INTERVAL_DOUBLES_AT: f64 = 64.0;
 
 const REMARKS: [&str; 4] = ["the kettle is on", "deploying the new build", "all green here", "back in five"];
@@ -59,7 +59,7 @@ fn join(password: &str) -> Join {
     Mesh::join(MESH).password(password).listen((Ipv4Addr::LOCALHOST, 0).into())
 }
 
-/// The nodes other than the dashboard's.
+/// The demo's nodes, except for the one that serves the dashboard.
 struct Nodes {
     password: String,
     seed: SocketAddr,
@@ -72,8 +72,8 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// Starts the nodes and handles the page's kill and add buttons. Nodes start one at a time, because each
-    /// runs the expensive password key derivation.
+    /// Starts the demo's nodes, and handles the dashboard page's buttons that kill and add nodes. Nodes start
+    /// one at a time, because each runs the expensive password key derivation.
     async fn run(
         mut self,
         mut unstarted: u16,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// The clock of one demo: all nodes are in one process, so they share it.
+/// The clock for the timestamps in demo payloads. All demo nodes run in one process, so they can share it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clock(Instant);
 
@@ -34,7 +34,8 @@ pub(super) struct Stamp {
     pub(super) phase: Phase,
     /// Index of the publishing member.
     pub(super) author: u32,
-    /// Index of the message among its publisher's messages in this phase, from 0.
+    /// Zero-based index of the message among those that its publisher sent in the same demo phase (latency or
+    /// load).
     pub(super) number: u32,
     /// Publish time on the demo's clock, in nanoseconds.
     pub(super) nanos: u64,
@@ -42,8 +43,8 @@ pub(super) struct Stamp {
 
 const STAMP_BYTES: usize = 1 + 4 + 4 + 8;
 
-/// Builds a payload of `size` bytes. The filler is derived from the header, so that the receiver can check
-/// every byte.
+/// Builds a demo payload of `size` bytes: a header followed by filler bytes. The filler is derived from the
+/// header, so that the receiver can check every byte.
 pub(super) fn encode(phase: Phase, author: usize, number: u32, clock: Clock, size: usize) -> Vec<u8> {
     let author = u32::try_from(author).unwrap_or(u32::MAX);
     let mut payload = Vec::with_capacity(size.max(STAMP_BYTES));

@@ -28,8 +28,10 @@ const MDNS_GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 /// Earliest plausible clock reading: 2025-01-01.
 const CLOCK_MIN: Duration = Duration::from_secs(1_735_689_600);
 
-/// Latest plausible clock reading: 2100-01-01. Epochs are derived from the clock and must increase. After a
-/// join with a clock far in the future, no later join could get a higher epoch.
+/// Latest plausible clock reading: 2100-01-01.
+///
+/// A node derives its epoch from the clock, and each join needs a higher epoch than the last. If a node
+/// joined with its clock far in the future, later joins with the correct time could not get a higher epoch.
 const CLOCK_MAX: Duration = Duration::from_secs(4_102_444_800);
 
 /// Checks that UDP works and that the requested port is free.

@@ -19,7 +19,8 @@ const FINDINGS_MAX: usize = 16;
 /// Interval between polls of the resolver and member state.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum time that a joining node needs to finish its initial dials.
+/// Time within which a joining node is expected to finish its initial dials. `doctor` waits at most this long
+/// before it warns of nodes that resolvers list but that are not members.
 const DIALED_WITHIN: Duration = Duration::from_secs(6);
 
 /// Joins the mesh, waits for a neighbor, collects the findings and leaves.
@@ -92,8 +93,8 @@ async fn check_join(mesh: &Mesh, time_limit: Duration) -> Vec<Finding> {
     findings
 }
 
-/// Returns a warning if a partition is likely: this node is online, but resolvers list nodes that it does not
-/// see as members.
+/// Returns a warning if the mesh is probably partitioned. That is the case if this node is online, but
+/// resolvers list nodes that are missing from its member list.
 async fn unreachable_nodes(mesh: &Mesh, time_limit: Duration) -> Option<Finding> {
     let deadline = Instant::now() + time_limit.min(DIALED_WITHIN);
     while mesh.is_online() {

@@ -7,26 +7,31 @@ use peerchannel::NodeId;
 use peerchannel_content::{ContentEvent, Info, Kind, ObjectId};
 use tokio::time::Instant;
 
-/// Maximum number of tracked members, equal to a node's default member limit. Identities are free to create,
-/// so a bound is needed.
+/// Maximum number of receiving members that `send-file` tracks. It equals a node's default member limit. A
+/// limit is needed because anyone can create new identities.
 const MEMBERS_MAX: usize = 10_000;
 
-/// Maximum number of outstanding file offers, which are recent offers that no member has stored yet. The
-/// limit protects receivers: each queues only 256 offers, and misses further ones until the sender repeats
-/// them.
+/// Maximum number of outstanding file offers. An offer is outstanding if it is recent and no member has
+/// stored the file yet.
+///
+/// The limit protects receivers. Each receiver queues only 256 offers, and misses further ones until the
+/// sender repeats them.
 const WINDOW: usize = 64;
 
 /// Time after which an unanswered offer stops counting toward the `WINDOW` limit. Without this timeout, large
 /// or declined files would block further offers.
 const WINDOW_TIME: Duration = Duration::from_secs(2);
 
-/// Idle timeout for a member that has only some of the files. When it expires, the sender assumes that the
-/// member declined the rest. It is longer than the 5 s after which the sender repeats its offers.
+/// Idle timeout for a member that has only some of the offered files. When it expires, the sender assumes
+/// that the member declined the rest. The timeout is longer than the 5 s after which the sender repeats its
+/// offers.
 const IDLE: Duration = Duration::from_secs(8);
 
-/// Timeout for a member's unfinished download. It runs only while the member shows no activity and the sender
-/// uploads nothing. When it expires, the member either no longer needs the sender or has given up without
-/// notice, as version 0.1.0 does.
+/// Timeout after which the sender stops waiting for a member's unfinished download. It runs only while the
+/// member shows no activity and the sender uploads nothing.
+///
+/// Such a member either no longer needs the sender, or has given up. Version 0.1.0 gives up without notifying
+/// the sender.
 const SILENCE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -50,8 +55,8 @@ struct Offer {
 
 #[derive(Debug, Default)]
 struct Member {
-    /// The number of this member's unfinished downloads for each content id. It is the number started, minus
-    /// the number stored or declined. Entries that reach zero are removed.
+    /// Maps each content id to the number of this member's unfinished downloads of that content. Starting a
+    /// download adds one, and storing or declining it subtracts one. Entries that reach zero are removed.
     downloads: HashMap<ObjectId, i64>,
     stored: BTreeSet<usize>,
     // Invariant: disjoint from `stored`.
@@ -123,7 +128,7 @@ impl Deliveries {
         }
     }
 
-    /// Returns the members that have completed all files since the last call.
+    /// Returns the members that have finished receiving all offered files since the last call.
     pub(super) fn take_complete(&mut self) -> Vec<NodeId> {
         let has_all = |member: &Member| self.unread == 0 && member.stored.len() == self.offers.len();
         let new = self.members.iter_mut().filter(|(_, member)| !member.is_complete && has_all(member));

@@ -15,8 +15,8 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// Maximum number of failed or incomplete files tracked for the exit status. The bound is needed because
-/// peers control the number of offers.
+/// Maximum number of failed or incomplete files that `receive-files` remembers in order to determine its exit
+/// status. A limit is needed because peers control the number of offers.
 const MISSING_MAX: usize = 1024;
 
 /// Receives files until `--count` is reached, `--timeout` expires or a signal arrives.

@@ -19,18 +19,22 @@ use crate::signals::Stop;
 use crate::watch::{no_member_failure, watch};
 use crate::{output, session};
 
-/// Time without any download after which a hint is printed. Offers are repeated after 5 s.
+/// Time after which `send-file` prints a hint if no member has started a download. It is longer than the 5 s
+/// after which offers are repeated.
 const UNANSWERED: Duration = Duration::from_secs(8);
 
-/// Interval between checks of the timeouts.
+/// Interval at which `send-file` checks whether any of its timeouts has expired.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Maximum number of files and folders on the command line. Each is one offer, and a receiver remembers
-/// 16,384 offers.
+/// Maximum number of files and folders on the `send-file` command line. Each becomes one offer, and the limit
+/// stays below the 16,384 offers that a receiver remembers.
 const OPERANDS_MAX: usize = 10_000;
 
-/// Maximum number of paths for which the sender keeps its files open. An open file can still be served after
-/// a rename, but macOS allows only 256 descriptors by default. With more paths, no file is kept open.
+/// Maximum number of paths on the command line for which the sender keeps the files open. With more paths, no
+/// file is kept open.
+///
+/// An open file can still be served after it is renamed. The limit exists because macOS allows a process only
+/// 256 descriptors by default.
 const OPEN_MAX: usize = 32;
 
 /// Maximum number of skipped folder entries listed by name. The rest are only counted.

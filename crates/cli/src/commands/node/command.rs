@@ -52,7 +52,7 @@ pub(super) struct Publish {
     pub(super) channel: String,
     pub(super) payload: Vec<u8>,
     pub(super) lane: PublishLane,
-    /// Whether to report how many members received the message.
+    /// Whether to report how many members received the published message.
     pub(super) count: bool,
 }
 

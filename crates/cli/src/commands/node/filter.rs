@@ -8,7 +8,8 @@ use super::inbox::{ALL, normalized};
 /// Maximum number of rules, since every message is checked against each (a guess).
 const RULES_MAX: usize = 256;
 
-/// A verdict for the messages of a channel whose payload contains a substring.
+/// A filter rule. It gives the verdict (whether to deliver and forward) for those messages in a channel whose
+/// payload contains a substring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rule {
     /// The channel to match; `*` matches all.

@@ -13,10 +13,10 @@ use std::task::Poll;
 
 use peerchannel::{ChannelName, History, Incoming, Mesh, Subscription};
 
-/// The name that stands for all channels.
+/// The channel name that stands for all channels in JSON commands.
 pub(super) const ALL: &str = "*";
 
-/// Maximum number of individually named channels (a guess).
+/// Maximum number of channels that JSON commands may subscribe to or exclude by name (a guess).
 const CHANNELS_MAX: usize = 1024;
 
 /// The incoming messages of the selected channels.
@@ -111,11 +111,11 @@ impl Inbox {
 /// The set of selected channels.
 #[derive(Debug, PartialEq, Eq)]
 enum ChannelSet {
-    /// No selection yet: all channels, until the first `subscribe`.
+    /// No command has selected channels yet. All channels are reported until the first `subscribe` command.
     Initial,
-    /// Every channel but these.
+    /// All channels are selected, except those in the set.
     AllBut(BTreeSet<String>),
-    /// These channels.
+    /// Only the channels in the set are selected.
     Only(BTreeSet<String>),
 }
 
@@ -163,7 +163,7 @@ fn add(channels: &mut BTreeSet<String>, channel: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the normalized form of a channel name, which is used as the key.
+/// Returns the normalized form of a channel name, under which the inbox stores and compares it.
 pub(super) fn normalized(channel: &str) -> String {
     ChannelName::new(channel).map_or_else(|_| channel.to_owned(), |name| name.normalized().to_string())
 }

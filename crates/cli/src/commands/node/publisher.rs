@@ -12,7 +12,7 @@ use crate::output::Lines;
 /// Capacity of the publish queue. It is small because each entry may hold a maximum-size message.
 const QUEUE_MAX: usize = 16;
 
-/// A message to publish, and the `ref` for its reply.
+/// A message to publish, with the `ref` (correlation id) of the JSON command that requested it.
 #[derive(Debug)]
 pub(super) struct PublishRequest {
     pub(super) message: Publish,
@@ -69,7 +69,8 @@ async fn report_reached(reference: Option<Value>, channel: String, published: Pu
     let _ = lines.line(line.text()).await;
 }
 
-/// The channel, epoch and sequence of an accepted message, and its handle if it is reliable.
+/// The channel, epoch and sequence number of a message that the mesh has accepted. A reliable message also
+/// has a `Published` handle.
 type Accepted = (String, u64, u64, Option<Published>);
 
 async fn publish(channel: &Channel, message: Publish) -> Result<Accepted, PublishError> {

@@ -14,8 +14,10 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// Grace period after a shutdown signal, in which a pending write to the outbox can finish. The write stores
-/// its message even if the command stops waiting, so the command must count that message as accepted.
+/// Time that a pending write to the outbox gets to finish after a shutdown signal.
+///
+/// The write stores its message even if the command stops waiting for it. The command therefore waits, so
+/// that it can count the message as accepted.
 const STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// Publishes the input to the outbox, then sends the stored messages until the outbox is empty or stops
@@ -130,7 +132,8 @@ fn check_intact(events: &[MeshEvent]) -> Result<(), Failure> {
         .map_or(Ok(()), |event| Err(Failure::runtime(format!("{event}; earlier messages may be lost"))))
 }
 
-/// Flushes the outbox for as long as it shrinks. Returns whether it was emptied.
+/// Sends the outbox's messages until the outbox is empty, or has not shrunk for `time_limit`. Returns whether
+/// it was emptied.
 async fn drain(mesh: &Mesh, time_limit: Duration) -> Result<bool, Failure> {
     let mut before = waiting(mesh).await?;
     while timeout(time_limit, mesh.flush_outbox()).await.is_err() {
@@ -142,7 +145,7 @@ async fn drain(mesh: &Mesh, time_limit: Duration) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// Returns one line of text for each archive that the outbox waits for.
+/// Returns one line of text for each archive whose confirmation the outbox is still waiting for.
 pub(super) fn awaited(mesh: &Mesh) -> String {
     let line =
         |id| format!("\n  it waits for the archive {id}; if that is retired, add --forget-archive {id}");

@@ -102,10 +102,11 @@ async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Builds a shell command in a new process group. Also returns a watchdog process, which leads the group.
+/// Builds a command that runs `text` in a shell, in a new process group. Also returns a watchdog process,
+/// which leads the group.
 ///
-/// The watchdog kills the group when its stdin closes. That happens when its `Child` is dropped, and also
-/// when this process is killed and cannot clean up.
+/// The watchdog kills the group when the watchdog's stdin closes. That happens when its `Child` handle is
+/// dropped, and also when this process is killed and cannot clean up.
 #[cfg(unix)]
 fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
     let leader = Command::new("/bin/sh")

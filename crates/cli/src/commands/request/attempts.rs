@@ -11,17 +11,18 @@ use std::time::Duration;
 use peerchannel::{NodeId, RequestError};
 use tokio::time::Instant;
 
-/// Maximum number of concurrent requests, since each may need its own connection (as in `request_all`).
+/// Maximum number of members that are asked concurrently. Each request may need its own connection. The
+/// library's `request_all` limits its concurrency for the same reason.
 const OPEN_MAX: usize = 32;
 
 /// Delay before retrying a member (a guess). It also gives a departing member's leave notice time to arrive.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// Divisor that turns a request's timeout into its hedging delay. If a member has not replied within that
-/// delay, the command asks another member as well, as `request_any` does.
+/// The hedging delay of a request is its timeout divided by this number. If a member has not replied within
+/// that delay, the command also asks another member, as `request_any` does.
 const HEDGE_DIVISOR: u32 = 4;
 
-/// Whose replies are wanted.
+/// The members whose replies the `request` command waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
     /// The first reply of any member.

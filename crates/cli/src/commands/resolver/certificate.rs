@@ -15,7 +15,8 @@ use crate::args::ServeArgs;
 use crate::credential::warn_if_readable_by_others;
 use crate::failure::{Failure, with_causes};
 
-/// Interval between checks of the files, the same as for members' certificates.
+/// Interval at which the directory checks its certificate and key files for changes. Members check their own
+/// certificate files at the same interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The files of a directory's certificate.

@@ -10,10 +10,11 @@ use crate::credential;
 use crate::failure::{Failure, with_causes};
 use crate::output::tell;
 
-/// The default key file of a directory that uses a database. A file store keeps the key beside its file,
-/// which is not possible with a database.
+/// The default key file of a directory that stores its registrations in a database. (A directory with a file
+/// store keeps its key beside that file instead.)
 ///
-/// Instances on several machines need copies of the same key, because clients identify the directory by it.
+/// Instances on several machines need copies of the same key, because clients identify the directory by its
+/// key.
 const KEY: &str = "peerchannel-directory.key";
 
 /// Returns the default key file if `store` is a database.
@@ -23,8 +24,8 @@ pub(super) fn key(store: &str) -> Option<PathBuf> {
 
 /// Returns whether `store` names a database rather than a file.
 ///
-/// A URL always counts as a database, so that an error about a path cannot reveal a password in the URL. An
-/// existing file counts as a file even if its name looks like `host=…`.
+/// A URL always counts as a database. If it were taken for a path, a file error could print the URL and
+/// reveal a password in it. An existing file counts as a file even if its name looks like `host=…`.
 fn is_database(store: &str) -> bool {
     store.contains("://") || (PostgresStore::is_connection_string(store) && !Path::new(store).is_file())
 }

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 const INTERVAL: Duration = Duration::from_secs(1);
 
 struct Number {
-    /// The name in `--report` output.
+    /// The metric's name in `--report` output.
     name: &'static str,
     /// The Prometheus name. Counters end in `_total`.
     metric: &'static str,

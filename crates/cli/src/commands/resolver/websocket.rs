@@ -9,7 +9,7 @@ use crate::output::tell;
 
 const HTTPS_PORT: u16 = 443;
 
-/// Opens the listeners that the options name.
+/// Opens a WebSocket listener on each `--relay-listen` address.
 pub(super) async fn listen(server: &mut Server, args: &ServeArgs) -> Result<(), Failure> {
     if args.relay_listen.is_empty() {
         return Ok(());

@@ -43,7 +43,7 @@ pub(super) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Locks the file, and reads it if it exists.
+    /// Locks the cursor file, and reads it if it exists.
     pub(super) fn read(file: PathBuf, mesh: &str, selections: &[Selection]) -> Result<Self, Failure> {
         // Mesh names are case-insensitive.
         let describe = |selection| format!("{selection} of mesh {:?}", mesh.to_lowercase());
@@ -94,7 +94,7 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// Returns the saved cursor of the selection at `index`.
+    /// Returns the saved cursor of the `--channel` or `--match` selection at `index`.
     pub(super) fn cursor(&self, index: usize) -> Option<Cursor> {
         self.saved.get(index)?.clone()
     }
@@ -132,8 +132,8 @@ fn entry((of, cursor): (&String, &Option<Cursor>)) -> String {
 
 /// Parses the cursor file. Returns a map from the description of each `--channel` or `--match` to its cursor.
 ///
-/// `of` has the descriptions for this run. They may include new ones. Omitting a saved one is an error,
-/// because its position would be lost.
+/// `of` lists the descriptions of the selections in this run. It may include selections that are not in the
+/// file. If it lacks one that is in the file, parsing fails, because that selection's position would be lost.
 fn parse(text: &str, of: &[String]) -> Result<BTreeMap<String, Option<Cursor>>, String> {
     let lines: Vec<&str> = text.trim_end().split('\n').collect();
     let cursor = |line: &&str| match *line {

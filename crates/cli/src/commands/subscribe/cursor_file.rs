@@ -4,8 +4,8 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-/// A cursor file that this process has locked. The lock is on a file beside it, because the cursor file itself
-/// is replaced by each save.
+/// A cursor file that this process has locked. The lock is held on a separate file beside it, because each
+/// save replaces the cursor file itself.
 pub(super) struct CursorFile {
     path: PathBuf,
     _lock: File,

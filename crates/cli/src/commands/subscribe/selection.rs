@@ -27,11 +27,12 @@ pub(super) enum Selection {
 }
 
 impl Selection {
-    /// Returns the distinct selections, in an order that does not depend on the command line.
+    /// Returns the distinct `--channel` and `--match` selections, in an order that does not depend on the
+    /// command line.
     ///
-    /// A narrow selection comes before any broader one that covers it, and so handles the channels that both
-    /// match. This gives those channels more history, because the last N messages of fewer channels reach
-    /// further back.
+    /// A narrow selection comes before any broader one that covers it, so the narrow one handles the channels
+    /// that both match. Those channels then get more history: each selection starts with its last N messages,
+    /// and a narrow selection shares them among fewer channels.
     pub(super) fn list(channels: &[String], patterns: &[ChannelPattern]) -> Result<Vec<Self>, Failure> {
         let mut selections: Vec<Self> = patterns.iter().cloned().map(Self::Pattern).collect();
         for name in channels.iter().filter(|name| *name != "*") {
@@ -95,7 +96,7 @@ impl Selection {
     }
 }
 
-/// This text is part of the cursor file format.
+/// Formats the selection. The cursor file stores this text, so changing it changes the file format.
 impl fmt::Display for Selection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

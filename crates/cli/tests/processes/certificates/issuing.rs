@@ -44,8 +44,9 @@ fn ca_folder_accepts_encrypted_key_and_reencoded_files() {
     assert_eq!(bench.succeed("cert show ca/crl.pem").matches("serial").count(), 2);
 }
 
-/// With mandatory locks, as on Windows, a second handle cannot read the locked `ca.pem`. The test simulates
-/// this by renaming the file while the command waits for the lock.
+/// Checks that `cert issue` reads `ca.pem` through the handle that it locked. With mandatory locks, as on
+/// Windows, a second handle could not read the file. The test simulates that by renaming the file while the
+/// command waits for the lock.
 #[cfg(target_os = "linux")]
 #[test]
 fn cert_issue_command_reads_the_ca_certificate_through_the_handle_it_locked() {

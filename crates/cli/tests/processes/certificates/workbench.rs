@@ -6,7 +6,8 @@ use std::process::Command;
 
 use crate::common::{ONLINE, Place, Proc, Ran, command_of, peerchannel, run, skip};
 
-/// `issue NAME ISSUER EXTENSIONS` writes `NAME.key` and `NAME.pem`.
+/// Shell code that precedes each test script. It defines `issue NAME ISSUER EXTENSIONS`, which writes
+/// `NAME.key` and `NAME.pem`.
 const PRELUDE: &str = r#"umask 077
 issue() {
     openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout $1.key -subj /CN=$1 -out $1.csr
@@ -29,8 +30,8 @@ impl Workbench {
         Some(Self(Place::open()))
     }
 
-    /// Creates a folder with a PKI: `root` issued `mid` and `hub`, and `mid` issued `ann`. The file `pass`
-    /// holds a passphrase.
+    /// Creates a folder with a test PKI. The CA `root` has issued the certificates `mid` and `hub`, and the
+    /// intermediate CA `mid` has issued `ann`. The file `pass` holds a passphrase.
     pub(super) fn with_pki(test: &str) -> Option<Self> {
         let bench = Self::new(test)?;
         bench.sh(

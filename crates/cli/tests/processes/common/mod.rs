@@ -30,8 +30,8 @@ pub(crate) const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 /// A wait fails as hung after this multiple of its expected (`promised`) duration.
 const HANG_FACTOR: u32 = 5;
 
-/// Time limit for joining, including password stretching. It is generous because many debug-build processes
-/// share a small machine.
+/// Time limit for a node to join the mesh, including password key derivation. It is generous because many
+/// debug-build processes share a small machine.
 pub(crate) const ONLINE: Duration = Duration::from_secs(10);
 
 /// One test's folder, mesh credential and ports.
@@ -51,8 +51,8 @@ impl Place {
         place
     }
 
-    /// Creates the environment for an open mesh. Its processes start faster, since they have no password to
-    /// stretch.
+    /// Creates the test environment for an open mesh. Processes start faster in an open mesh, because they
+    /// derive no key from a password.
     pub(crate) fn open() -> Self {
         Self { folder: tempfile::tempdir().unwrap(), credential: "--open".into(), ports: Mutex::default() }
     }
@@ -560,8 +560,8 @@ pub(crate) fn complete(nodes: &mut [Proc]) {
     }
 }
 
-/// Records a measured duration with its limit, `promised`. This function does not enforce the limit, because
-/// other tests share the machine; `cargo xtask test --timings` does.
+/// Records a measured duration together with its time limit, `promised`. This function does not enforce the
+/// limit, because other tests share the machine. `cargo xtask test --timings` enforces it.
 pub(crate) fn timing(name: &str, promised: Duration, measured: Duration) {
     append(
         "PEERCHANNEL_TIMINGS",

@@ -68,7 +68,7 @@ impl Relay {
         nodes.indices.insert(address, index);
     }
 
-    /// Starts or ends the partition between the sides.
+    /// Partitions the nodes into their assigned sides if `cut` is true, and otherwise ends the partition.
     pub(crate) fn cut(&self, cut: bool) {
         self.shared.cut.store(cut, Ordering::Relaxed);
     }

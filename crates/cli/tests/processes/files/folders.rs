@@ -148,7 +148,7 @@ fn ticket_file_makes_mesh_argument_optional() {
     assert_eq!(received, ["a", "b", "c", "d"].map(PathBuf::from));
 }
 
-/// `script` of util-linux gives the sender a terminal.
+/// Runs the sender on a terminal, which the `script` program of util-linux provides.
 #[cfg(target_os = "linux")]
 #[test]
 fn sender_shows_progress_on_terminal() {

@@ -5,7 +5,8 @@
 //! - If the paragraph before a block mentions "terminals", each line gets a terminal of its own.
 //! - "prints `TEXT`" in that paragraph, and the lines of a `text` block after it, are expected output.
 
-/// Cargo cannot run inside the suite. This prefix is replaced by the built binary.
+/// The command prefix with which the documentation's examples run the binary through cargo. Cargo cannot run
+/// inside the test suite, so the tests replace this prefix with the built binary.
 const CARGO_RUN: &str = "cargo peerchannel ";
 
 /// Commands that build or test the workspace, which are skipped.
@@ -22,7 +23,7 @@ const OTHER_LANGUAGES: [&str; 3] = ["rust", "toml", "json"];
 pub(super) struct Example {
     pub(super) commands: Vec<String>,
     pub(super) output: Vec<String>,
-    /// Whether each command is a chat on its own terminal.
+    /// Whether each command in this example is a chat that runs on its own terminal.
     pub(super) terminals: bool,
 }
 

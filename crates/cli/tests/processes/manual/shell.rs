@@ -14,7 +14,7 @@ use crate::common::{ONLINE, Proc};
 /// A step fails as hung after this multiple of its expected duration.
 const HANG_FACTOR: u32 = 5;
 
-/// Markers that the shell prints after each block and on exit.
+/// The marker that the shell prints after each code block (`BLOCK_ENDED`). On exit it prints `SHELL_EXITED`.
 const BLOCK_ENDED: &str = "<block ended>";
 const SHELL_EXITED: &str = "<shell exited>";
 
