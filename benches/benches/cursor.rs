@@ -1,7 +1,9 @@
-//! Measures the size of a cursor, the time to resume from it, and the time to read the last ten messages. The
-//! archive holds one message per publisher, and the number of publishers varies.
+//! A benchmark of archive cursors. It measures the size of a cursor, the time to resume from a cursor, and
+//! the time to read the last ten messages. The archive holds one message per publisher, and the number of
+//! publishers varies.
 //!
-//! Each archive's store is filled directly with signed batches. Readers join it over QUIC on loopback.
+//! Each archive's store is filled directly with signed batches. Readers join the archive over QUIC on
+//! loopback.
 
 use std::error::Error;
 use std::path::Path;
@@ -23,7 +25,7 @@ const CHANNEL: &str = "c";
 /// Number of readers measured for each median time.
 const RUNS: usize = 21;
 
-/// Streams per commit while a store is filled.
+/// Number of streams written per transaction while the benchmark fills an archive's store.
 const COMMIT: u64 = 10_000;
 
 struct Figures {

@@ -1,4 +1,5 @@
-//! Cost of a TLS handshake with the post-quantum key exchange, compared with X25519 alone.
+//! A benchmark that compares the cost of a TLS handshake with the post-quantum key exchange and with X25519
+//! alone.
 //!
 //! Both ends run in one thread, without a network and with ordinary server certificates. Only the key
 //! exchange differs.

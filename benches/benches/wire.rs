@@ -1,4 +1,4 @@
-//! Benchmarks encoding and decoding of flood frames against a bare length prefix.
+//! A benchmark that compares the encoding and decoding of flood frames with plain length-prefixed framing.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use peerchannel_wire::{
 
 const SIZES: [usize; 3] = [64, 1024, 65_536];
 
-/// Returns the number of messages per batch, as they accumulate while a lane is busy, up to 64 KiB.
+/// Returns how many messages of `size` bytes the benchmark puts in one batch of up to 64 KiB. This models the
+/// batches that form while a lane is busy.
 fn per_batch(size: usize) -> usize {
     (limits::BATCH_BYTES_MAX / size).clamp(1, 64)
 }

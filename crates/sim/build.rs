@@ -1,5 +1,5 @@
-//! Computes a fingerprint of the code that determines a simulation run. Cached results are reused only if the
-//! fingerprint is unchanged.
+//! The build script, which computes a fingerprint of the code that determines a simulation run. Cached
+//! results are reused only if the fingerprint is unchanged.
 //!
 //! The fingerprint hashes the build profile, the locked dependencies, and the sources of the simulator, the
 //! core and the wire format. Code that only loads, evaluates or displays runs is excluded.
@@ -7,7 +7,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Parts of this crate that have no influence on a run.
+/// The files and folders of this crate that the code fingerprint omits, because they cannot affect a
+/// simulation run.
 const EXCLUDED: [&str; 6] = ["bin", "plot", "report", "scenario", "suite", "lib.rs"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

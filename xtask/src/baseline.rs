@@ -1,5 +1,5 @@
-//! Checks the protocol against its compatibility baseline: a released protocol may be extended but not
-//! changed.
+//! The check that the protobuf definitions stay compatible with the released ones, called the baseline. A
+//! released protocol may be extended but not changed.
 //!
 //! `proto/baseline.binpb` is the descriptor set of the released protocol. Each of its fields must keep its
 //! number, name, type and oneof. Each enum value must keep its number. Additions pass.
@@ -17,7 +17,7 @@ use protox::prost_reflect::{Cardinality, DescriptorPool, FieldDescriptor, Kind};
 /// that field or value.
 type Shape = BTreeMap<(String, i64), String>;
 
-/// Fails if `proto/` is incompatible with the baseline.
+/// Fails if `proto/` is incompatible with the released protocol in `baseline.binpb`.
 pub(crate) fn check(proto: &Path, sources: &[PathBuf]) -> Result<(), String> {
     let path = path(proto);
     let bytes = fs::read(&path).map_err(|e| {
@@ -35,7 +35,8 @@ pub(crate) fn check(proto: &Path, sources: &[PathBuf]) -> Result<(), String> {
     ))
 }
 
-/// Makes `proto/` the baseline.
+/// Saves the protocol in `proto/` as `baseline.binpb`, against which later changes are checked for
+/// compatibility.
 pub(crate) fn write(proto: &Path, sources: &[PathBuf]) -> Result<(), String> {
     let path = path(proto);
     let new = compile(proto, sources)?;

@@ -1,4 +1,5 @@
-//! Runs the benchmarks: the comparison with other systems, the directory service, and the wire format.
+//! The `bench` command, which runs the benchmarks: the comparison with other systems, the directory service,
+//! and the wire format.
 //!
 //! The comparison is a separate workspace, so that no other command builds its several hundred dependencies.
 //! Each benchmark parses its own options, except `--record`.
@@ -75,7 +76,8 @@ fn comparison(args: &[&str], target: &Path, figures: &Path) -> Command {
     command
 }
 
-/// Runs a benchmark that writes its results to the file `figures`, after deleting those of an earlier run.
+/// Deletes the results file `figures` left by an earlier run, and then runs the benchmark `command`, which
+/// writes that file again.
 fn measure(command: &mut Command, figures: &Path) -> Result<(), String> {
     match fs::remove_file(figures) {
         Err(error) if error.kind() != ErrorKind::NotFound => {

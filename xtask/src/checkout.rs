@@ -1,4 +1,4 @@
-//! Tests `.gitattributes` with `core.autocrlf=true`, the default of Git for Windows.
+//! Tests of `.gitattributes` with `core.autocrlf=true`, the default of Git for Windows.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Runs every check of `.ci/run`, cheapest first, and times each step.
+//! The `ci` command, which runs every check of `.ci/run`, cheapest first, and times each one.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,7 +1,8 @@
-//! Compiles `proto/` into Rust with a pure-Rust protobuf compiler.
+//! The `codegen` command, which compiles `proto/` into Rust with a pure-Rust protobuf compiler.
 //!
 //! The output is committed and private to the wire crate, so building this workspace needs neither `protoc`
-//! nor a build script. Every run also compares the protocol with its baseline (`baseline.rs`).
+//! nor a build script. Every run also checks that the protocol is compatible with the released one
+//! (`baseline.rs`).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use crate::{baseline, root};
 pub(crate) enum Mode {
     /// Replace the committed files.
     Write,
-    /// Replace the committed files and make this protocol the baseline.
+    /// Replace the committed files, and record the current protocol as the baseline for compatibility checks.
     WriteWithBaseline,
     /// Fail if the committed files differ.
     Check,

@@ -1,7 +1,7 @@
-//! Checks the working tree against each pinned release.
+//! The `compat` command, which checks that the working tree is compatible with each pinned release.
 //!
-//! The `api` check compares the published libraries and the Python package. The `mesh` check runs old and
-//! new binaries together.
+//! The `api` check compares the published libraries and the Python package. The `mesh` check runs old and new
+//! binaries together.
 
 mod api;
 mod release;

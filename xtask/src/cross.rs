@@ -1,8 +1,9 @@
-//! Lints the workspace, tests included, for Windows and macOS from any host, and builds the core for wasm32.
+//! The `cross` command. From any host, it lints the workspace and its tests for Windows and macOS, and builds
+//! the core for wasm32.
 //!
-//! Clippy links nothing, so it needs only each target's standard library. Build scripts still run,
-//! and some compile C. They get this program as their compiler and archiver ([`stand_in`]), so
-//! their C code is not checked. Nothing is run for the other platforms.
+//! Clippy links nothing, so it needs only each target's standard library. Build scripts still run, and some
+//! compile C. They get this program as their compiler and archiver ([`stand_in`]), so their C code is not
+//! checked. Nothing is run for the other platforms.
 
 use std::path::{self, Path, PathBuf};
 use std::process::Command;

@@ -1,6 +1,6 @@
-//! `cargo xtask`: the development tool of this workspace.
+//! The development tool of this workspace, invoked as `cargo xtask`.
 //!
-//! It only runs other tools and reads files, and depends on no workspace crate, so that it compiles quickly.
+//! It only runs other tools and reads files. It depends on no workspace crate, so that it compiles quickly.
 //! Each command has its own file.
 
 mod baseline;

@@ -1,4 +1,4 @@
-//! Runs the NAT and WAN scenarios of `crates/netlab` in an optimized build.
+//! The `netlab` command, which runs the NAT and WAN scenarios of `crates/netlab` in an optimized build.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Runs tests with cargo-nextest and reads its results.
+//! Helpers that run tests with cargo-nextest and parse its results.
 
 use std::process::{Command, Stdio};
 
@@ -10,7 +10,8 @@ use crate::process::{cargo, shown};
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Listing {
     pub(crate) binaries: usize,
-    /// Ignored tests that match the filters. A run does not report them.
+    /// The `#[ignore]` tests that match the filters. They are taken from the listing because
+    /// `cargo nextest run` does not report them.
     pub(crate) ignored: Vec<String>,
 }
 

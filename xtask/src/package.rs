@@ -1,4 +1,4 @@
-//! Packages every crate that is to be published.
+//! The `package` command, which packages every crate that is to be published.
 //!
 //! The crates depend on each other and none is published yet, so cargo packages them in one run and resolves
 //! each sibling from the package it has just built.
@@ -17,9 +17,9 @@ use crate::process::{self, at, cargo};
 enum Depth {
     /// Create the packages and resolve their dependencies.
     Pack,
-    /// Also build each crate from its package alone.
+    /// Create the packages, and build each crate from its package alone.
     Build,
-    /// Also install the command and run its demo.
+    /// Create and build the packages, then install the `peerchannel` command and run its demo.
     Install,
 }
 

@@ -1,4 +1,4 @@
-//! Writes the figures of a benchmark run into docs/performance.md.
+//! Recording of a benchmark run's results in docs/performance.md.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -22,7 +22,7 @@ const COLUMNS: [(&str, &str); 7] = [
     ("password", "ours, password"),
 ];
 
-/// Replaces one section of the page with a run of `cargo xtask bench ARGS`.
+/// Replaces one section of docs/performance.md with the results of a run of `cargo xtask bench ARGS`.
 pub(crate) fn record(section: &str, figures: &Path, args: &[&str]) -> Result<(), String> {
     let read = |file: &Path| fs::read_to_string(file).map_err(|e| format!("{}: {e}", file.display()));
     let run = serde_json::from_str(&read(figures)?).map_err(|e| format!("{}: {e}", figures.display()))?;

@@ -1,7 +1,7 @@
-//! Builds, tests, lints and benchmarks the Python package in `crates/python`.
+//! The `python` command, which builds, tests, lints and benchmarks the Python package in `crates/python`.
 //!
-//! The tools live in a virtual environment under the target folder. The wheel is always installed into a
-//! fresh one outside the checkout, so that only what it ships is tested.
+//! The Python tools live in a virtual environment under the target folder. The wheel is always installed into
+//! a fresh environment outside the checkout, so that only the files in the wheel are tested.
 
 use std::env::consts::EXE_SUFFIX;
 use std::fs;
@@ -111,7 +111,8 @@ fn package() -> PathBuf {
     root().join("crates/python")
 }
 
-/// Returns the virtual environment with [`TOOLS`], recreating it if they or the interpreter have changed.
+/// Returns the virtual environment in which [`TOOLS`] are installed. Recreates the environment if the list of
+/// tools or the Python interpreter has changed.
 fn tools() -> Result<Environment, String> {
     require_python()?;
     let tools = Environment(target_dir()?.join("tools/python-package"));

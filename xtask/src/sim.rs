@@ -1,6 +1,6 @@
-//! Builds the simulator with optimizations and runs it with the given arguments.
+//! The `sim` command, which builds the simulator with optimizations and runs it with the given arguments.
 //!
-//! The simulator parses its own options, so this tool need not know them.
+//! The simulator parses its own options, so `xtask` need not know them.
 
 use std::process::{Command, ExitCode};
 

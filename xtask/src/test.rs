@@ -1,11 +1,12 @@
-//! Builds and runs every test, example and doc test of the workspace.
+//! The `test` command, which builds and runs every test, example and doc test of the workspace.
 //!
-//! Tests in a module named `full`, the large simulations and soak tests, run only with `--full`.
+//! The large simulations and soak tests are in modules named `full`, and run only with `--full`.
 //!
 //! A run without a filter includes the tests of the Python package and of the dashboard's page, or lists them
-//! as skipped if their tools are missing. These and the doc tests run in parallel with the other Rust tests.
+//! as skipped if their tools are missing. These two suites and the doc tests run in parallel with the other
+//! Rust tests.
 //!
-//! Uses cargo-nextest if it is installed and `cargo test` otherwise. Neither retries a test.
+//! The command uses cargo-nextest if it is installed and `cargo test` otherwise. Neither retries a test.
 //!
 //! A test that cannot run on this machine reports that instead of passing silently: it appends a line
 //! `name: reason` to the file named by `PEERCHANNEL_SKIPS`. A test that measures a documented time appends
@@ -28,8 +29,8 @@ use self::background::Background;
 use crate::process::{self, cargo, debug_command, is_runnable, shown, target_dir};
 use crate::{nextest, python, tidy, web};
 
-/// Cargo arguments that select the test targets. Doc tests are excluded because only cargo can run them, and
-/// benches because clippy builds them.
+/// Cargo arguments that select the test targets. They exclude doc tests, which nextest cannot run. They also
+/// exclude benches, which clippy already builds.
 const TARGETS: &[&str] = &["--workspace", "--locked", "--tests", "--examples"];
 
 /// The substring that marks the name of a test that runs only with `--full`.
@@ -210,7 +211,8 @@ struct Notes {
 }
 
 impl Notes {
-    /// Creates both files empty, discarding the contents from an earlier run.
+    /// Creates empty files in `folder` for the tests' skip and timing notes, discarding those of an earlier
+    /// run.
     fn fresh(folder: &Path) -> Result<Self, String> {
         fs::create_dir_all(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
         let notes = Self { skips: folder.join("skips.txt"), timings: folder.join("timings.tsv") };
@@ -337,8 +339,9 @@ fn skip_report(lines: &str) -> String {
     format!("skipped on this machine: {}\n{list}", skipped.len())
 }
 
-/// Returns the timing table and the number of rows that exceed their stated time. A malformed line counts as
-/// exceeded, so that it cannot pass as a good measurement.
+/// Formats the durations that tests measured as a table, and returns it with the number of durations that
+/// exceed their documented limit. A malformed line counts as exceeded, so that it cannot pass as a good
+/// measurement.
 fn timing_report(lines: &str) -> (String, usize) {
     let mut rows: Vec<(&str, f64, f64)> = Vec::new();
     let mut bad = String::new();

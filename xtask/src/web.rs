@@ -1,4 +1,5 @@
-//! Lints and tests the dashboard's page in `crates/dashboard/web`. Building the page needs none of this.
+//! The `web` command, which lints and tests the dashboard's page in `crates/dashboard/web`. Building the page
+//! does not need this command or its tools.
 
 use std::env;
 use std::fs;

@@ -15,7 +15,7 @@ use crate::Result;
 /// Number of concurrent connections.
 pub(crate) const CLIENTS: usize = 256;
 
-/// Number of UDP ports that the clients share, each with its own identity.
+/// Number of UDP ports that the benchmark's clients share. Each port has its own node identity.
 const PORTS: usize = 4;
 
 /// Sampling interval for replies. Clients decode only one reply in this many, so that the directory is the
@@ -65,14 +65,17 @@ pub(crate) fn register(meshes: &[MeshKey]) -> RequestFn {
     })
 }
 
-/// Returns the index of the mesh for a client's request, spreading all requests over the meshes. The step
-/// between requests is coprime to powers of ten, so a client visits every mesh before it repeats one.
+/// Returns the index of the mesh that a client's request names, so that requests are spread over all meshes.
+///
+/// The index advances by a fixed step with each request. The step is coprime to powers of ten, so a client
+/// visits every mesh before it repeats one.
 const fn place(client: usize, count: usize, meshes: usize) -> usize {
     (client / PORTS * 157 + count * 7919) % meshes
 }
 
 impl Clients {
-    /// Connects all clients sequentially to `NODEKEY@ADDR`.
+    /// Connects all clients, one after another, to the directory at `place`, which has the form
+    /// `NODEKEY@ADDR`.
     pub(crate) async fn connect(place: &str) -> Result<Self> {
         let (key, address) = place.split_once('@').ok_or("the directory did not start")?;
         let (key, address): (NodeId, SocketAddr) = (key.parse()?, address.parse()?);

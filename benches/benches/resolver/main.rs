@@ -1,7 +1,7 @@
-//! Benchmarks the directory service: throughput, latency, and the cost of a million registrations.
+//! A benchmark of the directory service: throughput, latency, and the cost of a million registrations.
 //!
 //! `cargo xtask bench resolver` builds and runs it. The directory is a separate process with an on-disk
-//! store. This process runs all clients, on the same machine.
+//! store. The benchmark's own process runs all clients, on the same machine.
 #![allow(missing_docs)]
 
 mod load;
@@ -37,7 +37,7 @@ usage: resolver [--quick] [--goes N] [--json FILE]
 /// Registrations in each mesh.
 const PER_MESH: usize = 100;
 
-/// Registrations per commit while the store is filled, before the directory starts.
+/// Number of registrations written per transaction when the benchmark fills the directory's store in advance.
 const FILL: usize = 10_000;
 
 /// The size, number and duration of the measurements.
@@ -201,7 +201,7 @@ impl Drop for Directory {
     }
 }
 
-/// Serves until stdin ends.
+/// Runs a directory service on the store at `store` until stdin is closed.
 async fn serve(store: &Path) -> Result<()> {
     let mut config = ServerConfig::default();
     config.listen = (Ipv4Addr::LOCALHOST, 0).into();

@@ -1,4 +1,5 @@
-//! Metrics and their targets, as a table and as the JSON that `cargo xtask bench` records.
+//! The directory benchmark's metrics and targets, and their output as a table and as the JSON that
+//! `cargo xtask bench` records.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! Bulk publish and replay, alternating between the two systems.
+//! A benchmark of bulk publishing and replay, which alternates between this library and NATS JetStream.
 
 use std::path::Path;
 

@@ -1,6 +1,7 @@
-//! Compares the message store with fjall under the store's workload: synced appends, then a scan.
+//! A benchmark that compares the message store with the fjall storage engine. The workload is that of the
+//! message store: synced appends, then a scan.
 //!
-//! fjall gets the bare batches, without the indexes and limits that the store also maintains.
+//! fjall gets the bare batches, without the indexes and limits that the message store also maintains.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Measures the latency of a publisher that awaits each receipt. For comparison, it also measures the two
-//! parts of that latency: a disk sync and a round trip.
+//! A benchmark of the latency of a publisher that awaits each receipt. For comparison, it also measures the
+//! two parts of that latency: a disk sync and a round trip.
 
 use std::io::Write as _;
 use std::path::Path;

@@ -1,7 +1,9 @@
-//! Compares durable publish and replay with NATS JetStream, and the message store with fjall.
+//! Benchmarks that compare durable publishing and replay with NATS JetStream, and the message store with
+//! fjall.
 //!
 //! Every server and client is a separate process on loopback: this program re-executes itself with `role`.
-//! docs/performance.md has the method and the figures. It runs on Linux, which reports peak memory.
+//! docs/performance.md has the method and the figures. The benchmarks run on Linux, which reports peak
+//! memory.
 
 mod compare;
 mod engines;
@@ -22,7 +24,8 @@ const PAYLOAD: usize = 256;
 /// Maximum number of published messages that await a receipt.
 const WINDOW: u64 = 16_384;
 
-/// Memory limit for a process during the long replay or at startup.
+/// Target for the peak memory of a process, in MiB. It applies to the longest replay benchmark and to an
+/// archive's startup.
 const MEMORY_MAX_MIB: f64 = 200.0;
 
 const USAGE: &str = "usage: cargo xtask bench durable [engines] [--quick]";
@@ -50,7 +53,8 @@ fn run(target: &Path, count: u64, runs: usize) -> Result {
     table.finish()
 }
 
-/// Runs one role. A client prints its elapsed seconds and its peak memory.
+/// Runs this process as the archive or benchmark client that `role` names. A client prints its elapsed
+/// seconds and its peak memory.
 #[tokio::main(worker_threads = 2)]
 async fn play(role: &str, place: &str, count: u64) -> Result {
     let elapsed = match role {

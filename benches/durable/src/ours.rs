@@ -1,4 +1,5 @@
-//! An archive, a publisher and a reader of this library, with default options in an open mesh.
+//! The archive, publisher and reader with which this library is benchmarked. They use default options in an
+//! open mesh.
 
 use std::collections::VecDeque;
 use std::path::Path;

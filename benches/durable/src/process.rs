@@ -1,4 +1,4 @@
-//! The processes of a run, and their memory.
+//! Helpers that start the benchmark's child processes and measure their memory.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -40,14 +40,15 @@ impl Drop for Server {
     }
 }
 
-/// Returns a command that runs this program in the given role.
+/// Returns a command that re-executes this program as the server or client that `arguments` selects.
 pub(crate) fn role(arguments: &[&str]) -> Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("role").args(arguments);
     Ok(command)
 }
 
-/// Runs this program in the given role as a child process, and returns the numbers that the child prints.
+/// Re-executes this program as the child process that `arguments` selects, and returns the numbers that the
+/// child prints.
 pub(crate) fn figures<const N: usize>(arguments: &[&str]) -> Result<[f64; N]> {
     let output = role(arguments)?.stderr(Stdio::inherit()).output()?;
     let numbers = String::from_utf8(output.stdout)?

@@ -1,4 +1,5 @@
-//! Startup time and memory of an archive after a kill, for two stores whose sizes differ by a factor of ten.
+//! A benchmark of an archive's startup time and memory after it was killed. It uses two stores whose sizes
+//! differ by a factor of ten.
 
 use std::path::Path;
 use std::time::Instant;

@@ -1,4 +1,5 @@
-//! The interface of a benchmarked system: start nodes on loopback, publish, deliver, and crash.
+//! The traits through which the benchmark drives each compared system: starting nodes on loopback,
+//! publishing, delivering and crashing.
 
 #[cfg(feature = "gossipsub")]
 pub(crate) mod gossipsub;
@@ -15,7 +16,7 @@ use bytes::Bytes;
 
 use crate::tally::Ear;
 
-/// Any error during a measurement. The row shows its message.
+/// An error during a measurement. Its message is shown in the table of results.
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
@@ -23,7 +24,7 @@ pub(crate) type Result<T> = std::result::Result<T, Failure>;
 /// Warm-up duration for a system with fixed routes.
 const SHORT_WARM_UP: Duration = Duration::from_millis(500);
 
-/// One system, with the settings it is measured with.
+/// A messaging system that takes part in the benchmark, together with its settings.
 pub(crate) trait Contender: Send + Sync + 'static {
     type Node: Node;
 
@@ -41,7 +42,7 @@ pub(crate) trait Contender: Send + Sync + 'static {
 
 /// One running node. Dropping it stops the node without a graceful leave, like a crash.
 pub(crate) trait Node: Send + Sync + 'static {
-    /// Returns when the system has accepted the message.
+    /// Publishes a message, and returns when the benchmarked system has accepted it.
     ///
     /// # Errors
     /// Returns the system's own error if it rejects the message.

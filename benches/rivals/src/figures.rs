@@ -21,7 +21,8 @@ pub(crate) enum Metric {
     WirePerDelivery,
     /// The fraction of the expected deliveries (published messages times listeners) that occurred.
     DeliveredShare,
-    /// Whether a message still reaches all nodes after the overload: 1 or 0.
+    /// 1 if a message still reaches all nodes after the `Blast` workload has overloaded the system, and
+    /// otherwise 0.
     WorksAfterwards,
     /// Median publish-to-delivery latency over all deliveries, in ms.
     DelayP50Ms,
@@ -92,7 +93,7 @@ impl Metric {
     }
 }
 
-/// The results of one run of one row.
+/// The value of each metric from one run of one workload.
 pub(crate) type Figures = BTreeMap<Metric, f64>;
 
 /// Formats a number for display, in at most six characters.

@@ -1,4 +1,5 @@
-//! Compares this library with raw QUIC, iroh-gossip, gossipsub and zenoh on the same workloads.
+//! A benchmark that compares this library with raw QUIC, iroh-gossip, gossipsub and zenoh on the same
+//! workloads.
 //!
 //! `cargo xtask bench` builds and runs it; docs/performance.md has the method. Every system is a
 //! [`contender::Contender`]. Every workload is generic over the system and counts deliveries in one
@@ -98,7 +99,8 @@ fn parse(args: &[String]) -> Result<Options> {
     Ok(options)
 }
 
-/// Executes one run in the current process, which was spawned for it.
+/// Runs the workload named `row` once with `system`. Called in the child process that was spawned for this
+/// run.
 fn run(row: &str, system: &str, options: &[&str]) -> Result<ExitCode> {
     let row = ROWS.iter().find(|known| known.name == row).ok_or("an unknown row")?;
     let system = System::ALL.into_iter().find(|known| known.name() == system).ok_or("an unknown system")?;
@@ -119,8 +121,8 @@ fn run(row: &str, system: &str, options: &[&str]) -> Result<ExitCode> {
     std::process::exit(0)
 }
 
-/// Runs the comparison. Rows and systems are interleaved, so that a temporary slowdown of the machine affects
-/// all of them equally.
+/// Runs every selected workload with every selected system. The runs are interleaved, so that a temporary
+/// slowdown of the machine affects all results equally.
 fn compare(options: &Options) -> Result<ExitCode> {
     let is_named = |row: &Row| match options.rows.as_slice() {
         [] => row.is_default || options.all,

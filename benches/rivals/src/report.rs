@@ -14,7 +14,7 @@ use crate::target::{Bound, Reference};
 const METRIC_WIDTH: usize = 28;
 const WIDTH: usize = 11;
 
-/// Every run, by row (its index in [`ROWS`]) and system.
+/// The results of all benchmark runs, by workload (as an index into [`ROWS`]) and system.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     runs: BTreeMap<(usize, System), Vec<Outcome>>,

@@ -1,4 +1,5 @@
-//! The rows of the table: a workload, its size, and its targets.
+//! The benchmark's cases, called rows. Each is a workload with its size and targets, and fills one row of the
+//! results table.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub(crate) struct Row {
     pub(crate) nodes: usize,
     /// Bytes of a message.
     pub(crate) size: usize,
-    /// Whether the row runs when the command line names no row.
+    /// Whether this benchmark case runs if the command line selects no case by name.
     pub(crate) is_default: bool,
     pub(crate) targets: &'static [Target],
 }
@@ -62,7 +63,7 @@ const fn default(row: Row) -> Row {
     Row { is_default: true, ..row }
 }
 
-/// Every row, in the order of the table.
+/// All benchmark cases, in the order in which the results table lists them.
 pub(crate) const ROWS: &[Row] = &[
     row("flood-64-2", Workload::Flood, 2, 64, &[throughput(0.5)]),
     row("flood-256-2", Workload::Flood, 2, 256, &[throughput(0.4), FRAMING]),

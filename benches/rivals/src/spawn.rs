@@ -1,7 +1,7 @@
-//! Executes each run in a separate process, which isolates its memory, CPU time and hangs.
+//! Execution of each benchmark run in a separate process, which isolates its memory, CPU time and hangs.
 //!
-//! On Linux the process also gets a network namespace with only a loopback interface, so that the byte
-//! counter covers only this run and no traffic can leave the machine.
+//! On Linux the process also gets a network namespace with only a loopback interface. The interface's byte
+//! counter then covers only this run, and no traffic can leave the machine.
 
 use std::io::Read as _;
 use std::path::PathBuf;
@@ -45,8 +45,8 @@ pub(crate) struct Spawner {
     pub(crate) isolated: bool,
 }
 
-/// Shell script that sets up the new namespace and then executes the run. The address and route are dummies:
-/// zenoh waits ten seconds without them.
+/// Shell script that configures a new network namespace and then executes a benchmark run in it. It adds a
+/// dummy address and route, because zenoh otherwise waits for ten seconds.
 const ENTER: &str = "ip link set lo up && ip address add 192.0.2.1/32 dev lo && \
                      ip route add default dev lo && exec \"$0\" \"$@\"";
 const UNSHARE: [&str; 3] = ["--user", "--map-root-user", "--net"];
@@ -62,7 +62,7 @@ impl Spawner {
         Ok(Self { program: std::env::current_exe()?, isolated: probe.is_ok_and(|status| status.success()) })
     }
 
-    /// Runs one row with one system.
+    /// Runs one benchmark case with one system in a child process.
     pub(crate) fn run(&self, row: &Row, system: System, pace: Pace) -> Outcome {
         let mut command = self.command();
         command.args(["run", row.name, system.name()]).stdin(Stdio::null()).stdout(Stdio::piped());

@@ -9,7 +9,7 @@ use crate::workload::{Job, Workload, run};
 /// This library's default settings, in an open mesh.
 const OURS: Ours = Ours { signed: true, password: false, complete: false };
 
-/// A system with its settings: a column of the table.
+/// A benchmarked system with its settings. Each has one column in the results table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum System {
     Raw,
@@ -80,7 +80,7 @@ impl System {
         }
     }
 
-    /// Runs a row in this process.
+    /// Runs one benchmark job with this system, in the current process.
     pub(crate) async fn run(self, job: Job) -> Result<Figures> {
         match self {
             Self::Raw => {

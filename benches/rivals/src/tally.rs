@@ -1,4 +1,4 @@
-//! Counts and times deliveries in the same way for every system.
+//! Counting and timing of deliveries, which works in the same way for every benchmarked system.
 //!
 //! Every message begins with a stamp: the phase of the run, the publisher, a sequence number and the send
 //! time. Each node has an [`Ear`], which the system's delivery path calls. Messages from an earlier phase and
@@ -15,13 +15,15 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// Size of a stamp in bytes, and thus the minimum message size.
+/// Size in bytes of the header (*stamp*) that begins every benchmark message. This is also the minimum
+/// message size.
 pub(crate) const STAMP: usize = 24;
 
 /// Polling interval while waiting for deliveries.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// The deliveries to each node in the current phase.
+/// The record of the messages delivered to each node. It covers only the current phase of a benchmark run,
+/// such as the warm-up or the measurement.
 #[derive(Debug)]
 pub(crate) struct Tally {
     origin: Instant,
@@ -57,7 +59,7 @@ pub(crate) struct Arrival {
     pub(crate) at: Duration,
 }
 
-/// Whether the deliveries of a phase are timestamped or only counted.
+/// The way in which deliveries are recorded: each with a timestamp, or only as a count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Note {
     Count,
@@ -86,12 +88,13 @@ impl Tally {
         })
     }
 
-    /// Returns one `Ear` per node.
+    /// Returns one `Ear` per node, through which that node records its deliveries.
     pub(crate) fn ears(self: &Arc<Self>) -> Vec<Ear> {
         (0..self.slots.len()).map(|node| Ear { tally: self.clone(), node }).collect()
     }
 
-    /// Begins a phase whose listeners are the nodes for which `listens` is true.
+    /// Begins a new phase of the benchmark run, after which earlier messages no longer count. The nodes for
+    /// which `listens` is true are the phase's expected recipients (*listeners*).
     pub(crate) fn begin(&self, note: Note, listens: impl Fn(usize) -> bool) {
         self.phase.fetch_add(1, SeqCst);
         self.timed.store(note == Note::Times, SeqCst);
@@ -156,8 +159,8 @@ impl Tally {
         lists.flat_map(|list| list.clone()).collect()
     }
 
-    /// Returns the last delivery of each message that reached all listeners. Requires that the current phase
-    /// records timestamps.
+    /// Returns the last delivery of each message that reached all its expected recipients. The tally must be
+    /// recording timestamps, and not only counts.
     pub(crate) fn last_of_each(&self) -> Vec<Arrival> {
         let listeners = self.listeners().count();
         let mut messages: BTreeMap<(u32, u64), (usize, Arrival)> = BTreeMap::new();
@@ -258,7 +261,8 @@ impl Ear {
     }
 }
 
-/// Makes stamped messages of one size.
+/// A generator of benchmark messages of one size. Each begins with a header that holds its publisher,
+/// sequence number and send time.
 #[derive(Debug)]
 pub(crate) struct Press {
     tally: Arc<Tally>,
@@ -273,7 +277,7 @@ impl Press {
     /// Size of the shared allocation from which small messages are split, to make generating them cheap.
     const SHEET: usize = 64 * 1024;
 
-    /// Returns the next stamped message.
+    /// Returns the next message, with the next sequence number and the current time in its header.
     pub(crate) fn next(&mut self) -> Bytes {
         self.number += 1;
         if self.sheet.capacity() < self.size {

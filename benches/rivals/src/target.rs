@@ -1,4 +1,4 @@
-//! Performance targets. Each is a ratio between two medians of the same benchmark run.
+//! The benchmark's performance targets. Each limits the ratio between two medians of the same benchmark run.
 
 use std::fmt;
 
@@ -23,9 +23,9 @@ pub(crate) enum Bound {
 /// The baseline against which a result is compared, as the denominator of the ratio.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Reference {
-    /// Another system in the same row.
+    /// The result of another system on the same workload.
     System(System),
-    /// The same system in another row.
+    /// The result of the same system on the benchmark case with this name.
     Row(&'static str),
     /// No baseline, because the metric is already a ratio.
     One,

@@ -1,4 +1,4 @@
-//! The workloads and their common setup: joined nodes and a tally.
+//! The benchmark's workloads, and their common setup, which joins the nodes and counts deliveries.
 
 mod blast;
 mod chat;
@@ -20,12 +20,13 @@ use crate::figures::{Figures, Metric};
 use crate::measure::resident_kib;
 use crate::tally::{Note, Press, Tally};
 
-/// What the nodes of a row do.
+/// The activity of the nodes during a benchmark run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Workload {
     /// One node publishes as fast as the slowest node can receive.
     Flood,
-    /// Like `Flood`, but all other nodes are neighbors of the publisher.
+    /// One node publishes as fast as the slowest node can receive, and all other nodes are its direct
+    /// neighbors.
     Fan,
     /// One node publishes as fast as the system accepts.
     Blast,
@@ -45,7 +46,7 @@ pub(crate) enum Workload {
     Slow,
 }
 
-/// The parameters of one run of a row.
+/// The parameters of one benchmark run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Job {
     pub(crate) workload: Workload,
@@ -54,8 +55,8 @@ pub(crate) struct Job {
     pub(crate) size: usize,
     /// Duration of the measurement.
     pub(crate) span: Duration,
-    /// If set, a flood ends after this many messages instead of after `span`. This suits profilers that count
-    /// events.
+    /// If set, the `Flood` workload ends after this number of messages, and not after the duration `span`. A
+    /// fixed message count suits profilers that count events.
     pub(crate) messages: Option<u64>,
     /// How long to wait without any delivery before the missing messages count as lost.
     pub(crate) patience: Duration,
@@ -80,7 +81,7 @@ struct Stage<N> {
     empty_kib: Option<f64>,
 }
 
-/// Runs one row with one system in this process.
+/// Runs one benchmark job with one system, in the current process.
 pub(crate) async fn run<C: Contender>(contender: C, job: Job) -> Result<Figures> {
     let tally = Tally::new(job.nodes);
     let (empty_kib, begun) = (resident_kib(), tally.now());

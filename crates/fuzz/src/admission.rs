@@ -1,4 +1,4 @@
-//! Fuzzes admission with a man in the middle that forwards, modifies and forges frames.
+//! A fuzz target for admission, with a man in the middle that forwards, modifies and forges frames.
 //!
 //! The first input byte selects the credential mode. It also selects whether the two ends share one TLS
 //! connection or each have their own, as in a real interception. With separate connections, password
@@ -27,7 +27,8 @@ const FORGE: u8 = 2;
 const DROP: u8 = 3;
 const WAIT: u8 = 4;
 
-/// Returns Ann's and Bob's credentials for each mode.
+/// Returns the admission settings of the two ends of the fuzzed handshake, for each of the four credential
+/// modes.
 fn members() -> &'static [[Admission; 2]; 4] {
     static MEMBERS: OnceLock<[[Admission; 2]; 4]> = OnceLock::new();
     MEMBERS.get_or_init(|| {
@@ -51,7 +52,7 @@ fn members() -> &'static [[Admission; 2]; 4] {
     })
 }
 
-/// One side's frames in flight, and whether it completed admission.
+/// The frames that one end of the handshake has in flight, and whether that end has completed admission.
 #[derive(Default)]
 struct Sent {
     frames: VecDeque<AdmissionFrame>,

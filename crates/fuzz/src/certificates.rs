@@ -1,4 +1,5 @@
-//! Fuzzes the certificate files that an operator supplies, and the certificates that members present.
+//! A fuzz target for the certificate files that an operator supplies, and for the certificates that members
+//! present.
 //!
 //! The first input byte selects the parser. To fuzz a member's certificate, the input modifies arbitrary
 //! bytes of a genuine one. Verification may accept the result only if nothing significant changed.
@@ -14,7 +15,8 @@ use rcgen::{
     KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
 };
 
-/// The fixed current time, since 1970. rcgen's certificates are valid from 1975 to 4096.
+/// The fixed time at which certificates are verified, measured from the Unix epoch. It lies within the
+/// validity period of rcgen's certificates, 1975 to 4096.
 pub(crate) const UNIX_TIME: Duration = Duration::from_secs(1_800_000_000);
 
 const ANN: NodeId = NodeId::from_bytes([1; 32]);

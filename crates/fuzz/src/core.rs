@@ -1,8 +1,8 @@
-//! The mesh state machine, with neighbors that send arbitrary frames in any order.
+//! A fuzz target for the mesh state machine, whose neighbors send arbitrary frames in any order.
 //!
-//! The first byte configures the node. Frames go through the codec as on a link. After any input, the node's
-//! own frames must be acceptable to an honest neighbor, its tables must stay within their limits, and its
-//! timers must not livelock. The node checks its other invariants with debug assertions.
+//! The first input byte configures the node. Frames go through the codec as on a link. After any input, the
+//! node's own frames must be acceptable to an honest neighbor, its tables must stay within their limits, and
+//! its timers must not livelock. The node checks its other invariants with debug assertions.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -39,11 +39,12 @@ const KINDS: u8 = 13;
 
 const ME: u8 = 0x55;
 
-/// Maximum number of pending dials that the target tracks. It is lower than the driver's limit. The target
-/// never answers further dials.
+/// Maximum number of the node's pending dials that the fuzz target tracks. Dials beyond this number are never
+/// answered. The real driver has a higher limit.
 const DIALS_MAX: usize = 64;
 
-/// Maximum number of timeouts in one step. A node that needs more is livelocked.
+/// Maximum number of timer expirations that the node may handle in one step of a fuzz input. A node that
+/// needs more is livelocked.
 const TIMEOUTS_MAX: u32 = 50_000;
 
 struct World {

@@ -1,4 +1,5 @@
-//! Known inputs: the golden frames of the wire format, and the corpus saved from fuzzing.
+//! The known inputs of the fuzz targets: the golden frames of the wire format, and the corpus saved from
+//! fuzzing.
 
 use std::path::PathBuf;
 use std::{fs, io};
@@ -8,8 +9,8 @@ use crate::Target;
 /// The frames that every release must decode, one `name hex` per line.
 const GOLDEN: &str = include_str!("../../wire/tests/frames/golden.txt");
 
-/// Maximum size of one target's saved corpus, in bytes. The limit keeps the replay under a second and diffs
-/// reviewable.
+/// Maximum size of one fuzz target's saved corpus, in bytes. At this size, the corpus runs in under a second
+/// and its diffs can be reviewed.
 pub const KEPT_BYTES_MAX: usize = 16 * 1024;
 
 /// Returns the name and bytes of each golden frame, including its length prefix.

@@ -1,4 +1,4 @@
-//! Fuzzes diagnostics replies. Any frame that decodes must survive an encoding round trip.
+//! A fuzz target for diagnostics replies. Any frame that decodes must survive an encoding round trip.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Fuzzes a directory and its clients with requests in any order, replies, and DHT slots.
+//! A fuzz target for a directory and its clients. The input supplies requests in any order, replies, and DHT
+//! slots.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! DNS responses, whose records are chosen by an attacker that controls the server or the path to it.
+//! A fuzz target for DNS responses. It models an attacker that controls the DNS server, or the path to it,
+//! and chooses the records.
 //!
 //! Responses are well-formed, so that the target tests this project's handling of records and not hickory's
 //! parser.

@@ -1,5 +1,5 @@
-//! Fuzzes a real node from an unauthenticated peer. The peer sends unidirectional and bidirectional streams,
-//! datagrams and raw UDP garbage.
+//! A fuzz target in which an unauthenticated peer attacks a real node. The peer sends unidirectional and
+//! bidirectional streams, datagrams and raw UDP garbage.
 //!
 //! The node is in an open mesh, so the peer can also complete admission first. The node then parses the
 //! peer's bytes as link frames. Node and peer share one thread. The node must answer or close every stream
@@ -37,7 +37,8 @@ const HANG: Duration = Duration::from_secs(50);
 /// Retry delay after a refused connection, which lets the per-network handshake budget refill.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Number of panics, including those in tasks, which the runtime catches.
+/// Number of panics in this process. It includes panics in spawned tasks, which tokio catches and would
+/// otherwise hide.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 struct Harness {
@@ -89,7 +90,8 @@ impl Harness {
         connection.close(VarInt::from_u32(0), b"");
     }
 
-    /// Connects to the node, retrying while it rate-limits handshakes.
+    /// Connects to the fuzzed node, and retries for as long as the node's handshake rate limit refuses the
+    /// connection.
     async fn connect(&self) -> Connection {
         loop {
             let address = self.node.local_address();
@@ -101,7 +103,8 @@ impl Harness {
         }
     }
 
-    /// Executes a step. Returns `None` if the node closed the stream or connection.
+    /// Executes one step of the fuzz input on `connection`. Returns `None` if the node closed the stream or
+    /// connection.
     async fn take(&self, connection: &Connection, Step { what, target, body }: Step<'_>) -> Option<()> {
         match what % KINDS {
             CONTROL => {

@@ -1,7 +1,7 @@
-//! Frame bodies from streams, and datagrams.
+//! A fuzz target for the decoders of stream frames and datagrams.
 //!
-//! The first byte selects the decoder. Any frame that decodes is valid by construction, so it must survive a
-//! round trip.
+//! The first input byte selects the decoder. Any frame that decodes is valid by construction, so it must
+//! survive a round trip.
 
 use bytes::Bytes;
 use peerchannel_wire::{

@@ -1,5 +1,5 @@
-//! Converts fuzz corpora between the repository's files and libFuzzer's folders, and runs single inputs.
-//! `cargo xtask fuzz` calls the two conversions.
+//! A command that converts fuzz corpora between the repository's files and libFuzzer's folders, and runs
+//! single inputs. `cargo xtask fuzz` uses it for the conversion in both directions.
 
 use std::error::Error;
 use std::path::Path;

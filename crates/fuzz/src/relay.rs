@@ -1,5 +1,5 @@
-//! NAT traversal input from relays, their clients and unauthenticated peers: frames, probes, echoes and
-//! addresses.
+//! A fuzz target for the NAT traversal input that comes from relays, their clients and unauthenticated peers:
+//! frames, probes, echoes and addresses.
 
 use std::net::{Ipv6Addr, SocketAddr};
 

@@ -1,4 +1,5 @@
-//! Fuzzes replay sessions: the frames of both directions, and how the store handles the valid ones.
+//! A fuzz target for replay sessions. It covers the frames of both directions, and how the store handles the
+//! valid ones.
 //!
 //! The input is a series of frames. The target writes each batch to a store with a small size limit, and
 //! answers each request from that store.
@@ -13,7 +14,8 @@ use peerchannel_wire::{
     ReplayRequest, Sequence, StreamId, StreamRange, Tier, UnsignedBatch, Window,
 };
 
-/// Maximum number of pages in an answer, given an input of a few KiB.
+/// Maximum number of pages of replies that the store may need to answer one replay request. A fuzz input has
+/// only a few KiB, so every answer must end within this limit.
 const PAGES_MAX: usize = 8;
 
 pub(crate) fn run(input: &[u8]) {

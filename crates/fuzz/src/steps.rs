@@ -1,4 +1,4 @@
-//! Parses an input as a sequence of steps, each with a kind, a target and a body.
+//! The encoding of a fuzz input as a sequence of steps, each with a kind, a target and a body.
 //!
 //! Each step has a four-byte header and a body, so that mutating one step leaves the others intact.
 

@@ -1,6 +1,7 @@
-//! Text that users paste: tickets, cursors, resolver addresses and names.
+//! A fuzz target for the text that users paste: tickets, cursors, resolver addresses and names.
 //!
-//! The first byte selects the parser. The target computes ticket checksums itself, as an attacker would.
+//! The first input byte selects the parser. The target computes ticket checksums itself, as an attacker
+//! would.
 
 use std::num::NonZeroU32;
 

@@ -1,6 +1,6 @@
-//! Replays every fuzz target's known inputs, and a few thousand mutations of them, in each test run.
+//! Tests that run every fuzz target on its known inputs, and on a few thousand mutations of them.
 //!
-//! This catches regressions of bugs that fuzzing found, and needs neither libFuzzer nor a C++ compiler.
+//! The tests catch regressions of bugs that fuzzing found, and need neither libFuzzer nor a C++ compiler.
 //! `cargo xtask fuzz` searches for new inputs.
 #![allow(clippy::unwrap_used, clippy::panic)] // Tests.
 

@@ -39,12 +39,13 @@ pub enum Access {
     Tcp443,
 }
 
-/// One namespace. Its uplink is `e0`, and a router's inner bridge is `lan`.
+/// A host or router of the lab, implemented as one network namespace. Its uplink interface is `e0`. A router
+/// also has the bridge `lan` on its private side.
 #[derive(Debug, Clone)]
 pub struct Host {
     namespace: String,
     number: u8,
-    /// The IPv4 address of its uplink.
+    /// The IPv4 address of the host's uplink interface.
     pub ip: Ipv4Addr,
     /// The /24 prefix of the LAN behind this host, if it is a router.
     inner: Option<[u8; 3]>,
@@ -60,7 +61,8 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Creates an Internet without hosts. Fails if namespaces or nftables are unavailable.
+    /// Creates a lab that contains only the simulated Internet, without hosts. Fails if network namespaces or
+    /// nftables are unavailable.
     pub fn new() -> Result<Self> {
         let internet = Host::named(0);
         let mut lab = Self { namespaces: Vec::new(), internet: internet.clone(), carrier: None };
@@ -108,7 +110,8 @@ impl Lab {
         Ok(host)
     }
 
-    /// Gives the router of a host another public address, which ends all of its mappings.
+    /// Changes the public address of the router in front of `host`. This invalidates all of the router's NAT
+    /// mappings.
     pub fn rebind(&self, host: &Host) -> Result<()> {
         let (router, [a, b, c]) = (host.router()?, INTERNET);
         let new = Ipv4Addr::new(a, b, c, 254 - router.number);

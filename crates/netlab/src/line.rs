@@ -14,7 +14,7 @@ use tun_rs::{DeviceBuilder, SyncDevice};
 
 use crate::{Host, Result};
 
-/// The addresses of the two ends.
+/// The IP addresses of the two hosts at the ends of the emulated link.
 pub(crate) const ENDS: [Ipv4Addr; 2] = [Ipv4Addr::new(11, 0, 1, 1), Ipv4Addr::new(11, 0, 1, 2)];
 
 /// Maximum number of packets in flight per direction: more than a second at 100 Mbit/s.
@@ -33,7 +33,7 @@ pub struct Shape {
     pub queue: Duration,
 }
 
-/// Queueing statistics for the packets from the first host.
+/// Queueing statistics of the emulated link, in the direction from its first host to its second.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Congestion {
     pub(crate) forwarded: u32,
@@ -42,7 +42,8 @@ pub(crate) struct Congestion {
     pub(crate) queued: Duration,
 }
 
-/// An emulated link. Dropping it removes the devices, which ends the threads.
+/// An emulated link between two TUN devices. Dropping it removes the devices, which ends the threads that
+/// forward its packets.
 pub(crate) struct Line {
     hosts: [Host; 2],
     congestion: Arc<Mutex<Congestion>>,
@@ -69,7 +70,7 @@ impl Line {
         Ok(line)
     }
 
-    /// Returns the statistics since the last call.
+    /// Returns the link's queueing statistics since the previous call.
     pub(crate) fn take_congestion(&self) -> Congestion {
         std::mem::take(&mut *self.congestion.lock().unwrap_or_else(PoisonError::into_inner))
     }

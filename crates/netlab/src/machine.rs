@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use crate::{Host, Result};
 
-/// A runtime in a host's namespace, on which all code that opens sockets must run. Dropping it stops all
-/// tasks at once, as a crash would.
+/// A tokio runtime whose threads are in a host's network namespace. All code that opens that host's sockets
+/// must run on this runtime. Dropping it stops all tasks at once, as a crash would.
 #[derive(Debug)]
 pub(crate) struct Machine {
     handle: Handle,
@@ -38,7 +38,8 @@ impl Machine {
         Ok(Self { handle: handle_rx.recv()?, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Spawns a step that fails if it takes longer than `limit`. Its errors are prefixed with `what`.
+    /// Spawns a future on this runtime, and fails it if it takes longer than `limit`. Its errors are prefixed
+    /// with `what`.
     pub(crate) fn start<T: Send + 'static>(
         &self,
         what: &'static str,

@@ -1,4 +1,5 @@
-//! `cargo xtask netlab`: runs the scenarios and prints their tables as Markdown.
+//! The program behind `cargo xtask netlab`, which runs the network scenarios and prints their results as
+//! Markdown tables.
 
 #[cfg(target_os = "linux")]
 mod tables;

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::machine::{Machine, Pending};
 use crate::{Host, Result};
 
-/// Timeout for steps whose duration is not measured. It only guards against hangs.
+/// Timeout for scenario steps whose duration is not measured. It only guards against hangs.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The name of the mesh.

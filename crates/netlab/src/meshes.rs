@@ -1,4 +1,5 @@
-//! Meshes that have no directory service: one public member, a DHT, a ticket, or a LAN.
+//! Scenarios for meshes without a directory service. Their members find each other through one public member,
+//! a DHT, a ticket, or LAN discovery.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -15,7 +16,8 @@ use crate::{Access, Host, Lab, Result};
 const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 const DHT_PORT: u16 = 6881;
 
-/// Number of messages that each member publishes in [`outlive_the_public_member`], at intervals of `PAUSE`.
+/// Number of messages that each member publishes in [`outlive_the_public_member`]. `PAUSE` is the interval
+/// between them.
 const MESSAGES: u64 = 10;
 const PAUSE: Duration = Duration::from_millis(300);
 

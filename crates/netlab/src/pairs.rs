@@ -10,7 +10,7 @@ use crate::member::{Member, STEP_TIMEOUT};
 use crate::service::Service;
 use crate::{Access, Lab, Result};
 
-/// Target time for a pair to link: long enough for one handshake timeout.
+/// Target time for two members to establish a link. It leaves time for one handshake timeout.
 pub const LINKED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Time after which a broken link has certainly timed out.
@@ -40,7 +40,7 @@ pub struct Outcome {
     pub path: Path,
 }
 
-/// Returns every unordered pair of access kinds.
+/// Returns every unordered pair of `Access` variants, which are the lab's kinds of NAT and firewall.
 #[must_use]
 pub fn all() -> Vec<[Access; 2]> {
     ALL.iter().enumerate().flat_map(|(index, one)| ALL[index..].iter().map(|other| [*one, *other])).collect()
@@ -54,9 +54,11 @@ pub fn is_punchable(pair: [Access; 2]) -> bool {
     pair == [Access::Ipv6Firewall; 2] || (pair != [Access::Carrier; 2] && !pair.iter().any(is_blocked))
 }
 
-/// Links two members, and has each send the other a broadcast, a private message, a request and a file. The
-/// exchange is repeated after a NAT rebinding and after 25 s of silence. If hole punching works for the pair,
-/// it is repeated again after the directory service is killed. The link must never be lost.
+/// Runs the scenario for two members behind the given kinds of NAT or firewall. The members link, and each
+/// sends the other a broadcast, a private message, a request and a file.
+///
+/// They repeat this exchange after a NAT rebinding and after 25 s of silence. If hole punching works for the
+/// pair, they also repeat it after the directory service is killed. The link must never be lost.
 pub fn run(pair: [Access; 2]) -> Result<Outcome> {
     let mut lab = Lab::new()?;
     let service = Service::start(&lab.public()?)?;

@@ -1,4 +1,4 @@
-//! Port mapping against miniupnpd, which runs on a home router.
+//! A scenario in which a member requests a port mapping from miniupnpd on its home router.
 
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -13,7 +13,7 @@ use crate::{Access, Host, Lab, Result};
 /// The path at which Debian installs miniupnpd.
 const MINIUPNPD: &str = "/usr/sbin/miniupnpd";
 
-/// The chains that miniupnpd fills, under their default names.
+/// The nftables chains to which miniupnpd adds its rules, under their default names.
 const CHAINS: &str = "table inet filter {
     chain miniupnpd { }
     chain prerouting_miniupnpd { }
@@ -36,8 +36,10 @@ pub fn is_available() -> bool {
     Path::new(MINIUPNPD).exists()
 }
 
+/// Runs the port mapping scenario, and returns the time until the port was mapped.
+///
 /// A member behind a home NAT maps its port, and a peer behind a symmetric NAT dials the mapped address. The
-/// mapping must be released when the member leaves. Returns the time until the port was mapped.
+/// mapping must be released when the member leaves.
 pub fn run(protocol: Protocol) -> Result<Duration> {
     let mut lab = Lab::new()?;
     let (home, other) = (lab.host(Access::Home)?, lab.host(Access::Symmetric)?);

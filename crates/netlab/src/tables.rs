@@ -1,4 +1,4 @@
-//! The rows of each table, and their targets.
+//! The result tables that `cargo xtask netlab` prints. Each row is a scenario with its target.
 
 use std::sync::Mutex;
 use std::thread;
@@ -13,7 +13,7 @@ const USAGE: &str = "usage: cargo xtask netlab [pairs|meshes|wan|congestion] [FI
 
 const MB: usize = 1_000_000;
 
-/// Runs of each WAN row. The median is reported.
+/// Number of times that each WAN measurement is repeated. The median is reported.
 const RUNS: usize = 3;
 
 /// One table row: a scenario whose function returns the cells that follow the row's name.
@@ -160,8 +160,8 @@ fn median(run: impl Fn() -> Result<Transfer>) -> Result<f64> {
     Ok(rates[RUNS / 2])
 }
 
-/// Returns the WAN rows. Rates are in Mbit/s. The ratio compares the file transfer with the faster of TCP
-/// Cubic and BBR.
+/// Returns the rows of the WAN table. Each reports rates in Mbit/s, and the ratio of a file transfer's rate
+/// to that of TCP Cubic or TCP BBR, whichever is faster.
 fn wan_rows() -> Vec<Row> {
     let cases = [
         (shape(80, 20.0, 0.01, 100), 4 * MB, 0.7),

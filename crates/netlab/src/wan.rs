@@ -1,4 +1,4 @@
-//! Compares file transfers with TCP on the same emulated link.
+//! Scenarios that compare file transfers with TCP on the same emulated link.
 
 use std::io::{self, Read as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -17,7 +17,7 @@ use crate::{Host, Lab, Result, Shape};
 /// Timeout for one transfer.
 const TRANSFER_MAX: Duration = Duration::from_secs(120);
 
-/// One transfer.
+/// The measurements of one file or TCP transfer over the emulated link.
 #[derive(Debug, Clone, Copy)]
 pub struct Transfer {
     /// Goodput, in Mbit/s.

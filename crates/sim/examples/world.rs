@@ -1,4 +1,4 @@
-//! Runs a simulation and prints one sample per second.
+//! An example that runs a simulation and prints the state of the mesh once per virtual second.
 //!
 //! `cargo run --release -p peerchannel-sim --example world -- [NODES] [SECONDS] [SEED] [MEMBERS_MAX] [MESSAGES_PER_MINUTE]`
 

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use crate::outcome::Outcome;
 
-/// Names in [`Outcome::sometimes`] that `cargo test -p peerchannel-sim` must reach.
+/// The names of the recovery code paths that `cargo test -p peerchannel-sim` must reach. A run counts the
+/// paths that it reaches in [`Outcome::sometimes`].
 pub const RECOVERY_BRANCHES: &[&str] = &[
     "a link timed out",
     "a link was reset by a restarted process",

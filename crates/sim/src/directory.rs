@@ -62,7 +62,8 @@ impl Directory {
         self.stale.retain(|ghost| (ghost.node, ghost.life) != (node, life));
     }
 
-    /// Returns up to `count` candidates according to the current mode, never the requester itself.
+    /// Answers a resolver query with up to `count` candidates, chosen according to the resolver's simulated
+    /// failure mode. The answer never includes the requester.
     pub(crate) fn answer(
         &self,
         count: usize,

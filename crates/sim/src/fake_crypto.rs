@@ -1,5 +1,5 @@
-//! A cheap fake signature, bound to signer and content, which is all the core relies on. It is not secure: it
-//! can be forged from the node id alone.
+//! A cheap fake signature scheme for simulations. A signature depends on the signer and the content, and the
+//! core relies on nothing more. The scheme is insecure: anyone who knows a node id can forge its signatures.
 
 use bytes::Bytes;
 use peerchannel_wire::{

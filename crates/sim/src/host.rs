@@ -26,7 +26,8 @@ pub(crate) struct Host {
     pub(crate) epoch: u64,
     pub(crate) place: Place,
     pub(crate) dialable: bool,
-    /// Whether the node emulates the first release, which has no optional features.
+    /// Whether the node emulates the first Peer Channel release, which supports no optional protocol
+    /// features.
     pub(crate) older: bool,
     /// Number of address changes.
     pub(crate) moves: u16,
@@ -34,8 +35,8 @@ pub(crate) struct Host {
     pub(crate) byte_time: u64,
     /// The time at which the uplink becomes free, per lane.
     pub(crate) uplink_free: [u64; 3],
-    /// This host's link ends, each encoded as its slab key and side. Includes the ends that belonged to dead
-    /// processes.
+    /// This host's ends of its links, each encoded as the link's slab key and the side. Includes ends that
+    /// belonged to earlier processes on this host.
     pub(crate) links: Vec<u32>,
     /// Number of inbound handshakes in progress.
     pub(crate) handshakes: u32,
@@ -97,7 +98,8 @@ impl Host {
         self.up && self.life == life
     }
 
-    /// Returns whether incoming events must be queued.
+    /// Returns whether the process is paused or still handling an event, so that incoming events must be
+    /// queued.
     pub(crate) fn is_busy(&self, now: u64) -> bool {
         let scheduling = &self.scheduling;
         scheduling.paused.is_some()

@@ -1,4 +1,5 @@
-//! Tracks publications and deliveries, to check that every member gets each message once and in order.
+//! The record of publications and deliveries, which checks that every member gets each message once and in
+//! order.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +79,7 @@ impl Ledger {
         payload.freeze()
     }
 
-    /// Records that the publisher accepted the message whose payload was generated last. Returns the
+    /// Records that a node published the message that `payload` most recently generated. Returns the
     /// message's index.
     pub(crate) fn published(
         &mut self,

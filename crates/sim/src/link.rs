@@ -33,8 +33,8 @@ const KEEP_ALIVE_OF_DIALER_NS: u64 = KEEP_ALIVE_OF_DIALER.as_nanos() as u64;
 const ACK_DELAY_NS: u64 = ACK_DELAY.as_nanos() as u64;
 pub(crate) const IDLE_NS: u64 = IDLE_TIMEOUT.as_nanos() as u64;
 
-/// A reference to one end of a connection. It includes a serial number, so that a queued event can detect
-/// that the connection no longer exists.
+/// A reference to one end of a simulated connection. It includes the connection's serial number, so that a
+/// queued event can detect that the connection no longer exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EndRef {
     pub(crate) slot: u32,
@@ -62,7 +62,7 @@ impl EndRef {
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) serial: u32,
-    /// One-way delay, handling included, in ns.
+    /// One-way delay of the connection in ns, including the receiver's processing time.
     pub(crate) delay: u64,
     pub(crate) ends: [End; 2],
     /// Whether one end changed its address without migrating, so that no packet arrives any more.
@@ -75,16 +75,16 @@ pub(crate) struct Link {
 #[derive(Debug)]
 pub(crate) struct End {
     pub(crate) host: u32,
-    /// The number of the host's process (its `life`) that owns this end.
+    /// The number of the process that owns this end, as counted by its host's `life` field.
     pub(crate) life: u32,
     pub(crate) open: bool,
-    /// The time at which the process crashed. Frames not yet sent by then are lost.
+    /// The time at which the process that owns this end crashed. Frames not yet sent by then are lost.
     pub(crate) died: Option<u64>,
     /// Whether the node has been notified of the link.
     pub(crate) known: bool,
     /// Whether the data lanes are open.
     pub(crate) established: bool,
-    /// Whether this end has sent its closing frame. It sends nothing after that.
+    /// Whether this end has sent its closing frame, after which it sends nothing.
     pub(crate) finishing: bool,
     /// Whether packets from the peer currently fail to arrive.
     pub(crate) silent: bool,
@@ -127,7 +127,7 @@ struct Backlog {
     notified: bool,
 }
 
-/// The queue level after a push.
+/// The fill level of a lane's send queue after a frame was added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pushed {
     Low,
@@ -160,7 +160,8 @@ impl Lane {
         self.backlog.get_or_insert_default().notified = true;
     }
 
-    /// Returns whether the node is waiting for a drained notification.
+    /// Returns whether the node was notified that this lane's queue is high or full, and has not yet been
+    /// notified that it drained.
     pub(crate) fn waits(&self) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| backlog.notified)
     }
@@ -292,9 +293,10 @@ impl End {
         self.last_received = self.last_received.max(now);
     }
 
-    /// Records that this end receives nothing from `now` on, and computes when its last packet arrived. That
-    /// time must be computed because keep-alives are not simulated. It is the connection's last use, or the
-    /// last keep-alive exchange after that.
+    /// Records that this end receives nothing from `now` on, and computes when its last packet arrived.
+    ///
+    /// Keep-alives are not simulated, so the arrival time is not known directly. It is the time of the
+    /// connection's last use, or of the last keep-alive exchange after that use.
     pub(crate) fn fall_silent(&mut self, now: u64, delay: u64) {
         self.silent = true;
         let answered = self.last_sent + 2 * delay;
@@ -319,8 +321,8 @@ impl End {
     }
 }
 
-/// Returns the interval between the dialer's keep-alives. Its timer restarts when the acknowledgement
-/// arrives.
+/// Returns the interval between the dialer's keep-alives on a connection with this one-way `delay`. The
+/// interval depends on the delay because the keep-alive timer restarts when a PING is acknowledged.
 const fn keep_alive_period(delay: u64) -> u64 {
     KEEP_ALIVE_OF_DIALER_NS + 2 * delay + ACK_DELAY_NS
 }

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of violations stored in full. Further ones are only counted.
 pub const VIOLATIONS_KEPT: usize = 50;
 
-/// Deadline in seconds by which a message should reach nearly every member: see [`Counts::soon`].
+/// Time in seconds after its publication by which a message should have reached nearly every member.
+/// [`Counts::soon`] counts the deliveries that meet this deadline.
 pub const SOON_S: u64 = 10;
 
 /// The results of a run. Equal plans give equal outcomes, except for [`Outcome::wall_s`] and
@@ -17,7 +18,7 @@ pub const SOON_S: u64 = 10;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Outcome {
-    /// The plan's name.
+    /// The name of the plan that was run.
     pub scenario: String,
     /// Nodes at the start.
     pub nodes: usize,
@@ -40,13 +41,15 @@ pub struct Outcome {
     pub stretch: Distribution,
     /// Hop count per delivery.
     pub hops: Distribution,
-    /// Copies of messages received per delivery; 1 is perfect.
+    /// Mean number of copies of a message that a node received for each delivery. A value of 1 means that no
+    /// duplicates were sent.
     pub redundancy: f64,
     /// Time from a node's start to its first neighbor, in s.
     pub joining_s: Distribution,
-    /// Durations for which nodes had lost all neighbors, in s. Includes isolation that is ongoing at the end.
+    /// Lengths of the periods in which a node had lost all its neighbors, in s. Includes periods that are
+    /// still ongoing at the end of the run.
     pub isolation_s: Distribution,
-    /// Bytes per second sent by each node over its life, headers of IP, UDP and QUIC included.
+    /// Bytes per second that each node sent, averaged over its lifetime. Includes IP, UDP and QUIC headers.
     pub bytes_per_node_s: Distribution,
     /// Number of messages forwarded per node, counting each outgoing link separately. Covers the nodes that
     /// were running at the end.
@@ -60,8 +63,8 @@ pub struct Outcome {
     /// Time from a crash until a node reported the member as failed, in s. Each reporting node contributes
     /// one value.
     pub crash_seen_s: Distribution,
-    /// Time from a crash until the last node reported it, in s. A crash is included only if every node that
-    /// kept running reported it.
+    /// Time from a crash until the last node reported it, in s. A crash is included only if it was reported
+    /// by every node that kept running.
     pub crash_seen_by_all_s: Distribution,
     /// Number of departures (crashes and leaves) that some node never reported, although that node kept
     /// running. Departures in the last 30 s are ignored. `None` if there were no departures, or if member
@@ -84,7 +87,7 @@ pub struct Outcome {
     pub violations_total: u64,
     /// Number of times that the run reached each tracked code path, by name.
     pub sometimes: BTreeMap<String, u64>,
-    /// Hash of every event in order: equal for equal plans.
+    /// A hash of all simulation events in order. Two runs of the same plan have the same hash.
     pub transcript: String,
     /// Number of events handled.
     pub events: u64,
@@ -115,7 +118,8 @@ pub struct Sample {
     pub degree_mean: f64,
     /// Most neighbors of any running node.
     pub degree_max: usize,
-    /// The share of running nodes whose neighbor count is between `neighbors_low` and their maximum.
+    /// The share of running nodes whose neighbor count is within the configured bounds, from `neighbors_low`
+    /// to the maximum.
     pub degree_in_bounds: f64,
     /// Number of running nodes that have lost all their neighbors.
     pub isolated: usize,
@@ -125,11 +129,11 @@ pub struct Sample {
     pub published: u64,
     /// Deliveries since the previous sample.
     pub delivered: u64,
-    /// Copies of messages received.
+    /// Number of message copies that nodes received since the previous sample, including duplicates.
     pub copies: u64,
-    /// Copies received per delivery; 0 without any.
+    /// Message copies received per delivery since the previous sample, or 0 if there were no deliveries.
     pub redundancy: f64,
-    /// Median delay of the deliveries, in ms; 0 without any.
+    /// Median latency of the deliveries since the previous sample in ms, or 0 if there were none.
     pub latency_p50_ms: f64,
     /// 99th percentile of the delivery latency, in ms.
     pub latency_p99_ms: f64,
@@ -147,7 +151,7 @@ pub struct Sample {
     /// last delivery is divided by the best possible latency. The best possible latency is the delay of the
     /// shortest path over mesh links to the farthest member.
     pub detour_mean: f64,
-    /// Mean of each message's highest hop count.
+    /// Mean number of hops on a message's longest delivery path, over the messages that `complete` counts.
     pub farthest_hops_mean: f64,
     /// Bytes sent per second and node.
     pub bytes_per_node_s: f64,
@@ -157,13 +161,13 @@ pub struct Sample {
     pub tree_changes: u64,
     /// Neighbor links established, counted once per link.
     pub links_made: u64,
-    /// Links that ended.
+    /// Number of links that ended since the previous sample.
     pub links_lost: u64,
     /// Nodes that crashed or left.
     pub departures: u64,
     /// Nodes that started.
     pub arrivals: u64,
-    /// Member-failed events about running members.
+    /// Number of times since the previous sample that a node reported a running member as failed.
     pub false_failures: u64,
     /// Mean number of members that a node knows.
     pub members_mean: f64,
@@ -179,10 +183,10 @@ pub struct Mark {
     pub what: String,
     /// Number of affected nodes.
     pub nodes: usize,
-    /// End time, if the event has a duration.
+    /// The time in seconds at which the event ended, or `None` if the event has no duration.
     pub until: Option<f64>,
-    /// The time at which the last link to a crashed node timed out. From then on, all its neighbors knew of
-    /// the crash.
+    /// For a crash event, the time in seconds at which the last link to a crashed node timed out. From then
+    /// on, every neighbor of a crashed node knew of the crash.
     pub detected_at: Option<f64>,
     /// The time at which the mesh had recovered from the event. Recovery means that all running nodes formed
     /// one connected component, and remained so until the next event or the end of the run.
@@ -193,7 +197,8 @@ pub struct Mark {
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Distribution {
-    /// Number of values. The other fields are in the values' unit, and zero if there are none.
+    /// Number of values summarized. If it is 0, all other fields are 0 too. Those fields have the same unit
+    /// as the values.
     pub count: u64,
     /// Smallest of the values, exact.
     pub min: f64,
@@ -217,13 +222,16 @@ pub struct Distribution {
 pub struct FalseFailures {
     /// Number of false member-failed events, summed over all nodes.
     pub events: u64,
-    /// Number of incidents. Events about the same member within 60 s count as one.
+    /// Number of incidents in which a running member was reported as failed. Reports about the same member
+    /// within 60 s count as one incident.
     pub cases: u64,
     /// Total uptime of all nodes, in days.
     pub node_days: f64,
-    /// Incidents per node-day: how often a member is falsely declared failed by any node.
+    /// Number of false-failure incidents per day of node uptime. This is how often a given member is wrongly
+    /// declared failed, by any node.
     pub per_node_day: f64,
-    /// Events per node-day: how often a node reports a false failure of any member.
+    /// Number of false member-failed events per day of node uptime. This is how often a given node wrongly
+    /// reports a failure, of any member.
     pub heard_per_node_day: f64,
 }
 
@@ -239,22 +247,22 @@ pub struct Counts {
     pub delivered: u64,
     /// Copies of messages received.
     pub copies: u64,
-    /// Messages reported as gaps, once per member and message.
+    /// Number of messages that were reported to a member as a gap, summed over all members.
     pub gaps: u64,
     /// Number of expected deliveries. A member is expected to receive a message if it was fully joined when
     /// the message was published, and kept running for another [`SOON_S`] seconds.
     pub due: u64,
-    /// Expected deliveries that occurred within [`SOON_S`] seconds.
+    /// Number of expected deliveries that occurred within [`SOON_S`] seconds of the message's publication.
     pub soon: u64,
-    /// Number of missed deliveries of messages that some other member has. A missed delivery counts even if
-    /// it was reported as a gap. Only members and messages subject to the [`crate::Checks::delta`] deadline
-    /// are counted.
+    /// Number of times that a member missed a message that another member has, even if the miss was reported
+    /// as a gap. Only the members and messages to which the delivery deadline [`crate::Checks::delta`]
+    /// applies are counted.
     pub lost: u64,
     /// Lost messages for which no gap was reported.
     pub lost_silently: u64,
     /// Messages delivered to the same member again.
     pub duplicates: u64,
-    /// Messages that arrived by pull.
+    /// Number of messages that a node obtained by pulling them from a neighbor.
     pub repairs: u64,
     /// Messages lost because their origin crashed before any neighbor acknowledged them.
     pub lost_with_origin: u64,

@@ -8,8 +8,8 @@ use peerchannel_wire::NodeId;
 use crate::plan::Map;
 use crate::rng::{SeededRng, mix};
 
-/// First octet of the node addresses in the first region. Each other region adds its index to this value.
-/// Only one node in 2^16 falls into any given /24.
+/// First octet of the IPv4 addresses of nodes in region 0. Every other region adds its index to this value.
+/// The remaining octets are assigned so that only one node in 2^16 falls into any given /24.
 const FIRST_OCTET: u8 = 20;
 
 /// First octet of unreachable addresses.
@@ -21,7 +21,7 @@ const FOREIGN_OCTET: u8 = 12;
 /// The port of a node before its first address change.
 const PORT: u16 = 4000;
 
-/// A node's location on the map.
+/// A node's location in the simulated geography, which determines its delay to other nodes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place {
     pub(crate) region: u16,
@@ -61,7 +61,7 @@ impl Place {
     }
 }
 
-/// The destination of an address.
+/// The kind of host that a simulated address leads to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Destination {
     /// A node, given as its index and its number of address changes so far. The address becomes invalid at

@@ -1,6 +1,6 @@
-//! The input of a run: one [`Plan`], including its seed, determines every event.
+//! The input of a simulation run. A [`Plan`], including its seed, determines every event of the run.
 //!
-//! Plain data with defaults. Shares are from 0 to 1, times count from the start of the run.
+//! A plan is plain data with defaults. Shares range from 0 to 1, and times count from the start of the run.
 
 mod validate;
 
@@ -33,8 +33,8 @@ pub struct Plan {
     /// Whether every frame is encoded and decoded with the real codec. This is several times slower, and
     /// suits only small runs. Default off: frames are passed as values, and their sizes are computed.
     pub codec: bool,
-    /// The share of nodes that emulate the first release, which has no optional features. Default 0.
-    /// [`Happening::RollingRestart`] can upgrade them.
+    /// The share of nodes that emulate the first Peer Channel release, which supports no optional protocol
+    /// features. Default 0. [`Happening::RollingRestart`] can upgrade these nodes.
     pub older: f64,
     /// The geography that determines delays.
     pub map: Map,
@@ -45,13 +45,13 @@ pub struct Plan {
     pub bandwidth: Vec<BandwidthClass>,
     /// Packet loss and jitter.
     pub packets: Packets,
-    /// The admission handshake, which determines the round trips of a dial.
+    /// The kind of admission handshake. It determines how many round trips a dial takes.
     pub admission: Admission,
     /// The publish workload.
     pub traffic: Traffic,
     /// How the initial nodes join.
     pub join: Join,
-    /// The resolver's behavior outside scripted events.
+    /// The behavior of the simulated resolver while no scripted event changes it.
     pub resolver: Resolver,
     /// Members that one attacker runs. Default none.
     pub sybils: Sybils,
@@ -93,18 +93,20 @@ impl Default for Plan {
     }
 }
 
-/// The simulated geography: regions on a plane, in which distance represents one-way delay.
+/// The simulated geography. Regions are points in a two-dimensional space, and the distance between two
+/// points is the one-way delay between them.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Map {
-    /// The coordinates of each region's centre, in ms of one-way delay. Nodes are spread evenly over the
-    /// regions. Default: eight regions on a plane of 120 by 60 ms.
+    /// The (x, y) coordinates of each region's centre. Distances in these coordinates are one-way delays in
+    /// ms. Nodes are spread evenly over the regions. Default: eight regions within a rectangle of 120 by 60
+    /// ms.
     pub regions: Vec<(f64, f64)>,
     /// Maximum distance of a node from its region's centre, in ms. Default 2.
     pub spread_ms: f64,
     /// Range from which each node's last-mile delay is drawn uniformly, in ms one way. Default 0.25 to 5.
     pub last_mile_ms: Range<f64>,
-    /// If set, locations are ignored, and each pair's one-way delay is drawn once, uniformly from this range,
-    /// in ms. Default none.
+    /// If set, the range in ms from which the one-way delay of each pair of nodes is drawn, uniformly and
+    /// once per pair. Node locations are then ignored. Default none.
     pub pair_ms: Option<Range<f64>>,
     /// Processing time per packet. Default 0.2 ms.
     pub handling: Duration,
@@ -157,7 +159,8 @@ impl BandwidthClass {
 pub struct Packets {
     /// The share of packets lost. Streams retransmit them after a delay, datagrams do not. Default 0.
     pub loss: f64,
-    /// Maximum jitter as a share of the one-way delay, drawn uniformly and added to it. Default 0.05.
+    /// Maximum jitter, as a share of the one-way delay. Each packet is further delayed by a uniformly random
+    /// amount up to this maximum. Default 0.05.
     pub jitter: f64,
 }
 
@@ -170,9 +173,9 @@ impl Default for Packets {
 /// The kind of admission handshake, which runs after the QUIC handshake and adds round trips.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Admission {
-    /// Hello and reply: one round trip.
+    /// Admission to an open mesh, which takes one round trip: a hello and its reply.
     Open,
-    /// Key shares, then confirmations: two round trips.
+    /// Admission with a password, which takes two round trips: key shares, then confirmations.
     #[default]
     Password,
 }
@@ -180,7 +183,8 @@ pub enum Admission {
 /// The publish workload.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Traffic {
-    /// Messages per second of all publishers together, at random times. Default 1. Zero: none.
+    /// Mean number of messages per second, summed over all publishers and published at random times.
+    /// Default 1. Zero disables publishing.
     pub per_second: f64,
     /// Payload size in bytes. Default 256, and at least 4 because a payload begins with its index.
     pub payload_bytes: usize,
@@ -235,7 +239,8 @@ pub struct Resolver {
     pub answers: usize,
     /// Latency of an answer. Default 100 ms.
     pub delay: Duration,
-    /// How long a node that crashed stays registered. Default 10 min, the directory service's.
+    /// How long a crashed node stays registered. Default 10 min, which is the lease of the real directory
+    /// service.
     pub lease: Duration,
     /// How the resolver responds to queries.
     pub mood: Mood,
@@ -256,7 +261,7 @@ impl Default for Resolver {
 /// recommend only other sybils to their peers. Their deliveries are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Sybils {
-    /// The share of all nodes. Default 0.
+    /// The share of all nodes that are sybils. Default 0.
     pub share: f64,
     /// Whether the sybils mount an eclipse attack on the first node. Each dials that node when it starts, and
     /// again whenever it needs a neighbor. Default false.
@@ -304,8 +309,8 @@ pub struct Churn {
     pub absence: Duration,
     /// The share of departures that are graceful; the others are crashes. Default 0.5.
     pub clean: f64,
-    /// The share of nodes that return with the same identity in a new epoch; the others are replaced by new
-    /// identities. Default 0.2.
+    /// The share of departed nodes that return with the same identity in a new epoch. The other departed
+    /// nodes are replaced by new identities. Default 0.2.
     pub returning: f64,
 }
 
@@ -346,11 +351,11 @@ pub enum Happening {
         /// The nodes that leave.
         who: Who,
     },
-    /// More nodes join, evenly over a time.
+    /// New nodes join, spread evenly over a period.
     Join {
         /// Number of new nodes.
         nodes: usize,
-        /// The period over which they join.
+        /// The period over which the new nodes join.
         over: Duration,
     },
     /// Nodes are restarted one after another, on the same address under a new epoch.
@@ -363,10 +368,10 @@ pub enum Happening {
         down: Duration,
         /// Whether the nodes leave gracefully instead of crashing.
         clean: bool,
-        /// Whether the nodes restart with every optional feature.
+        /// Whether the restarted nodes are upgraded to support all optional protocol features.
         upgrade: bool,
     },
-    /// A region loses power, so its nodes crash. They restart if `back` is set.
+    /// A region loses power, so its nodes crash. If `back` is set, the nodes restart after that delay.
     RegionLoss {
         /// Index into [`Map::regions`].
         region: usize,
@@ -408,7 +413,8 @@ pub enum Happening {
         who: Who,
         /// Duration of each pause.
         stands: Duration,
-        /// The period of the pauses, with a random phase per node. `None` means a single, immediate pause.
+        /// The interval at which a node's pause repeats. Each node starts at a random offset within the
+        /// interval. `None` means a single, immediate pause.
         every: Option<Duration>,
         /// Total duration of the fault.
         lasts: Duration,
@@ -435,7 +441,8 @@ pub enum Happening {
     Move {
         /// The nodes whose address changes.
         who: Who,
-        /// Whether QUIC migrates their connections; otherwise the connections break silently.
+        /// Whether QUIC migrates the nodes' connections to the new addresses. If not, the connections break
+        /// silently.
         migrates: bool,
     },
 }
@@ -443,7 +450,7 @@ pub enum Happening {
 /// A selection among the running nodes.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Who {
-    /// A random share.
+    /// A random subset that contains this share of the running nodes.
     Share(f64),
     /// A given number of random nodes.
     Count(usize),
@@ -474,9 +481,10 @@ pub struct Checks {
     pub agree_within: Option<Duration>,
     /// Maximum number of times per minute that the same two nodes become neighbors. Default 6.
     pub links_per_pair_minute: Option<u32>,
-    /// Settling time: the mesh counts as settled this long after the last join, fault or departure. If at
-    /// least a minute of the run remains, the averages over that remainder must meet the limits for a settled
-    /// mesh. Default 3 min.
+    /// Time after the last join, fault or departure from which the mesh counts as settled. Default 3 min.
+    ///
+    /// If the run continues for at least a minute after the mesh has settled, that period is checked. Its
+    /// average overhead, rate of new links and rate of tree changes must be within their limits.
     pub settles_in: Duration,
     /// Maximum overhead of a settled mesh, in bytes per second and node. Messages and the traffic that they
     /// cause do not count. Default 2000, which is four times the overhead target for a mesh of 1000 members.

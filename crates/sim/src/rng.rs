@@ -18,8 +18,8 @@ pub(crate) const fn mix(value: u64) -> u64 {
 }
 
 impl SeededRng {
-    /// Derives the stream for `purpose`. Streams are independent, so an extra draw in one does not shift the
-    /// others.
+    /// Creates an RNG from `seed` and the name of its `purpose`. RNGs for different purposes are independent,
+    /// so an extra draw from one does not change the values of the others.
     pub(crate) fn fork(seed: u64, purpose: &str) -> Self {
         let mut state = purpose.bytes().fold(mix(seed), |state, byte| mix(state ^ u64::from(byte)));
         let mut next = || {

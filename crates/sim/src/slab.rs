@@ -58,7 +58,8 @@ mod tests {
         assert_eq!(slab.places(), 0..2);
     }
 
-    /// Links are visited in key order, so transcripts depend on which key is reused.
+    /// The slab must reuse the most recently freed key first. The simulator visits links in key order, so a
+    /// different reuse order would change the event order of a run.
     #[test]
     fn last_freed_key_is_reused_first() {
         let mut slab = Slab::default();

@@ -29,9 +29,9 @@ pub(crate) enum Kind {
     Digests,
     /// Pulls and their refusals.
     Repair,
-    /// Acknowledged positions.
+    /// `Ack` frames, by which a node acknowledges stream positions.
     Positions,
-    /// Baselines.
+    /// `Baseline` frames, which give a joining node its initial stream positions.
     Baselines,
     /// Everything else on the control lane.
     Other,
@@ -40,7 +40,7 @@ pub(crate) enum Kind {
 /// Number of `Kind` variants.
 pub(crate) const KINDS: usize = Kind::Other as usize + 1;
 
-/// The name of each `Kind` in reports.
+/// The name under which reports list each `Kind` of traffic, in the order of the variants.
 pub(crate) const NAMES: [&str; KINDS] = [
     "dial",
     "keep-alive",

@@ -1,7 +1,7 @@
-//! The transport constants that the link model uses.
+//! The constants of the real transport that the simulator's link model uses.
 //!
-//! `tests/sim/constants.rs` checks those that the transport crate configures. Packet sizes follow from the
-//! formats of IP, UDP and QUIC (RFC 9000 section 17.3).
+//! `tests/sim/constants.rs` checks that the values that the transport crate configures match their copies
+//! here. Packet sizes follow from the formats of IP, UDP and QUIC (RFC 9000 section 17.3).
 
 use std::time::Duration;
 
@@ -29,10 +29,11 @@ pub const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// transport's `handshakes_max`.
 pub const HANDSHAKES_MAX: u32 = 64;
 
-/// Retry delay for a dial that was refused because of too many handshakes (the driver's value).
+/// Delay before retrying a dial that the peer refused because it had too many handshakes in progress. The
+/// value is copied from the real driver.
 pub const CROWDED_RETRY: Duration = Duration::from_millis(500);
 
-/// How long a node waits for all resolvers together (the driver's number).
+/// Timeout for a node's query of all its resolvers. The value is copied from the real driver.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay before a candidate's next address is tried in parallel (RFC 8305 section 5).
@@ -42,7 +43,8 @@ pub const STAGGER: Duration = Duration::from_millis(250);
 /// interactive queue on links of several 100 Mbit/s. The simulator does not model that.
 pub const QUEUE_BYTES: [u64; 3] = [256 * 1024, 1024 * 1024, 4 * 1024 * 1024];
 
-/// Accounting overhead per queued frame, in bytes (the transport's value).
+/// Number of bytes that each frame counts against a send queue's capacity, in addition to its length. The
+/// value is copied from the real transport.
 pub const FRAME_COST: u64 = 64;
 
 /// Number of bytes per lane that QUIC accepts before the lane's queue begins to fill. This is the peer's
@@ -59,8 +61,8 @@ pub const PACKET_PAYLOAD: u64 = 1410;
 /// 2, authentication tag 16, stream frame header 6.
 pub const PACKET_OVERHEAD: u64 = 58;
 
-/// Size of an ACK-only packet in bytes: the packet headers plus an ACK frame of 5 (measured over quinn: 57 to
-/// 58).
+/// Size of an ACK-only packet in bytes: the packet headers plus a 5-byte ACK frame. Measurements with quinn
+/// gave 57 to 58 bytes.
 pub const ACK_PACKET: u64 = 57;
 
 /// Bytes of a packet that keeps a connection alive: a PING frame, padded (measured over quinn: 60 to 61).
@@ -80,7 +82,8 @@ pub const DIAL_BYTES: u64 = 5650 + 150 + ACK_PACKET;
 /// frames make up the rest.
 pub const ANSWER_BYTES: u64 = 4350 + 150 + ACK_PACKET;
 
-/// Bytes sent for an unanswered dial: the first flight and its retransmissions after 1 and 3 s.
+/// Bytes that a dialer sends if the peer never answers: the first flight of the QUIC handshake, and its
+/// retransmissions after 1 and 3 s.
 pub const VAIN_DIAL_BYTES: u64 = 3 * 2 * 1228;
 
 /// Threshold for process pauses, equal to the core's `STOPPED`. The driver reports a pause to the core only

@@ -1,4 +1,5 @@
-//! Records measurements, violations and the transcript during a run.
+//! Recording of a run's measurements, its invariant violations, and the hash of its events (the
+//! *transcript*).
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ pub(crate) struct Departure {
     pub(crate) at: u64,
     /// Whether the node crashed.
     pub(crate) crash: bool,
-    /// Index of the `Mark` for the scripted event that caused the departure, if any.
+    /// Index of the `Mark` that records the scripted event that caused this departure, if any.
     pub(crate) mark: Option<usize>,
     /// The time at which each node first reported the departure, by node index. Includes only nodes that were
     /// running at the departure.
@@ -55,7 +56,8 @@ pub(crate) struct Watch {
     pub(crate) uptime: u128,
     pub(crate) false_events: u64,
     pub(crate) false_cases: u64,
-    /// Start time of each member's latest false-failure incident.
+    /// For each member by node index, the time at which the latest series of false failure reports about it
+    /// began.
     pub(crate) false_began: BTreeMap<u32, u64>,
     pub(crate) recent: Recent,
     pub(crate) violations: Vec<Violation>,
@@ -204,8 +206,9 @@ impl Watch {
         *b = (*b ^ detail ^ (u64::from(node) << 40)).wrapping_mul(0xd6e8_feb8_6659_fd93).rotate_left(31);
     }
 
-    /// Adds an output of a node to the transcript: its recipient, and the wire bytes of control frames.
-    /// Bodies of data frames are left out, because the ledger checks every delivery.
+    /// Mixes a node's output into the hash of the run's events. The hash covers the output's recipient and,
+    /// for a control frame, its wire bytes. It omits the bodies of data frames, because the `Ledger` already
+    /// checks every delivery.
     pub(crate) fn write_output(&mut self, now: u64, node: u32, output: &Output) {
         let (link, bytes) = match output {
             Output::Control { link, frame } => (link, frame.encode()),

@@ -27,8 +27,8 @@ const SLOTS: usize = 1 << SLOT_BITS;
 /// Log2 of a coarse slot's width in nanoseconds: 537 ms.
 const COARSE_BITS: u32 = FINE_BITS + SLOT_BITS;
 
-/// Maximum capacity, in events, that a drained slot of the fine wheel keeps allocated. Over all slots, the
-/// retained capacity totals 3 MB.
+/// Maximum capacity, in events, that a slot of the fine timing wheel keeps allocated after it has been
+/// emptied. Over all slots, the retained capacity totals 3 MB.
 const SLOT_KEPT: usize = 16;
 
 /// The null link in alarm lists.
@@ -105,13 +105,13 @@ enum Place {
     Fine(u16),
     /// In the list of a coarse slot.
     Coarse(u16),
-    /// In the overflow map, beyond the coarse wheel.
+    /// The alarm is due beyond the range of the coarse wheel, and is stored in the overflow map.
     Far,
-    /// In the heap of the present slot.
+    /// The alarm is due in the current slot of the fine wheel, and is stored in that slot's heap.
     Present,
 }
 
-/// One wheel: events and heads of alarm lists by slot.
+/// One timing wheel. Each of its slots holds events and the head of a linked list of alarms.
 #[derive(Debug)]
 struct Ring<T> {
     events: Vec<Vec<Entry<T>>>,
@@ -386,7 +386,8 @@ impl<T: Copy> Queue<T> {
         }
     }
 
-    /// Moves the entries of revolution `turn` from the coarse wheel and the overflow map into the fine wheel.
+    /// Moves the entries that are due in revolution number `turn` of the fine wheel into that wheel. They
+    /// come from the coarse wheel and the overflow map.
     fn spread(&mut self, turn: u64) {
         let slot = index(turn);
         self.coarse.used[slot / 64] &= !(1 << (slot % 64));

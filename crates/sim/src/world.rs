@@ -42,7 +42,7 @@ use self::script::Partition;
 /// The pseudo node index for global events. At equal times, these sort after the events of all real nodes.
 const NO_NODE: u32 = u32::MAX - 1;
 
-/// Minimum delay in ns before the simulator handles a node's deadline that has already expired. The delay
+/// Minimum delay in ns before the simulator fires a node's timer whose deadline has already passed. The delay
 /// ensures that virtual time advances. A real driver has such a delay too.
 const ALARM_DELAY_MIN: u64 = 100_000;
 
@@ -74,7 +74,7 @@ pub(crate) enum Event {
     Closed(EndRef),
     /// A queue may have drained.
     Drained(EndRef, u8),
-    /// The resolver's answer.
+    /// The resolver's answer to the query with this index arrives.
     Resolved(u32),
 
     /// A busy or resumed process handles its deferred events.
@@ -83,13 +83,14 @@ pub(crate) enum Event {
     Release(EndRef),
     /// A process starts, with a new identity if the flag is set.
     Start { new_identity: bool },
-    /// Churn ends the process with this number. The event is ignored if the host now runs another process.
+    /// Churn makes a node depart. The value is the number of the host's process that should end. The event is
+    /// ignored if the host now runs another process.
     Depart(u32),
-    /// A registration's lease expires.
+    /// The directory registration of the host's process with this number expires.
     Lease(u32),
     /// The process with this number registers with the directory, if it can reach the directory.
     Register(u32),
-    /// A process is paused by the script entry with this index.
+    /// A process is paused. The value is the index of the plan's scripted event that causes the pause.
     Pause(u32),
     /// A paused process resumes.
     Resume(u32),
@@ -97,16 +98,17 @@ pub(crate) enum Event {
     Cut,
     /// A `Swizzle` fault reconnects a node.
     Uncut,
-    /// A node goes down in the rolling restart of the script entry with this index.
+    /// A node goes down in a rolling restart. The value is the index of that restart among the plan's
+    /// scripted events.
     Restart(u32),
 
     /// A random publisher publishes a message.
     Publish,
     /// The mesh is sampled and checked.
     Sample,
-    /// An entry of the script begins.
+    /// The plan's scripted event with this index begins.
     Script(u32),
-    /// An entry of the script is over.
+    /// The plan's scripted event with this index ends.
     ScriptEnds(u32),
     /// The deadline by which a message should have reached nearly every member.
     Soon(u32),
@@ -163,12 +165,14 @@ pub struct World {
     partitions: Vec<Partition>,
     /// Number of active faults that cut off a single node.
     cut_off: u32,
-    /// The slowed-down nodes, as (script entry, node).
+    /// The nodes that are currently slowed down. Each pair holds the index of the scripted event that slowed
+    /// the node, and the node's index.
     slowed: Vec<(u32, u32)>,
     publishers: Vec<u32>,
     /// When the last scripted fault is over, in ns.
     faults_end: u64,
-    /// Inputs for the current node that arose while its outputs were executed.
+    /// Inputs that arose while the simulator was executing a node's outputs, and that it has yet to pass to
+    /// that node.
     pending_inputs: VecDeque<Input>,
     channel: ChannelName,
     ledger: Ledger,
@@ -188,8 +192,10 @@ fn ns(duration: Duration) -> u64 {
 }
 
 impl World {
-    /// Runs a plan to completion. This takes about 10 ms per joining node and then, at one message per
-    /// second, about 0.1 ms per node and virtual second.
+    /// Runs a plan to completion.
+    ///
+    /// Each node that joins costs about 10 ms of real time. After that, with one message per second, each
+    /// node costs about 0.1 ms per virtual second.
     ///
     /// # Errors
     /// [`PlanError`] if the plan is invalid.

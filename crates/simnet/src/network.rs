@@ -23,15 +23,15 @@ const RECEIVED_MAX: usize = 1400;
 /// The impairments that the network applies to every datagram.
 #[derive(Debug, Clone)]
 pub struct Conditions {
-    /// Maximum jitter as a share of the delay, drawn uniformly and added to it. Datagrams of one pair stay in
-    /// order. Default none.
+    /// Maximum jitter, as a share of the one-way delay. Each datagram is further delayed by a uniformly
+    /// random amount up to this maximum. Datagrams between the same two sockets stay in order. Default none.
     pub jitter: f64,
     /// The share of datagrams that are lost, 0 to 1. Default none.
     pub loss: f64,
     /// Bits a second that one socket can send. Default unlimited.
     pub uplink: Option<u64>,
-    /// Maximum queueing delay at the uplink; a datagram that would wait longer is dropped. Default 100 ms, a
-    /// home router's buffer (a guess).
+    /// Maximum queueing delay at a socket's uplink. A datagram that would wait longer is dropped. Default 100
+    /// ms, which models a home router's buffer (a guess).
     pub uplink_queue: Duration,
     /// Maximum datagram size in bytes, excluding headers. Default 1472, as on Ethernet.
     pub datagram_max: usize,
@@ -213,8 +213,8 @@ impl Network {
         self.shared.state().disturbed.insert(address, Disturbance::Held);
     }
 
-    /// Drops what is sent between these addresses and all others. Replaces an earlier partition, so an empty
-    /// side heals the network.
+    /// Partitions the network, so that datagrams between the addresses in `side` and all other addresses are
+    /// dropped. Replaces any earlier partition, so an empty `side` heals the network.
     pub fn partition(&self, side: impl IntoIterator<Item = SocketAddr>) {
         self.shared.state().apart = side.into_iter().collect();
     }
@@ -242,7 +242,8 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the tick nearest to `at`, but no earlier than now.
+    /// Rounds `at` to the nearest tick of the network's millisecond clock. The result is never earlier than
+    /// the current time.
     fn tick(&self, at: Instant) -> Instant {
         let nanos = at.duration_since(self.begin).as_nanos() + 500_000;
         let tick = self.begin + Duration::from_millis(u64::try_from(nanos / 1_000_000).unwrap_or(u64::MAX));

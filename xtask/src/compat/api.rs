@@ -1,8 +1,8 @@
-//! Compares the API of the published libraries with each release, using `cargo-semver-checks`.
+//! The comparison of the published libraries' API with that of each release, using `cargo-semver-checks`.
 //!
 //! On its own, that tool rebuilds the dependencies for each crate and each of the two versions. To avoid
-//! that, this module builds rustdoc JSON once per version, in a shared target directory, and passes it to the
-//! tool.
+//! that, this module builds rustdoc JSON once per version, in a shared target directory, and passes the JSON
+//! to the tool.
 //!
 //! Given only the JSON, the tool cannot see cargo features or items re-exported from other crates. This
 //! module therefore compares the names of features and re-exports itself.
@@ -85,7 +85,7 @@ fn json_file(package: &str) -> String {
     format!("{}.json", package.replace('-', "_"))
 }
 
-/// One side of the comparison.
+/// A cargo workspace whose public API is compared: either a release or the working tree.
 struct Workspace {
     root: PathBuf,
     /// The cargo features of each published library, by package name.

@@ -21,8 +21,9 @@ pub(super) const PINS: &[Pin] = &[
     },
 ];
 
-/// Packages to build without optimization. The releases optimize these packages even in debug builds, to
-/// speed up simulations. The compatibility tests do not need that speed.
+/// The packages whose optimization is turned off when an old release is built for the compatibility tests.
+/// The releases optimize these packages even in debug builds, to speed up simulations. The compatibility
+/// tests do not need that speed.
 const UNOPTIMIZED: [&str; 8] = [
     "peerchannel-mesh",
     "peerchannel-transport",

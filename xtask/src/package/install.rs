@@ -1,7 +1,7 @@
-//! Installs the command outside the checkout, as users do, and runs its demo.
+//! A check that installs the `peerchannel` command outside the checkout, as users do, and runs its demo.
 //!
-//! It is installed twice: from the output of `cargo package`, and with `cargo install --git`.
-//! Both are debug builds in one target folder, so they share the compiled dependencies.
+//! The command is installed twice: from the output of `cargo package`, and with `cargo install --git`. Both
+//! are debug builds in one target folder, so they share the compiled dependencies.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -56,7 +56,7 @@ fn install_and_run_demo(mut install: Command, prefix: &Path, target_dir: &Path) 
     process::run(Command::new(program).arg("demo").current_dir(prefix))
 }
 
-/// Unpacks the packages side by side and returns the command's folder.
+/// Unpacks the packages side by side and returns the folder of the CLI crate.
 fn unpack(packages: &[Packed<'_>], target_dir: &Path, into: &Path) -> Result<PathBuf, String> {
     for package in packages {
         let archive = target_dir.join("package").join(format!("{}.crate", package.folder()));
@@ -75,8 +75,8 @@ fn unpack(packages: &[Packed<'_>], target_dir: &Path, into: &Path) -> Result<Pat
     Ok(cli)
 }
 
-/// Returns the `[patch]` table that takes the command's sibling crates from their packages instead of the
-/// registry.
+/// Returns a `[patch]` table for the CLI crate. The table makes cargo take the other workspace crates from
+/// their unpacked packages instead of the registry.
 fn patches(packages: &[Packed<'_>], lock: &str) -> String {
     let mut table = String::from("\n[patch.crates-io]\n");
     for package in packages {
@@ -87,9 +87,11 @@ fn patches(packages: &[Packed<'_>], lock: &str) -> String {
     table
 }
 
-/// Returns the workspace's `profile.dev` tables, which `cargo package` omits. The tables let the install from
-/// packages share build output with the install from git. They also optimize the cryptography, which would
-/// otherwise slow the demo.
+/// Returns the `profile.dev` tables of the workspace's manifest, which `cargo package` omits.
+///
+/// With these tables, installing the CLI from its package uses the same profile as installing it from git, so
+/// the two builds share their output. The tables also optimize the cryptography crates, without which the
+/// CLI's demo would be slow.
 fn dev_profile(manifest: &str) -> String {
     let mut tables = String::new();
     let mut inside = false;
@@ -104,8 +106,8 @@ fn dev_profile(manifest: &str) -> String {
     tables
 }
 
-/// Commits the working tree to a new repository, so that uncommitted changes are checked too.
-/// Returns its URL.
+/// Commits the working tree to a new repository, and returns that repository's URL. Installing from it checks
+/// uncommitted changes too.
 fn commit_working_tree(repository: &Path) -> Result<String, String> {
     process::run(process::git(&["init", "--quiet", "--bare"]).arg(repository))?;
     let identity = ["-c", "user.name=xtask", "-c", "user.email=xtask@localhost"];

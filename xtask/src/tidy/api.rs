@@ -1,4 +1,4 @@
-//! Checks the content of the documentation of public items.
+//! The `tidy` rules for the documentation of public items.
 //!
 //! The docs must state a number's unit, an option's default, the source of a limit, and what happens when a
 //! future is dropped. The compiler and clippy already check that docs exist and list errors.
@@ -18,7 +18,8 @@ const VALUE_CRATES: [&str; 2] = ["crates/wire/", "crates/mesh/"];
 const OPTIONS: [&str; 4] = ["Config", "Options", "Limits", "Settings"];
 /// The numeric types whose docs must state a unit.
 const NUMBERS: [&str; 9] = ["u8", "u16", "u32", "u64", "u128", "usize", "i64", "f32", "f64"];
-/// Words that are accepted in place of a plural unit: dimensionless kinds of number, and unit symbols.
+/// Words that satisfy the rule that a number's doc must state its unit, although they are not plurals like
+/// "bytes". They are unit symbols and names of dimensionless numbers.
 const KINDS: [&str; 17] = [
     "bits",
     "code",
@@ -38,7 +39,7 @@ const KINDS: [&str; 17] = [
     "share",
     "version",
 ];
-/// Words that end in "s" but are not units.
+/// Words that end in "s" but must not be mistaken for a plural unit such as "bytes".
 const NO_PLURALS: [&str; 12] = [
     "this", "does", "always", "goes", "says", "takes", "holds", "keeps", "gives", "adds", "others",
     "whatever",

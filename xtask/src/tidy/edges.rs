@@ -1,4 +1,4 @@
-//! Enforces the table of allowed crate dependencies in docs/architecture.md.
+//! The `tidy` rule that enforces the table of allowed crate dependencies in docs/architecture.md.
 
 use serde_json::Value;
 

@@ -1,7 +1,8 @@
-//! Checks that `cargo peerchannel` and the Python test wheel reuse the dependencies compiled for the tests.
+//! The `tidy` rule that `cargo peerchannel` and the Python test wheel reuse the dependencies compiled for the
+//! tests.
 //!
-//! Cargo compiles a crate once for each set of features, and with it everything that depends on it. Both
-//! builds therefore enable the features that the workspace's tests enable.
+//! Cargo recompiles a crate, and everything that depends on it, for each distinct set of features. Both
+//! builds must therefore enable the same features as the workspace's tests.
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
@@ -12,8 +13,8 @@ use crate::process::{cargo, shown};
 const ALIASES: &str = ".cargo/config.toml";
 const PYTHON: &str = "crates/python/Cargo.toml";
 
-/// Line prefix of the package that is exempt from the check. Only the wheel's build compiles this package
-/// with these features.
+/// Prefix of the `cargo tree` line for the Python package, which is exempt from the comparison of features.
+/// Only the wheel's build compiles that package with the wheel's features.
 const WHEEL_ONLY: &str = "peerchannel-python ";
 
 pub(super) fn check(files: &[Source]) -> Result<Vec<Finding>, String> {

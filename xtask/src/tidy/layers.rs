@@ -1,9 +1,12 @@
-//! Keeps the top-level modules of a crate, and the parts of a large module, in dependency order.
+//! The `tidy` rule that keeps the top-level modules of a crate, and the parts of a large module, in
+//! dependency order.
 //!
-//! A module may refer to itself and to the modules before it in [`LAYOUTS`]. Paths are read from
-//! tokens rather than from a syntax tree, so `use` trees, inline paths and macro arguments are all
-//! covered, while comments and doc links are not. A path must name the module that owns the item:
-//! root re-exports, and globs or aliases of the root, are rejected because they hide that module.
+//! A module may refer to itself and to the modules before it in [`LAYOUTS`]. Paths are read from tokens
+//! rather than from a syntax tree, so `use` trees, inline paths and macro arguments are all covered, while
+//! comments and doc links are not.
+//!
+//! A path must name the module that owns the item. Re-exports from the root, and globs or aliases of the
+//! root, are rejected because they hide the owning module.
 
 use proc_macro2::{Delimiter, Spacing, TokenStream, TokenTree};
 use syn::Item;
@@ -18,12 +21,14 @@ struct Layout {
     /// The path of the module whose children are ordered. The other fields call this module the root. Empty
     /// for the crate root.
     root: &'static [&'static str],
-    /// Every child of the root, lowest first.
+    /// The names of all modules that this layout orders. Each may refer only to itself and to those listed
+    /// before it.
     layers: &'static [&'static str],
     /// Restricted types, as pairs of `(type, module)`. Only the named child module and the root's own file
     /// may mention the type.
     confined: &'static [(&'static str, &'static str)],
-    /// Maximum number of `.rs` files directly in the root's folder, including the root's own file.
+    /// Maximum number of `.rs` files directly in the folder of the module `root`, including that module's own
+    /// file.
     loose_files_max: usize,
 }
 
@@ -106,7 +111,7 @@ const LAYOUTS: &[Layout] = &[
     },
 ];
 
-/// This file, for findings about the table.
+/// The path of this source file, which findings cite as the location of the `LAYOUTS` table.
 const TABLE: &str = "xtask/src/tidy/layers.rs";
 
 pub(crate) fn check(files: &[Source]) -> Vec<Finding> {
@@ -139,7 +144,7 @@ impl Layout {
         findings
     }
 
-    /// Compares the table with the modules that the root declares.
+    /// Checks that `layers` lists exactly the child modules that the module `root` declares.
     fn check_table(&self, files: &[Source]) -> Vec<Finding> {
         let root = self.root_file();
         let parsed = files.iter().find(|file| file.name == root).map(|file| syn::parse_file(&file.text));
@@ -253,7 +258,8 @@ impl Scan<'_> {
         }
     }
 
-    /// Checks a reference from `own` to a name in the root.
+    /// Checks a reference from the module `own` to `name`, a direct child of the layout's root module.
+    /// Reports it if `name` is not a listed module, or comes after `own` in the layer order.
     fn root_item(&mut self, name: &TokenTree, own: &str) {
         match self.layout.rank(&name.to_string()) {
             None => {

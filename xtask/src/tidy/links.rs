@@ -1,4 +1,4 @@
-//! Checks for dead links between Markdown files.
+//! The `tidy` rule that finds dead links between Markdown files.
 
 use super::{Finding, Source};
 

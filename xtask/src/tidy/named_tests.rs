@@ -1,4 +1,5 @@
-//! Checks that a test cited in the docs is declared, is not ignored, and passed in the last full run.
+//! The `tidy` rule that a test cited in the docs must exist, must not be ignored, and must have passed in the
+//! last full run.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ struct Test {
 /// A test's outcome in the report of the last full run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Last {
-    /// There is no report, or the test's file changed since.
+    /// The outcome is unknown, because there is no saved test report or the test's file has changed since the
+    /// report was written.
     Unknown,
     Missing,
     /// The test was skipped because this machine lacks a prerequisite.

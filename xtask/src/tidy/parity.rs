@@ -1,9 +1,9 @@
-//! Checks that docs/parity.md has no missing row or empty cell, and that every test it cites exists.
+//! The `tidy` rule that docs/parity.md has no missing row or empty cell, and that every test it cites exists.
 
 use super::named_tests::Tests;
 use super::{Finding, Source};
 
-/// The row number prefix and the row count of each table.
+/// For each table in docs/parity.md, the prefix of its row numbers and its expected number of rows.
 const TABLES: [(&str, usize); 3] = [("", 123), ("W", 19), ("S", 17)];
 
 /// Number of cells in a row: number, feature, verdict, implementation and tests.

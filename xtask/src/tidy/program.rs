@@ -1,4 +1,4 @@
-//! Checks that the README shows the compiled and tested example, and that the example stays short.
+//! The `tidy` rule that the README shows the compiled and tested example, and that the example stays short.
 
 use super::{Finding, Source};
 

@@ -1,4 +1,5 @@
-//! Checks that every guarantee in the docs cites a test that would fail if it were broken.
+//! The `tidy` rule that every guarantee in the docs cites a test that would fail if the guarantee were
+//! broken.
 
 use super::named_tests::Tests;
 use super::{Finding, Source};

@@ -1,4 +1,5 @@
-//! Per-file rules: the module doc, the length limit, and forbidden words.
+//! The `tidy` rules that apply to each source file: a required module doc, a length limit, and forbidden
+//! words.
 
 use syn::{Item, ItemMod, Meta};
 

@@ -1,4 +1,4 @@
-//! The contender for libp2p's gossipsub over QUIC. Messages are signed, which is its default.
+//! The benchmark adapter for libp2p's gossipsub over QUIC. Messages are signed, which is gossipsub's default.
 //!
 //! gossipsub has no discovery of its own, so each node dials the contacts that it is given.
 
@@ -18,7 +18,7 @@ use crate::tally::Ear;
 
 const TOPIC: &str = "rivals";
 
-/// Maximum message size: the largest message of any row, plus headroom.
+/// Maximum message size in bytes: the largest message of any benchmark workload, plus headroom.
 const MESSAGE_MAX: usize = 70_000;
 
 /// Delay before gossipsub's first heartbeat, which maintains a topic's mesh. The default of 5 s is longer

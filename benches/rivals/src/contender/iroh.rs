@@ -1,7 +1,7 @@
-//! iroh-gossip: HyParView and Plumtree over iroh's QUIC. Links are authenticated, messages are
-//! not signed by their publisher.
+//! The benchmark adapter for iroh-gossip, which runs HyParView and Plumtree over iroh's QUIC. Links are
+//! authenticated, but messages are not signed by their publisher.
 //!
-//! No relay, no discovery service, no port mapping: nodes know each other's loopback addresses.
+//! The nodes know each other's loopback addresses, and use no relay, discovery service or port mapping.
 
 use std::sync::Arc;
 
@@ -20,10 +20,11 @@ use crate::tally::Ear;
 
 const TOPIC: [u8; 32] = [7; 32];
 
-/// Maximum message size: the largest message of any row, plus headroom.
+/// Maximum message size in bytes: the largest message of any benchmark workload, plus headroom.
 const MESSAGE_MAX: usize = 70_000;
 
-/// Subscription capacity in messages, equal to this library's.
+/// Number of messages that an iroh-gossip subscription can buffer. It equals the capacity of a Peer Channel
+/// subscription.
 const SUBSCRIPTION: usize = 65_536;
 
 /// iroh-gossip with default settings, except for the message size and the TLS provider.

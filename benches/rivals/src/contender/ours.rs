@@ -1,4 +1,4 @@
-//! This library, used through its public API like an application would.
+//! The benchmark adapter for Peer Channel, which uses the public API as an application would.
 
 use std::net::SocketAddr;
 

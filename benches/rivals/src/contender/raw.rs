@@ -1,9 +1,12 @@
-//! Raw QUIC: bare quinn over a static tree, as an upper bound for the other systems.
+//! The benchmark adapter for raw QUIC: bare quinn over a static tree, as an upper bound for the other
+//! systems.
 //!
-//! Node `n` dials node `(n - 1) / 3`, unless a row asks for other links. Messages have a four-byte length
-//! prefix and are forwarded on every link except the incoming one. The setup matches this library's links:
-//! TLS and its provider, windows, socket buffers, one runtime, and writes that are immediate on an idle
-//! stream and batched on a busy one. There is no joining, repair, membership or signing.
+//! Node `n` dials node `(n - 1) / 3`, unless a workload asks for other links. Messages have a four-byte
+//! length prefix and are forwarded on every link except the incoming one. There is no joining, repair,
+//! membership or signing.
+//!
+//! The setup matches Peer Channel's links in TLS and its provider, windows, socket buffers, and the use of
+//! one runtime. Writes are likewise immediate on an idle stream and batched on a busy one.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::pin;
@@ -24,10 +27,11 @@ use tokio::task::JoinSet;
 use super::{Contender, Node, Result};
 use crate::tally::Ear;
 
-/// Number of children per node, unless a row varies the fan-out.
+/// Default number of children of each node in the raw QUIC tree. Some workloads override it.
 pub(crate) const FAN_OUT: usize = 3;
 
-/// Transport settings, copied from peerchannel-transport's `EndpointConfig`.
+/// QUIC receive window per stream, in bytes. `STREAM_WINDOW` and the transport constants after it are copied
+/// from peerchannel-transport's `EndpointConfig`.
 const STREAM_WINDOW: u32 = 1 << 20;
 const BASE_WINDOW: u32 = 512 << 10;
 const SEND_WINDOW: u64 = (2 << 20) + (256 << 10);
@@ -53,7 +57,7 @@ pub(crate) struct Raw {
     pub(crate) fan_out: Option<usize>,
 }
 
-/// A node of the tree.
+/// A node of the static tree over which the raw QUIC benchmark forwards messages.
 #[derive(Debug)]
 pub(crate) struct Branch {
     links: Vec<Arc<Outbox>>,

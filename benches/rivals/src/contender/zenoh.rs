@@ -1,8 +1,9 @@
-//! zenoh over QUIC, peer to peer. Links are mutually authenticated, messages are not signed.
+//! The benchmark adapter for zenoh over QUIC, in peer-to-peer mode. Links are mutually authenticated, but
+//! messages are not signed.
 //!
-//! Peers do not forward, so every node links to every other. Multicast scouting is off and gossip does not
-//! advertise loopback addresses, so each node is given all addresses. zenoh brings its own runtimes, with six
-//! threads in total.
+//! zenoh peers do not forward, so every node links to every other. Each node is given all addresses, because
+//! multicast scouting is off and zenoh's gossip does not advertise loopback addresses. zenoh brings its own
+//! runtimes, with six threads in total.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -31,8 +32,8 @@ pub(crate) struct Peer {
 }
 
 impl Drop for Peer {
-    /// Closes the session on another thread. Closing blocks for seconds, which would make the run time out
-    /// and stall the publisher while other nodes are killed.
+    /// Closes the zenoh session on another thread, because closing blocks for seconds. Blocking the caller
+    /// would make the benchmark time out, and would stall the publisher while other nodes are killed.
     fn drop(&mut self) {
         let session = self.session.take();
         std::thread::spawn(move || drop(session));
@@ -74,8 +75,8 @@ impl Node for Peer {
     }
 }
 
-/// Returns `count` free ports, because addresses must be known before a node starts. All are bound at the
-/// same time, so that they differ.
+/// Returns `count` distinct free ports. A zenoh node must know all addresses before it starts, so ports are
+/// chosen in advance. They are all bound at the same time to ensure that they differ.
 fn free_ports(count: usize) -> Result<Vec<u16>> {
     let sockets = (0..count).map(|_| UdpSocket::bind("127.0.0.1:0")).collect::<std::io::Result<Vec<_>>>()?;
     Ok(sockets.iter().map(|socket| Ok(socket.local_addr()?.port())).collect::<std::io::Result<_>>()?)

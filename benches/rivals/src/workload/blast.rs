@@ -1,8 +1,8 @@
-//! Overload workload: one node publishes as fast as the system accepts messages, without any other rate
-//! limit.
+//! The overload workload, in which one node publishes as fast as the system accepts messages, without any
+//! other rate limit.
 //!
-//! This shows whether a system accepts messages that it cannot deliver, and whether it still works after the
-//! overload.
+//! It shows whether a system accepts messages that it cannot deliver, and whether the system still works
+//! after the overload.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Every node publishes four messages per second, at staggered times.
+//! The chat workload, in which every node publishes four messages per second, at staggered times.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Flood workload: one node publishes as fast as the slowest other node can receive.
+//! The flood workload, in which one node publishes as fast as the slowest other node can receive.
 
 use std::time::Instant;
 
@@ -10,7 +10,8 @@ use crate::figures::{Figures, Metric};
 use crate::measure::Meter;
 use crate::tally::Note;
 
-/// Maximum number of undelivered messages, the same for every system. iroh-gossip drops messages beyond 256.
+/// Maximum number of messages that the publisher may have published but not yet delivered. All systems get
+/// the same limit. It is 256 because iroh-gossip drops messages beyond that number.
 const WINDOW_MESSAGES: u64 = 256;
 
 /// Maximum bytes of undelivered messages. Two messages are always allowed, whatever their size.

@@ -1,4 +1,4 @@
-//! Measures the cost of an idle node.
+//! The idle workload, which measures the resources that a node uses without traffic.
 
 use tokio::time::sleep;
 

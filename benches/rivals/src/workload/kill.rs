@@ -1,7 +1,8 @@
-//! Three in ten nodes crash at once while another publishes a hundred messages per second.
+//! The crash workload, in which 30 % of the nodes crash at once while a surviving node publishes a hundred
+//! messages per second.
 //!
-//! They do not leave gracefully. Their sockets close and their connections may signal that, as when a process
-//! crashes on a machine that stays up.
+//! The crashing nodes do not leave gracefully. Their sockets close and their connections may signal that, as
+//! when a process crashes on a machine that stays up.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! One node publishes fifty small messages per second, too few to be batched.
+//! The low-rate workload, in which one node publishes fifty small messages per second. That rate is too low
+//! for batching.
 
 use std::time::{Duration, Instant};
 

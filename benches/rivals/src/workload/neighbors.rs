@@ -1,4 +1,4 @@
-//! Measures the memory per neighbor in an idle, fully connected mesh.
+//! The workload that measures the memory per neighbor in an idle, fully connected mesh.
 //!
 //! The figure includes the nodes' own memory, amortized over many neighbors.
 

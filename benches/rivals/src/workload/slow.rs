@@ -1,4 +1,5 @@
-//! One member's application reads only a kilobyte per second, which should not delay the other members.
+//! The slow-reader workload, in which one member's application reads only a kilobyte per second. The slow
+//! reader should not delay the other members.
 
 use std::time::{Duration, Instant};
 

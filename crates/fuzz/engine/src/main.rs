@@ -1,4 +1,4 @@
-//! Runs libFuzzer on the target that `PEERCHANNEL_FUZZ` names.
+//! The libFuzzer binary, which runs the fuzz target that `PEERCHANNEL_FUZZ` names.
 #![no_main]
 
 use std::sync::OnceLock;

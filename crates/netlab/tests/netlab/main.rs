@@ -1,4 +1,5 @@
-//! A short selection of the lab's scenarios. `cargo xtask netlab` runs all of them and checks their timing.
+//! Tests that run a few of the network lab's scenarios. `cargo xtask netlab` runs all scenarios and checks
+//! their timing.
 
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]

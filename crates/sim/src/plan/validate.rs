@@ -7,8 +7,8 @@ use thiserror::Error;
 
 use super::{Happening, NODES_MAX, Plan, Who};
 
-/// Maximum distance in milliseconds. It exceeds any delay on earth, and keeps delay arithmetic from
-/// overflowing.
+/// Maximum coordinate or distance in a plan's simulated geography, in milliseconds of delay. It exceeds any
+/// delay on earth, and keeps delay arithmetic from overflowing.
 const FAR_MS: f64 = 60_000.0;
 
 /// A plan that cannot be run. The text names the field and what is wrong.

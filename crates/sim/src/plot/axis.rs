@@ -1,4 +1,4 @@
-//! Axis ranges and ticks: round values, few enough to read.
+//! The ranges and tick positions of a plot's axes. Ticks are at round values, and few enough to be legible.
 
 use super::Scale;
 

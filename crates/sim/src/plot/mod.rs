@@ -1,9 +1,9 @@
-//! Plots a run as one SVG file: curves over virtual time, one panel per quantity.
+//! Rendering of a simulation run as one SVG file, with curves over virtual time and one panel per quantity.
 //!
-//! Owns the plot's parts ([`Plot`], [`Panel`], [`Curve`], [`Mark`]) and their layout. The output is
-//! deterministic (fixed decimals, no clock, no font metrics, no hash order), so plots can be compared like
-//! any other output. Colors are Okabe and Ito's colorblind-safe palette, every curve has a legend entry, and
-//! the background is white so that the plot is legible on a dark page.
+//! This module defines the plot's parts ([`Plot`], [`Panel`], [`Curve`], [`Mark`]) and their layout. The
+//! output is deterministic (fixed decimals, no clock, no font metrics, no hash order), so plots can be
+//! compared like any other output. Colors are Okabe and Ito's colorblind-safe palette, every curve has a
+//! legend entry, and the background is white so that the plot is legible on a dark page.
 //!
 //! `report::picture` chooses the quantities to plot.
 
@@ -89,9 +89,10 @@ const GAP: f64 = 40.0;
 const HEAD: f64 = 56.0;
 /// Bottom margin, for the time axis.
 const FOOT: f64 = 52.0;
-/// Height of one row of mark labels.
+/// Height in pixels of one row of the labels that name injected events.
 const LABEL_ROW: f64 = 15.0;
-/// Maximum number of rows of mark labels. Marks that do not fit are drawn without a label.
+/// Maximum number of rows for the labels that name injected events. An event whose label does not fit is
+/// drawn without one.
 const LABEL_ROWS_MAX: usize = 4;
 /// A conservative estimate of a label character's width.
 const LABEL_CHARACTER: f64 = 6.3;
@@ -161,7 +162,8 @@ fn drawn_width() -> f64 {
     WIDTH - LEFT - RIGHT
 }
 
-/// Positions a label to start at its mark, or to end there if it would overflow the plot.
+/// Returns the position and alignment of the label for an event drawn at `x`. The label starts at the event,
+/// or ends there if it would otherwise overflow the plot.
 fn label_place(x: f64, label: &str) -> (f64, Anchor) {
     let width = label.chars().count() as f64 * LABEL_CHARACTER;
     if x + width > WIDTH - 8.0 { (x - 4.0, Anchor::End) } else { (x, Anchor::Start) }

@@ -1,10 +1,11 @@
-//! One panel: frame, value axis, levels, curves and legend.
+//! Drawing of one panel of a plot: its frame, value axis, reference lines, curves and legend.
 
 use super::axis::{ValueAxis, number};
 use super::svg::{Anchor, Svg};
 use super::{Curve, Panel};
 
-/// Okabe and Ito's colours, without their yellow (too faint on white) and black (the frame's).
+/// The colors of the curves: Okabe and Ito's palette without yellow and black. Yellow is too faint on white,
+/// and black is used for the panel's frame.
 const COLORS: [&str; 6] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
 
 /// A panel's drawing area.

@@ -1,4 +1,4 @@
-//! Compares two reports: what changed, by how much, and whether the change is significant.
+//! Comparison of two simulation reports: what changed, by how much, and whether the change is significant.
 //!
 //! Runs of different code are independent samples even with equal seeds, because one early difference changes
 //! everything after it. The comparison therefore uses Welch's test. The difference of the means is
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Better, Metric, Report, Row, Side, Summary, Table, Unit};
 
-/// Two reports, row by row.
+/// A row-by-row comparison of an earlier report with a later one.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Comparison {
     /// The rows common to both reports, in the later report's order.

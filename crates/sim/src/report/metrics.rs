@@ -19,7 +19,8 @@ pub struct Metric {
     pub unit: Unit,
     /// The direction in which the metric improves.
     pub better: Better,
-    /// A one-line description, prefixed with the metric's scope: see [`METRICS`].
+    /// A one-line description of the metric. Its first word says which part of a run the metric covers: see
+    /// [`METRICS`].
     about: &'static str,
     /// Computes the metric from an outcome.
     measure: fn(&Outcome, &Part) -> Option<f64>,
@@ -112,8 +113,8 @@ impl Part {
         self.from.map_or(0.0, |at| at.as_secs_f64())
     }
 
-    /// Returns the highest `value` over the selected injected events. Returns `None` if no event is selected,
-    /// or if `value` returns `None` for a selected event.
+    /// Returns the highest `value` over the injected events that the `mark` filter selects. Returns `None` if
+    /// it selects no event, or if `value` returns `None` for a selected event.
     fn worst_mark(
         &self,
         outcome: &Outcome,
@@ -175,10 +176,11 @@ macro_rules! metrics {
     };
 }
 
-/// All metrics. The first word of each description gives the metric's scope.
+/// All metrics. The first word of each description says which part of a run the metric covers.
 ///
-/// A *part* metric evaluates the samples between a target's `from` and `until`. A *mark* metric evaluates the
-/// injected events that the target's `mark` selects. All other metrics cover the whole run.
+/// If the word is *part*, the metric evaluates the samples between the times `from` and `until` of a
+/// scenario's target. If it is *mark*, the metric evaluates the injected events that the target's `mark`
+/// filter selects. All other metrics cover the whole run.
 pub const METRICS: &[Metric] = metrics! {
     "giant_share_min" Share More "part: smallest share of running nodes in the largest component"
         |o, p| least(p.samples(o).map(|s| s.giant_share));
@@ -346,8 +348,8 @@ fn ratio(part: f64, whole: f64) -> Option<f64> {
     (whole > 0.0).then(|| part / whole)
 }
 
-/// Returns the mean of `value` over all messages that reached every member. Each sample's mean is weighted by
-/// its number of such messages.
+/// Returns the mean of `value` over all messages that reached every member. `value` gives the mean within one
+/// periodic sample, so each sample is weighted by its number of such messages.
 fn mean_of_complete(outcome: &Outcome, part: &Part, value: fn(&Sample) -> f64) -> Option<f64> {
     let add = |(sum, count): (f64, f64), sample: &Sample| {
         let complete = sample.complete as f64;

@@ -34,7 +34,7 @@ pub const REPORT_VERSION: u32 = 1;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Report {
-    /// [`REPORT_VERSION`].
+    /// The version of the report's JSON format: see [`REPORT_VERSION`].
     pub version: u32,
     /// The scenario's name.
     pub scenario: String,
@@ -52,11 +52,11 @@ pub struct Report {
     pub rows: Vec<Row>,
     /// A run per seed, in the order of the seeds.
     pub runs: Vec<Run>,
-    /// The lower and upper bounds on a node's neighbor count, for the plot.
+    /// The lower and upper bounds on a node's neighbor count, which are drawn in the plot of a run.
     pub neighbors: (usize, usize),
 }
 
-/// One target over all seeds.
+/// The results for one of a scenario's targets, over all seeds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Row {
@@ -70,7 +70,7 @@ pub struct Row {
     pub bound: Option<Bound>,
     /// Which statistic over the seeds (such as worst or mean) must meet the bound.
     pub over: Over,
-    /// What each run measured, in the order of the runs.
+    /// The metric's value in each run, in the order of the runs. `None` if the run did not measure it.
     pub values: Vec<Option<f64>>,
     /// Statistics over the seeds that measured the metric; `None` if none did.
     pub summary: Option<Summary>,
@@ -245,8 +245,8 @@ impl Row {
         }
     }
 
-    /// Returns whether a single run meets the bound. A bound on the mean does not apply to single runs, so
-    /// they always meet it.
+    /// Returns whether the run with index `run` meets this row's bound. Always returns `true` for a bound on
+    /// the mean, because such a bound does not apply to a single run.
     fn is_met_by(&self, run: usize) -> bool {
         match (self.bound, self.over) {
             (None, _) | (Some(_), Over::Mean) => true,

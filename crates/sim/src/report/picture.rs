@@ -1,14 +1,14 @@
-//! Builds the plot of a run from its samples.
+//! Construction of a run's plot from the periodic samples of the mesh.
 
 use crate::outcome::{Outcome, Sample};
 use crate::plot::{Curve, Mark, Panel, Plot, Scale};
 
-/// Number of traffic kinds that get their own curve.
+/// Number of traffic categories, largest first, that get their own curve in the plot's traffic panel.
 const KINDS_DRAWN: usize = 3;
-/// Window size, in samples, for the redundancy curve.
+/// Number of consecutive samples that are averaged for each point of the curve of copies per delivery.
 const COPIES_SAMPLES: usize = 10;
-/// Longest gap in the deliveries across which the latency curve is still drawn, as a fraction of the run's
-/// duration.
+/// Longest period without deliveries that the latency curve bridges, as a fraction of the run's duration. A
+/// longer period interrupts the curve.
 const PAUSE_SHARE: f64 = 0.1;
 
 /// Plots latency, neighbors, redundancy, components and traffic over virtual time. `neighbors` holds the
@@ -92,8 +92,8 @@ fn delivered(name: &str, outcome: &Outcome, value: impl Fn(&Sample) -> f64) -> C
     Curve { name: name.to_owned(), points }
 }
 
-/// Returns the curve of copies received per delivery. It averages over several samples, because a message's
-/// copies are often counted one sample after its deliveries.
+/// Returns the curve of message copies received per delivery. Each point averages several samples. This
+/// smoothing is needed because a message's copies are often counted one sample later than its deliveries.
 fn copies(outcome: &Outcome) -> Curve {
     let point = |recent: &[Sample]| {
         let delivered: f64 = recent.iter().map(|sample| sample.delivered as f64).sum();

@@ -15,7 +15,7 @@ pub enum Better {
     More,
 }
 
-/// A metric over the seeds of one row.
+/// Statistics of one metric over the runs of a scenario with different seeds.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     /// Number of seeds that measured the metric.
@@ -26,7 +26,7 @@ pub struct Summary {
     pub p99: f64,
     /// The worst seed's value.
     pub worst: f64,
-    /// The sample's standard deviation; 0 for one seed.
+    /// The sample standard deviation of the seeds' values, or 0 if there is only one seed.
     pub deviation: f64,
 }
 

@@ -1,4 +1,4 @@
-//! Formats a report as text: a table, then the failures and the commands that replay them.
+//! Formatting of a report as text: a table, then the failures and the commands that replay them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,7 +7,7 @@ use crate::outcome::{Outcome, VIOLATIONS_KEPT};
 
 use super::{Report, Row, Run, Side, Table, Unit, Verdict};
 
-/// Maximum number of violated rules shown per seed. The JSON has more.
+/// Maximum number of violated invariants that the text report shows per seed. The JSON report has more.
 const RULES_SHOWN: usize = 5;
 /// Line width at which lists wrap.
 const COLUMNS: usize = 110;
@@ -133,7 +133,8 @@ impl Report {
     }
 }
 
-/// Lists the first violation of each rule, so that a frequent kind does not hide a rare one.
+/// Lists the first violation of each invariant, so that frequent violations of one do not hide a rare
+/// violation of another.
 fn violations(outcome: &Outcome) -> String {
     let mut text = String::new();
     let mut shown: Vec<&str> = Vec::new();

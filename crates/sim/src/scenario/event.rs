@@ -1,4 +1,4 @@
-//! Parses one `[[event]]` of a scenario file.
+//! Parsing of one `[[event]]` table of a scenario file.
 //!
 //! All kinds of event share one layout, so that the error for a misplaced key can list the valid keys.
 

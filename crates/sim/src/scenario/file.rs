@@ -24,8 +24,8 @@ pub(super) struct File {
     title: String,
     #[serde(default)]
     shows: String,
-    /// The name of the base scenario. It is unused, because the base is merged in before this type is
-    /// deserialized.
+    /// The name of the scenario that this file extends. The field is never read, because that scenario is
+    /// merged in before this type is deserialized.
     #[serde(rename = "extends")]
     _extends: Option<String>,
     #[serde(default = "judge")]
@@ -105,7 +105,8 @@ struct NetworkText {
     regions: Option<Vec<(f64, f64)>>,
     spread_ms: Option<f64>,
     last_mile_ms: Option<(f64, f64)>,
-    /// Range of random pairwise one-way delays, which replace distances.
+    /// If set, the range in ms from which each pair of nodes gets a random one-way delay. Node locations are
+    /// then ignored.
     pair_ms: Option<(f64, f64)>,
     handling: Option<Span>,
     bandwidth: Option<Vec<BandwidthText>>,

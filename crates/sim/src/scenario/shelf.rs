@@ -1,4 +1,4 @@
-//! Loads scenarios from this crate's `scenarios` folder, or from any file.
+//! Loading of scenarios from this crate's `scenarios` folder, or from any file.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! A scenario's targets: a metric, a bound, and the statistic over seeds to which it applies.
+//! The targets of a scenario. Each names a metric, a bound, and the statistic over seeds that must meet the
+//! bound.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Renders a suite's results as a Markdown page.
+//! Rendering of a suite's results as a Markdown page.
 
 use crate::report::{Report, Side, Table, Verdict};
 use crate::scenario::Scenario;
@@ -12,7 +12,7 @@ pub struct Section {
     pub report: Report,
     /// Number of seeds planned, which may exceed the number run so far.
     pub seeds: usize,
-    /// The suite file's note on the results.
+    /// The remark on this scenario's results, taken from `suite.toml`.
     pub note: String,
     /// Path of the scenario's plot, relative to the document.
     pub picture: Option<String>,
@@ -30,7 +30,7 @@ pub struct ByHand {
 /// The content of the results page.
 #[derive(Debug, Default)]
 pub struct Page {
-    /// The suite file's introductory text.
+    /// The page's introduction, taken from `suite.toml`.
     pub words: String,
     /// The scenarios that were run.
     pub sections: Vec<Section>,

@@ -1,4 +1,4 @@
-//! The suite's list: `suite.toml` beside the folder of scenarios.
+//! The list of the suite's scenarios, which is read from `suite.toml` beside the `scenarios` folder.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use thiserror::Error;
 
-/// Which scenarios the suite runs, in the order of its document.
+/// The scenarios that the suite runs, in the order in which the results page lists them.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Suite {
@@ -56,10 +56,10 @@ pub enum SuiteError {
 }
 
 impl Suite {
-    /// Reads the list.
+    /// Parses the text of a suite file.
     ///
     /// # Errors
-    /// [`SuiteError::Invalid`] with the line.
+    /// [`SuiteError::Invalid`], which includes the offending line.
     pub fn parse(text: &str) -> Result<Self, SuiteError> {
         Ok(toml::from_str(text)?)
     }

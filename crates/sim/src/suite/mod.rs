@@ -1,12 +1,13 @@
-//! Runs many scenarios with many seeds, caches the outcomes and reports the results.
+//! The simulation suite, which runs many scenarios with many seeds, caches the outcomes and reports the
+//! results.
 //!
 //! A [`Job`] is one scenario with one seed. Its key is a hash of everything that determines the run, and its
-//! outcome is cached under that key ([`Store`]) until the scenario or the code changes. Repeating the command
-//! therefore resumes a suite that was interrupted or ran out of time.
+//! outcome is cached under that key ([`Store`]) until the scenario or the code changes. Repeating the `suite`
+//! command therefore resumes a suite that was interrupted or ran out of time.
 //!
-//! [`carry_out`] runs jobs on a few threads, with a runner that the caller supplies. The command spawns a
-//! process per job, which isolates panics and memory exhaustion and lets it measure peak memory. [`document`]
-//! renders the results.
+//! [`carry_out`] runs jobs on a few threads, with a runner that the caller supplies. The `suite` command's
+//! runner spawns a process per job. That isolates panics and memory exhaustion, and allows each job's peak
+//! memory to be measured. [`document`] renders the results.
 
 mod document;
 mod list;

@@ -1,4 +1,4 @@
-//! Runs jobs on a few threads until all are done or the deadline passes.
+//! A small thread pool that runs simulation jobs until all are done or a deadline passes.
 
 use std::sync::Mutex;
 use std::sync::mpsc;

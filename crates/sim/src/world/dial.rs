@@ -28,10 +28,10 @@ use crate::transport::{
 /// time of 333 ms).
 const INITIAL_RETRANSMIT: Duration = Duration::from_secs(1);
 
-/// Retry interval for an admission whose dialer is paused.
+/// Interval at which the simulator retries the admission step of a dial while the dialer's process is paused.
 const PAUSED_RETRY: Duration = Duration::from_millis(500);
 
-/// One-way delay to nodes of other meshes, which are not on the map.
+/// One-way delay to a node of another mesh. It is fixed, because such nodes have no simulated location.
 const FOREIGN_DELAY: Duration = Duration::from_millis(60);
 
 /// A reference to a pending dial. It includes a serial number, so that a queued event can detect that the

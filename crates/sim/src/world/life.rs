@@ -17,7 +17,7 @@ use crate::rng::{SeededRng, mix};
 use crate::transport::{ANCHORS_KEPT_AFTER, REGISTER_PAUSE, RESUME_NOTICED};
 use crate::watch::{Departure, seconds};
 
-/// The mesh of all nodes.
+/// The id of the mesh that all simulated nodes join.
 pub(super) const MESH: MeshId = MeshId::from_bytes([9; 32]);
 
 /// The wall clock at the start of a run, chosen so that epochs and timestamps encode to realistic sizes.
@@ -438,13 +438,15 @@ fn mean_of_weibull(shape: f64) -> f64 {
     std::f64::consts::TAU.sqrt() * t.powf(x + 0.5) * (-t).exp() * sum
 }
 
-/// Converts wall-clock milliseconds to an epoch. They stay below 2^53 for a quarter of a million years.
+/// Converts wall-clock milliseconds to an epoch. Such timestamps stay below 2^53 for a quarter of a million
+/// years.
 fn to_epoch(number: u64) -> Epoch {
     Epoch::new(number).expect("runs last less than half a year")
 }
 
 impl Happening {
-    /// Returns how long the event counts as a fault.
+    /// Returns how long this scripted event disturbs the mesh, or zero for an instantaneous event such as a
+    /// crash.
     fn lasts(&self) -> Duration {
         match self {
             Self::Crash { .. } | Self::Leave { .. } | Self::Move { .. } => Duration::ZERO,

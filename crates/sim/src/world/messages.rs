@@ -1,4 +1,5 @@
-//! Publishes messages, records their deliveries and checks their deadlines.
+//! The simulated workload: publishing of messages, recording of their deliveries, and checks of their
+//! delivery deadlines.
 
 use std::time::Duration;
 
@@ -116,8 +117,8 @@ impl World {
         }
     }
 
-    /// Adds a message's expected and actual deliveries to the counters. Runs `SOON_S` seconds after the
-    /// message's publication.
+    /// Counts how many members should have received a message, and how many have. Called `SOON_S` seconds
+    /// after the message's publication.
     pub(super) fn soon(&mut self, number: u32) {
         let Readers { with, without, gapped, gone } = self.readers(number);
         if !gone {

@@ -1,4 +1,4 @@
-//! Feeds inputs to a node and executes its outputs.
+//! The interface between the simulator and a node's state machine: passing inputs and executing outputs.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Builds the outcome at the end of a run.
+//! Construction of the `Outcome` at the end of a run.
 
 use std::time::Duration;
 

@@ -14,7 +14,8 @@ use crate::traffic::{KINDS, Kind, NAMES};
 use crate::transport::{ACK_PACKET, PING_PACKET};
 use crate::watch::{Recent, seconds};
 
-/// The period in ns over which new links between the same two nodes are counted.
+/// One minute in ns. This is the period over which the check for flapping links counts new links between the
+/// same two nodes.
 const MINUTE: u64 = 60_000_000_000;
 
 /// Maximum number of extra neighbors allowed for healing a partition (docs/protocol.md section 3.11).
@@ -192,11 +193,11 @@ impl World {
         sample
     }
 
-    /// Returns the maximum number of neighbors that a node may have now.
+    /// Returns the maximum number of neighbors that the node on `host` may have now.
     ///
-    /// The node computes its own limit, which allows for partition healing and small meshes. This function
-    /// caps that value by the configured limit plus the allowance for healing. Dialable and undialable hosts
-    /// have different configured limits.
+    /// The node computes its own limit, which it adjusts for partition healing and small meshes. The result
+    /// is that limit, but at most the configured limit plus the extra neighbors allowed for healing. The
+    /// configured limit depends on whether the host is dialable.
     fn neighbors_max(&self, host: &Host) -> usize {
         let config = &self.plan.config;
         let own = host.core.as_deref().map_or(config.neighbors_high, Node::neighbors_at_most);
@@ -204,7 +205,8 @@ impl World {
         self.plan.checks.neighbors_max.unwrap_or(own.min(most + HEALING_NEIGHBORS_MAX))
     }
 
-    /// Checks that the two ends of a link do not disagree about it for too long.
+    /// Checks that whenever one node lists another as a neighbor and the other does not, the disagreement
+    /// ends within the plan's time limit.
     fn check_agreement(&mut self, graph: &Graph) {
         let Some(within) = self.plan.checks.agree_within else { return };
         let mut disagreements = BTreeMap::new();
@@ -355,7 +357,8 @@ impl World {
     }
 }
 
-/// Maps each kind's name to its byte or frame count, omitting zeros.
+/// Converts per-kind traffic counters (bytes or frames) to a map keyed by the name of the kind of traffic.
+/// Zero counts are omitted.
 pub(super) fn by_kind(sent: &[u64; KINDS]) -> BTreeMap<String, u64> {
     NAMES
         .iter()

@@ -1,4 +1,4 @@
-//! Injects the plan's scripted events, including partitions.
+//! Injection of the plan's scripted events, including partitions.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Simulates the transmission of frames, from the sender's output to their arrival.
+//! Simulated transmission of frames, from the sender's output to their arrival.
 //!
-//! A frame first waits for the stream's window and for the uplink. All links of a node share the uplink, and
-//! lower-numbered lanes have priority on it. The frame then travels for the path delay plus jitter. QUIC
-//! retransmits a lost packet, which delays its frame and the later frames of the same lane.
+//! A frame first waits for its stream's flow control window and for the sender's uplink. All links of a node
+//! share the uplink, and lower-numbered lanes have priority on it. The frame then travels for the path delay
+//! plus jitter. QUIC retransmits a lost packet, which delays its frame and the later frames of the same lane.
 
 use peerchannel_mesh::{Farewell, Input, Lane as CoreLane, LinkLoss};
 use peerchannel_wire::{
@@ -374,7 +374,8 @@ impl World {
         self.watch.recent.copies += copies;
     }
 
-    /// Records which of the tracked code paths the sender must have run to produce this control frame.
+    /// Infers from an outgoing control frame which tracked code paths its sender ran, and records those paths
+    /// as reached.
     fn note_frame(&mut self, frame: &ControlFrame) {
         let branch = match frame {
             ControlFrame::Pull(_) => "a node asked for what it missed",

@@ -1,7 +1,7 @@
-//! Checks that a settled mesh has little overhead, and stable links and trees.
+//! The checks that a settled mesh has little overhead, and stable links and broadcast trees.
 //!
-//! A mesh is settled some time after the last join, scripted fault and departure. The checks apply to every
-//! run that has at least a minute left after that.
+//! A mesh counts as settled some time after the last join, scripted fault or departure. The checks apply only
+//! to runs that continue for at least a minute after the mesh has settled.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::plan::Join;
 use crate::traffic::{Kind, NAMES};
 use crate::watch::seconds;
 
-/// Minimum length of the settled period for the checks to apply.
+/// Minimum time that a run must continue after its mesh has settled. A shorter run skips the checks of
+/// overhead, link turnover and tree changes.
 const SETTLED_SPAN_MIN: Duration = Duration::from_secs(60);
 
 /// The kinds of traffic that publishing causes.
@@ -87,8 +88,8 @@ impl World {
     }
 }
 
-/// Returns the overhead in bytes per second and node. Message traffic does not count, nor do dials that try
-/// to heal a partition.
+/// Returns the protocol overhead in `sample`, in bytes per second and node. Message traffic is excluded. If
+/// `split` is set, dials are also excluded, because nodes are trying to heal a partition.
 fn overhead(sample: &Sample, split: bool) -> f64 {
     let excused = |name: &str| {
         let of_messages = MESSAGE_KINDS.iter().any(|kind| NAMES[*kind as usize] == name);

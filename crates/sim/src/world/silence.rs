@@ -69,11 +69,11 @@ impl World {
         self.expect_reset(end);
     }
 
-    /// Returns when a silent link end, which has been receiving nothing, gets its next packet.
+    /// Returns when a link end that has been receiving nothing gets its next packet.
     ///
     /// A paused process handles packets when it resumes. Packets lost to a partition are retransmitted at
     /// QUIC's next probe timeout. The next packet is normally the peer's acknowledgement. If the peer has
-    /// been receiving nothing either, it is the peer's own probe.
+    /// been receiving nothing either, the next packet is the peer's own probe.
     fn next_packet_at(&self, end: EndRef) -> u64 {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return now };
@@ -190,7 +190,8 @@ impl World {
         }
     }
 
-    /// Delivers the blocked packets, unless a partition blocks them again.
+    /// Delivers the packets that a partition held back from this link end, unless a partition blocks them
+    /// again.
     pub(super) fn release(&mut self, end: EndRef) {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return };

@@ -1,4 +1,4 @@
-//! The command behind `cargo xtask sim`, as a process.
+//! Tests that run the simulator's command as a child process.
 #![cfg(feature = "command")]
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Checks that the link model's constants match the transport's.
+//! Tests that compare the simulator's copies of transport constants with the real values.
 
 use peerchannel_sim::transport;
 use peerchannel_transport::{EndpointConfig, Lane, LaneLimits};

@@ -1,8 +1,8 @@
-//! Whole meshes under faults: each run must keep its invariants, and together they must reach every recovery
-//! branch.
+//! Tests that simulate whole meshes under faults. Each run must keep its invariants, and together the runs
+//! must reach every recovery code path.
 //!
 //! Each scenario runs with a few dozen nodes, and in the module `full` with 200 or more. Only the large runs
-//! must reach their recovery branches.
+//! must reach the recovery code paths that are listed for them.
 //!
 //! `PEERCHANNEL_SEED=n cargo test -p peerchannel-sim --test sim NAME` repeats a run.
 
@@ -111,7 +111,8 @@ enum Size {
 /// connected.
 const SMALL_NODES: usize = 40;
 
-/// Defines two tests for each function, one at the small and one at the full size.
+/// Defines two tests for each listed scenario function: one with a small mesh, and one with a large mesh in
+/// the module `full`.
 macro_rules! at_both_sizes {
     ($($check:ident),+ $(,)?) => {
         mod small {$(
@@ -150,8 +151,8 @@ at_both_sizes!(
     flash_crowd_with_few_slots_forms_one_mesh,
 );
 
-/// Runs a plan and asserts that it violates no invariant. At full size, the run must also reach its
-/// [`BRANCHES`].
+/// Runs a plan and asserts that it violates no invariant. If `size` is `Full`, also asserts that the run
+/// reached every recovery code path that [`BRANCHES`] lists under the plan's name.
 fn run(size: Size, mut plan: Plan) -> Outcome {
     if size == Size::Small {
         plan.nodes = SMALL_NODES;

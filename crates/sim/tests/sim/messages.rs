@@ -1,4 +1,4 @@
-//! Checks that a run's message metrics match what happened to the messages.
+//! Tests that compare a simulation's message metrics with what happened to the messages.
 
 use std::time::Duration;
 

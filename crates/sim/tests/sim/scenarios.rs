@@ -1,4 +1,4 @@
-//! Checks that every shipped scenario parses, is documented and runs.
+//! Tests that every scenario shipped with the simulator parses, is documented and runs.
 
 use std::time::Duration;
 

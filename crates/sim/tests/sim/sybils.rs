@@ -1,9 +1,9 @@
-//! Sybils that all dial one victim and forward nothing. The victim and all other honest members must still
-//! receive every message.
+//! Tests of meshes with sybils that all dial one victim and forward nothing. The victim and all other honest
+//! members must still receive every message.
 //!
 //! `PEERCHANNEL_NODES=1000 PEERCHANNEL_SYBILS=0.8 cargo test -p peerchannel-sim --test sim sybils::full -- --nocapture`
-//! tries other numbers; docs/attacks.md gives the limits. With `PEERCHANNEL_MINUTES=10` members publish for
-//! at least that long.
+//! tries another mesh size and share of sybils; docs/attacks.md gives the limits. With
+//! `PEERCHANNEL_MINUTES=10`, members publish for at least ten minutes.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -57,8 +57,8 @@ mod full {
         assert!(soon >= 0.999, "{soon}");
     }
 
-    /// Members identify the withholding sybils from the first messages. After half a minute, hardly any
-    /// member depends on a sybil for delivery.
+    /// The latency bound excludes the first half minute of traffic, in which members find out which neighbors
+    /// withhold messages. After that, hardly any member depends on a sybil for delivery.
     #[test]
     fn p99_latency_at_most_doubles_if_80_percent_of_nodes_are_sybils_with_one_certificate() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
@@ -67,8 +67,8 @@ mod full {
         assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
     }
 
-    /// In a ten-minute run, the latency bound holds even when the messages of the first half minute are
-    /// included.
+    /// In a ten-minute run, sybils at most double the p99 latency over all messages. That includes the first
+    /// half minute, before members have identified the sybils.
     #[test]
     fn p99_latency_at_most_doubles_in_a_ten_minute_run_with_sybils() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
@@ -125,8 +125,8 @@ const STABILITY_RULES: [&str; 4] = [
     "trees do not change for ever",
 ];
 
-/// Runs a mesh with traffic and returns its p99 latencies. Members may miss a message only if it was
-/// published within the first `late_for` of the traffic.
+/// Runs a mesh with traffic and returns its p99 delivery latencies. `late_for` is a grace period from the
+/// start of publishing. Members may miss only the messages that are published during it.
 fn measure_p99(sybils: Sybils, Workload { nodes, lasts }: Workload, late_for: Duration) -> P99Latencies {
     let mut plan = surrounded(nodes, sybils);
     plan.sample_every = seconds(30);

@@ -1,4 +1,4 @@
-//! Executes one run in a child process.
+//! Execution of a simulation run in a child process.
 
 use std::ffi::OsString;
 use std::process::{Command, Stdio};

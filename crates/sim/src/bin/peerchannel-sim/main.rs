@@ -1,10 +1,11 @@
-//! The command behind `cargo xtask sim`: runs scenarios and reports their results.
+//! The simulator's command, which `cargo xtask sim` starts. It runs scenarios and reports their results.
 //!
-//! Tables go to stdout, progress to stderr. Exit status 0: every invariant held and every target was met. 1:
-//! a check failed, or a runtime error occurred. 2: the command line or a scenario is invalid.
+//! Tables go to stdout, and progress goes to stderr. The exit status is 0 if every invariant held and every
+//! target was met. It is 1 if a check failed or a runtime error occurred, and 2 if the command line or a
+//! scenario is invalid.
 //!
-//! Each run is a separate process (`child`). This isolates its memory usage and any panic, which is reported
-//! with the command that reproduces it.
+//! Each run is a separate process (see `child`), which isolates the run's memory usage and any panic. A panic
+//! is reported with the command that reproduces it.
 
 mod args;
 mod child;

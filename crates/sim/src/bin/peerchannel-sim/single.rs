@@ -1,4 +1,4 @@
-//! One scenario with one or more seeds.
+//! The simulator's default command, which runs one scenario with one or more seeds.
 
 use peerchannel_sim::report::{Comparison, Report, picture};
 use peerchannel_sim::scenario::{Shelf, find};

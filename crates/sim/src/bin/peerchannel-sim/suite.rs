@@ -12,9 +12,9 @@ use peerchannel_sim::{Outcome, report};
 use crate::args::SuiteOptions;
 use crate::{Failure, Verdict, child, write};
 
-/// Maximum number of nodes per row with `--quick`.
+/// Maximum number of nodes in each of the suite's scenarios if `--quick` is given.
 const QUICK_NODES: usize = 300;
-/// Maximum number of seeds per row with `--quick`.
+/// Maximum number of seeds for each of the suite's scenarios if `--quick` is given.
 const QUICK_SEEDS: usize = 2;
 
 /// A suite entry with its loaded scenario and run parameters.
@@ -135,7 +135,7 @@ fn summarize(outcome: &Outcome) -> String {
     }
 }
 
-/// Prints every row and writes the document.
+/// Prints the results of each of the suite's scenarios, and writes the Markdown report.
 fn write_report(
     mut page: Page,
     rows: &[Row],
