@@ -11,15 +11,16 @@ use peerchannel_wire::{
 use crate::error::StoreError;
 use crate::log::{Head, Log, Page, ValueKey};
 
-/// Maximum bytes of batches in one page of an answer. The page ends once it reaches this size. A page is
-/// large enough to amortize the switch to a blocking thread.
+/// Size in bytes of the batches at which one page of a replay answer ends. A page is large enough to amortize
+/// the cost of switching to a blocking thread to read it.
 pub(crate) const PAGE_BYTES: usize = 512 << 10;
 
-/// Maximum number of entries in a page, regardless of their size.
+/// Maximum number of entries in one page of a replay answer, regardless of their size.
 pub(crate) const PAGE_ENTRIES: usize = 1024;
 
-/// Maximum number of streams to consider when a request asks for the last N messages. The streams with the
-/// newest messages are preferred. The value is a guess, and takes 8 MiB of memory.
+/// Maximum number of streams that the store considers when a replay request asks for the last N messages (a
+/// guess). The streams with the newest messages are preferred. Tracking this number of streams takes 8 MiB of
+/// memory.
 const CANDIDATES_MAX: usize = 1 << 16;
 
 /// The first message of a stream that lies in the requested history range, and its publish time.
@@ -255,8 +256,8 @@ struct Last {
 }
 
 impl Last {
-    /// Advances the search by one page. Once the search is complete, returns the history range that the
-    /// answer must list.
+    /// Advances the search for the last N messages by one page. Once the search is complete, returns the
+    /// history range that the replay answer must list.
     fn step(
         &mut self,
         log: &(impl Log + ?Sized),
@@ -349,7 +350,8 @@ impl Merge {
         Ok(!self.heads.insert(heads).is_empty())
     }
 
-    /// Returns the next batch of a chain, starting in range `index` after the message `after`.
+    /// Returns the next batch of a chain, which is the sequence of ranges of one publisher in one channel.
+    /// The search starts in range `index`, after the message `after`.
     fn next_head(
         &self,
         log: &(impl Log + ?Sized),

@@ -1,4 +1,4 @@
-//! The input and the result of a commit.
+//! The set of changes that a store commit writes, and the result that the commit returns.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -46,9 +46,11 @@ impl Changes {
         self.batches.push((batch, false));
     }
 
-    /// Like [`append`](Self::append), for a batch that was just published. Readers then treat it as new,
-    /// regardless of its timestamps. Its `stored_ms` may be the time of its arrival, up to 2 s before the
-    /// commit.
+    /// Like [`append`](Self::append), but for a batch that was just published. Readers treat the batch as
+    /// new, regardless of its timestamps.
+    ///
+    /// The caller may set the batch's `stored_ms` to the time at which the batch arrived. That time may be up
+    /// to 2 s before the commit.
     pub fn append_live(&mut self, batch: LoggedBatch) {
         self.batches.push((batch, true));
     }
@@ -65,8 +67,9 @@ impl Changes {
         self.damaged_values.push(damaged);
     }
 
-    /// Records that this store has copied from a store with an [unidentified
-    /// loss](crate::Health::has_unidentified_loss). This store then reports such a loss too.
+    /// Records that this store has copied data from a store with an [unidentified
+    /// loss](crate::Health::has_unidentified_loss). The copied data may be incomplete, so this store then
+    /// reports such a loss too.
     pub const fn inherit_loss(&mut self) {
         self.inherits_loss = true;
     }
@@ -97,8 +100,8 @@ impl Changes {
         self.outbox.insert(id, Some((entry, stamp_ms)));
     }
 
-    /// Records the last message that left the outbox in one channel. The store remembers this for up to
-    /// 65,536 channels.
+    /// Records `tail` as the last message that left the outbox in its channel. The store remembers one such
+    /// message per channel, for up to 65,536 channels.
     pub fn set_outbox_tail(&mut self, tail: Position) {
         self.tails.insert(tail.stream.channel.clone(), tail);
     }
@@ -159,11 +162,11 @@ impl Changes {
             && !self.acknowledges_loss
     }
 
-    /// Copies the bookkeeping changes of the commit `failed` into this one, because callers do not resubmit
-    /// them.
+    /// Copies the bookkeeping changes from `failed`, a set of changes whose commit failed, into this set.
+    /// Callers do not resubmit bookkeeping changes, so they would otherwise be lost.
     ///
-    /// These changes are revocations, seen archives, each channel's last sent message, `sent_as` updates,
-    /// batch signatures and outbox removals.
+    /// The copied changes are revocations, seen archives, each channel's last sent message, `sent_as`
+    /// updates, batch signatures and outbox removals.
     pub fn carry_over(&mut self, failed: &Self) {
         self.archives = self.archives.take().or_else(|| failed.archives.clone());
         self.tails = failed.tails.clone().into_iter().chain(self.tails.drain()).collect();
@@ -201,8 +204,8 @@ impl Changes {
     }
 }
 
-/// The time of a commit by both the wall clock and a monotonic clock. A change in their difference reveals a
-/// step of the wall clock.
+/// The time of a commit, read from both the wall clock and a monotonic clock. The store compares the two
+/// clocks to detect a step (a sudden adjustment) of the wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockReading {
     pub(crate) wall_ms: u64,
@@ -217,8 +220,9 @@ impl ClockReading {
         Self { wall_ms, monotonic_ms: Some(monotonic_ms) }
     }
 
-    /// Creates a reading from the wall clock alone, in ms since 1970. The store then cannot detect a step of
-    /// the wall clock, and counts it toward the age of messages.
+    /// Creates a reading from the wall clock alone, in ms since 1970. Without a monotonic clock, the store
+    /// cannot detect a sudden adjustment of the wall clock. Such an adjustment therefore changes the age of
+    /// stored messages.
     #[must_use]
     pub const fn trusted(wall_ms: u64) -> Self {
         Self { wall_ms, monotonic_ms: None }
@@ -228,11 +232,11 @@ impl ClockReading {
 /// A message that its publisher persists until the mesh has taken custody of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboxEntry {
-    /// The channel.
+    /// The channel in which the message is published.
     pub channel: ChannelName,
-    /// The key; empty if there is none.
+    /// The message's key, or empty if the message has none.
     pub key: Bytes,
-    /// The body.
+    /// The message's payload.
     pub payload: Bytes,
     /// The node id, epoch and sequence number with which the message may already have been sent.
     pub sent_as: Option<(NodeId, Epoch, Sequence)>,
@@ -250,12 +254,13 @@ impl OutboxEntry {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Committed {
-    /// The current state of the streams that changed.
+    /// The current state of each stream that the commit changed.
     pub streams: Vec<Listed>,
-    /// The time at which another commit is needed to enforce the limits, in ms since 1970.
+    /// The time at which another commit is needed to enforce the retention limits, in ms since 1970.
     pub expiry_ms: Option<u64>,
     /// Whether the commit wrote and synced anything.
     pub is_synced: bool,
-    /// Whether a limit is still exceeded. If so, the caller should commit again immediately.
+    /// Whether a retention limit is still exceeded after the commit. If so, the caller should commit again
+    /// immediately.
     pub has_more_to_evict: bool,
 }

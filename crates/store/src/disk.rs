@@ -28,8 +28,8 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Returns once everything written so far survives a crash.
     fn sync(&self) -> io::Result<()>;
 
-    /// Returns whether calls may block. If not, async code makes them inline, which keeps a simulation
-    /// deterministic.
+    /// Returns whether calls to this disk may block. If they cannot, async code calls the disk directly
+    /// instead of on a blocking thread, which keeps a simulation deterministic.
     fn may_block(&self) -> bool {
         true
     }

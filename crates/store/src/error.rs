@@ -9,35 +9,36 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// Another process, or another join in this one, has the folder open.
+    /// The store's folder is already open, either in another process or for another mesh join in this
+    /// process.
     #[error(
         "the message store {path} is in use by another process or join: stop that, or use another folder"
     )]
     InUse {
-        /// The folder.
+        /// The store's folder.
         path: PathBuf,
     },
     /// The store was written by a newer release.
     #[error("the message store {path} has format {found}, and this release reads formats 1 and 2: upgrade")]
     NewerFormat {
-        /// The folder.
+        /// The store's folder.
         path: PathBuf,
-        /// The version number of its format.
+        /// The format version of the store.
         found: u32,
     },
     /// The store was created for a mesh with another name or kind of credential.
     #[error("the message store {path} belongs to another mesh: use one folder per mesh")]
     OtherMesh {
-        /// The folder.
+        /// The store's folder.
         path: PathBuf,
     },
-    /// A checksum or a structure is wrong.
+    /// The store's files are corrupt: a checksum does not match, or a data structure is invalid.
     #[error(
         "the message store {path} is corrupt ({detail}): restore it from a backup, or move it away and let \
          other archives refill a new one"
     )]
     Corrupt {
-        /// The folder.
+        /// The store's folder.
         path: PathBuf,
         /// A description of the corruption.
         detail: String,
@@ -45,7 +46,7 @@ pub enum StoreError {
     /// The disk or the quota is full.
     #[error("the disk of the message store {path} is full: free some space, or lower the store's limits")]
     Full {
-        /// The folder.
+        /// The store's folder.
         path: PathBuf,
     },
     /// There is not enough free space to migrate a store of an earlier format. Nothing was changed.
@@ -56,7 +57,7 @@ pub enum StoreError {
     )]
     #[non_exhaustive]
     NoRoomToMigrate {
-        /// The folder.
+        /// The store's folder.
         path: PathBuf,
         /// The bytes that the migration may need.
         needed: u64,
@@ -66,7 +67,7 @@ pub enum StoreError {
     /// An I/O operation failed.
     #[error("cannot use the message store {path}: {detail}")]
     Io {
-        /// The folder.
+        /// The store's folder.
         path: PathBuf,
         /// The system's error.
         detail: String,

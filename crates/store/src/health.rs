@@ -1,4 +1,4 @@
-//! How full a store is, and what damage it has found.
+//! Types that report how full a store is and what damage it has found.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use peerchannel_wire::{ChannelName, Channels, StreamRange};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Health {
-    /// The usage of each rule, in order. An outbox has no rules.
+    /// The usage of each retention rule, in the order of the rules. Empty for a store that is only an outbox,
+    /// because it has no rules.
     pub rules: Vec<RuleUsage>,
     /// The disk bytes used by the log, the index and the file that reserves space for compaction.
     pub disk_bytes: u64,
@@ -30,12 +31,12 @@ pub struct Health {
     pub damaged_messages: u64,
     /// Latest values that were lost to damage, and have neither been fetched again nor replaced.
     pub damaged_values: u64,
-    /// Whether damage has destroyed records that were not in the index. The store cannot tell which messages
-    /// or values those held.
+    /// Whether damage has destroyed log records that were not in the index. The store cannot tell which
+    /// messages or values those records held.
     pub has_unidentified_loss: bool,
 }
 
-/// One rule, and how much of its limit is used.
+/// One retention rule, and how much of its byte limit is used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RuleUsage {
@@ -53,7 +54,8 @@ pub struct RuleUsage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Damage {
-    /// The segment's file name, or `index`. A damaged index is rebuilt, and loses nothing.
+    /// The file name of the damaged log segment, or `index` if the index was damaged. The store rebuilds a
+    /// damaged index without losing data.
     pub file: String,
     /// When the damage was found, in ms since 1970.
     pub found_ms: u64,

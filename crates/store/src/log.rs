@@ -13,8 +13,8 @@ use crate::error::StoreError;
 /// Every method fails with a [`StoreError`] if the log cannot be read.
 #[expect(clippy::missing_errors_doc, reason = "the same for all methods")]
 pub trait Log {
-    /// Returns the log's identity and its current state for `channels`, in the form that ends a replay
-    /// answer.
+    /// Returns the log's identity and its current state for `channels`. The result is sent as the last frame
+    /// of the answer to a replay request.
     fn describe(&self, channels: &Channels) -> Result<ReplayEnd, StoreError>;
 
     /// Returns a page of the selected streams, in an implementation-defined order.
@@ -43,8 +43,8 @@ pub trait Log {
     /// content.
     fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError>;
 
-    /// Describes the damaged batch that ends at `last`. Call it after [`batch`](Self::batch) has found no
-    /// content. Returns `None` if the batch has expired and is not damaged.
+    /// Describes the damaged batch that ends at `last`. Call this method when [`batch`](Self::batch) has
+    /// returned no content. Returns `None` if the content is missing because the batch has expired.
     fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {
         let head = self.at_or_after(stream, last)?.filter(|head| head.last == last);
         Ok(head.and_then(|head| StreamRange::new(stream.clone(), head.first, last)).map(DamagedBatch::new))

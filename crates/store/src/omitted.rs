@@ -1,4 +1,5 @@
-//! The store in a build with `--cfg peerchannel_omit="store"`: it has the same API, and never opens.
+//! A stand-in for the store in builds with `--cfg peerchannel_omit="store"`. It has the same API as the real
+//! store, but opening it always fails.
 
 use std::convert::Infallible;
 use std::num::NonZeroU64;

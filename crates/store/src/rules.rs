@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, ChannelPattern, Channels};
 
-/// Divisor for the budget of latest values: they may use a rule's byte limit divided by this number. This
-/// budget is in addition to the one for messages.
+/// Divisor that sets the byte budget for latest values. The budget is a retention rule's byte limit divided
+/// by this number. It is in addition to the rule's budget for messages.
 const VALUES_SHARE: u64 = 8;
 
 /// Minimum byte budget for latest values, so that a rule can retain values without history.
@@ -20,8 +20,8 @@ const EXPIRED_BYTES: u64 = 32 << 20;
 const EXPIRED_SHARE: u64 = 50;
 const EXPIRED_BYTES_MIN: u64 = 2 << 20;
 
-/// Bytes by which frames and index entries may exceed the limits, so that even a tiny limit can hold some
-/// messages.
+/// Bytes by which the log's frames and the index entries may exceed the retention limits. This allowance lets
+/// even a tiny limit hold some messages.
 const OVERHEAD_BYTES: u64 = 512 << 10;
 
 /// Retention limits, shared by all channels of one rule. The oldest batches are evicted first.
@@ -38,8 +38,9 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Sets the maximum bytes of messages, including their framing and index. Latest values may use an
-    /// additional eighth, and at least 8 MiB. Default: 10 GiB.
+    /// Sets the maximum bytes of stored messages, including their framing and index entries. Default: 10 GiB.
+    ///
+    /// Latest values have a separate, additional budget. It is one eighth of this limit, and at least 8 MiB.
     #[must_use]
     pub const fn bytes(mut self, bytes: u64) -> Self {
         self.bytes = bytes;
@@ -59,10 +60,11 @@ impl Limits {
     }
 }
 
-/// The channels that a store retains. The first rule that matches a channel applies.
+/// Retention rules, which determine the channels that a store retains. The first rule that matches a channel
+/// applies.
 ///
-/// The default retains none, which suits an outbox. Previously stored messages that match no rule are not
-/// deleted.
+/// The default has no rules and retains no channel, which suits a store that is only an outbox. Previously
+/// stored messages that match no rule are not deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rules(pub(crate) Vec<(Channels, Limits)>);
 

@@ -70,8 +70,10 @@ impl SealRow {
     }
 
     /// Reconstructs the signed batch from `entries`, or returns `None` if they are not the entries that were
-    /// signed. That can happen if an older release without seals has opened the store. It may have removed
-    /// the entries, sent them under other sequence numbers, or reused their ids.
+    /// signed.
+    ///
+    /// A mismatch is possible if an older release without seals has opened the store. That release may have
+    /// removed the entries, sent them under other sequence numbers, or reused their ids.
     pub(crate) fn open(self, entries: &[OutboxEntry]) -> Option<SealedBatch> {
         let bodies = entries.iter().map(|entry| entry.payload.clone()).collect();
         let encoded = WireBatch { bodies, ..WireBatch::decode(&self.envelope[..]).ok()? }.encode_to_vec();

@@ -1,8 +1,9 @@
-//! CPU cost of a hostile neighbor's frames.
+//! Tests of the CPU time that the core spends on a hostile neighbor's frames.
 //!
-//! At 1,000 messages per second, a process spends about twenty times as much CPU time on networking as in the
-//! core. The tests therefore let hostile frames cost the core twenty times as much as those messages. At that
-//! limit, an attack doubles the load of the process.
+//! The reference load is 1,000 ordinary messages per second. Under that load, a process spends about twenty
+//! times as much CPU time on networking as in the core. The tests therefore allow an attack to cost the core
+//! twenty times as much as the reference load does. An attack at that limit doubles the CPU time of the whole
+//! process.
 #![cfg(unix)]
 
 use std::sync::Arc;
@@ -23,16 +24,17 @@ const ATTACKER: u16 = 1;
 /// A well-behaved neighbor that forwards messages.
 const HONEST: u16 = 2;
 
-/// Indices of the members that have published a message.
+/// Indices of the members that have published a message before the simulated attack begins.
 const ORIGINS: std::ops::Range<u16> = 1000..9000;
 
-/// Frames per second that the attacker sends. It sends fewer if they would exceed [`BYTES`].
+/// Number of frames per second that the hostile neighbor sends. The rate is lower if the frames would exceed
+/// [`BYTES`] per second.
 const FRAMES: usize = 1000;
 
 /// Maximum bytes per second that the attacker sends.
 const BYTES: usize = 1 << 20;
 
-/// Duration of the attack.
+/// Duration of a hostile neighbor's attack, in seconds.
 const SECONDS: usize = 10;
 
 /// Maximum CPU time of an attack, as a multiple of the CPU time for a thousand messages per second.

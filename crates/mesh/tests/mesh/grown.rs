@@ -1,4 +1,4 @@
-//! Builds a mesh one join at a time, and inspects the nodes' member tables.
+//! Test helpers that build a mesh one join at a time, and inspect the nodes' member tables.
 #![allow(
     dead_code,
     unreachable_pub,

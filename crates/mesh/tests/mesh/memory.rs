@@ -1,4 +1,5 @@
-//! Compares the bytes that retention accounts for with the growth of resident memory.
+//! A test that compares the reported size of a node's message retention buffer with the growth of the
+//! process's resident memory.
 
 #![cfg(target_os = "linux")]
 

@@ -1,7 +1,7 @@
-//! A running hash of everything that nodes output: wire bytes, recipients, deliveries and events.
+//! A test helper that hashes everything that nodes output: wire bytes, recipients, deliveries and events.
 //!
-//! A refactoring must leave it unchanged. With `PEERCHANNEL_TRANSCRIPTS=FILE`, every test appends
-//! its name and hash to that file, so that two commits can be compared over the whole suite.
+//! A refactoring must leave the hash unchanged. With `PEERCHANNEL_TRANSCRIPTS=FILE`, every test appends its
+//! name and hash to that file, so that two commits can be compared over the whole suite.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;

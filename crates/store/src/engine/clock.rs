@@ -1,9 +1,9 @@
-//! The steady clock, which determines message age. It follows the wall clock, but ignores steps (sudden
-//! adjustments). No I/O.
+//! The store's steady clock, which determines the age of messages. It follows the wall clock, but ignores
+//! steps (sudden adjustments). This module does no I/O.
 //!
 //! While the store is open, a monotonic clock reveals every step. Across a restart, a step looks the same as
 //! downtime. A long apparent downtime therefore counts toward expiry only after the wall clock has been
-//! stable for [`PROBATION_MS`]. Any inaccuracy retains messages longer, never shorter.
+//! stable for [`PROBATION_MS`]. Any inaccuracy makes the store retain messages longer, never shorter.
 
 use prost::Message;
 
@@ -37,14 +37,16 @@ pub(crate) struct ClockState {
     /// The last steady time; zero in a new store.
     #[prost(uint64, tag = "2")]
     steady_ms: u64,
-    /// Apparent downtime that may really be a step of the wall clock. The steady time includes this downtime,
-    /// but expiry ignores it until `probation_end_ms`.
+    /// Time in ms for which the store seems to have been down, but which may really be a forward jump of the
+    /// wall clock. The steady clock includes this time, but message expiry ignores it until
+    /// `probation_end_ms`.
     #[prost(uint64, tag = "3")]
     unconfirmed_ms: u64,
     #[prost(uint64, tag = "4")]
     probation_end_ms: u64,
-    /// Total time by which the wall clock was set back and has not been set forward again. If the clock seems
-    /// to jump ahead at a later restart, up to this much counts as a correction and not as downtime.
+    /// Total time in ms by which the wall clock was set back and has not been set forward again. At a later
+    /// restart, the wall clock may seem to have jumped ahead. Up to `setback_ms` of that jump counts as a
+    /// clock correction and not as downtime.
     #[prost(uint64, tag = "5")]
     setback_ms: u64,
 }
@@ -71,7 +73,7 @@ impl ClockState {
     }
 }
 
-/// The times of one commit, in ms since 1970.
+/// The time of one commit according to each of the store's clocks, in ms since 1970.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Now {
     pub(crate) wall_ms: u64,

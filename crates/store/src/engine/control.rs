@@ -1,8 +1,8 @@
-//! The control file, through which a tool sends requests to a running store.
+//! The control file, through which an operator tool sends requests to a running store.
 //!
-//! The file has two slots, for a request and its reply. It needs only access to the folder, so it works
-//! across containers, on every platform, and on a full disk. Tools serialize their access by locking another
-//! file.
+//! The file has one slot for a request and one for the reply. Using it requires only access to the store's
+//! folder, so it works across containers, on every platform, and on a full disk. Tools serialize their access
+//! by locking another file.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -27,8 +27,8 @@ const SLOT_BYTES: usize = 2048;
 pub(super) const SUSPECTS_MAX: usize = 128;
 const ERROR_BYTES_MAX: usize = 1024;
 
-/// Maximum number of commits that a purge makes before it yields to regular commits. Together they take well
-/// under a second.
+/// Maximum number of commits that a purge makes before it lets regular commits run. This number of purge
+/// commits takes well under a second.
 const PURGE_STEPS_MAX: usize = 4;
 
 #[derive(Clone, Message)]
@@ -48,8 +48,8 @@ pub(super) struct Request {
     pub(super) suspects_index: bool,
 }
 
-/// The store's reply to a tool. The store writes it when it accepts the request, and updates it after each
-/// step.
+/// The store's reply to an operator tool's request. The store writes the reply when it accepts the request,
+/// and updates the reply after each step of the work.
 #[derive(Clone, Message)]
 pub(super) struct Reply {
     #[prost(fixed64, tag = "1")]
@@ -120,7 +120,8 @@ impl Job {
 pub(super) struct Mailbox(File);
 
 impl Mailbox {
-    /// Opens the control file for the store, discarding any earlier request, whose tool may have exited.
+    /// Opens the control file on behalf of the store. Any request left in the file is discarded, because the
+    /// tool that sent it may have exited.
     pub(super) fn create(folder: &Path) -> io::Result<Self> {
         let create = |name| {
             File::options().read(true).write(true).create(true).truncate(false).open(folder.join(name))

@@ -1,4 +1,4 @@
-//! Compares a segment with the index to identify damaged records. Read-only.
+//! Detection of damaged records, by comparing a log segment with the index. This module writes nothing.
 
 use std::collections::HashSet;
 
@@ -48,8 +48,10 @@ impl Inspection {
         Ok(Self { segment, frames, unreadable_bytes, live_bytes: row.map(|row| row.live_bytes) })
     }
 
-    /// Returns whether the segment is undamaged, by verifying all checksums. Most frames that fail were
-    /// erased on purpose, so the index is locked and consulted only for those that fail.
+    /// Verifies all checksums of the segment, and returns whether it is undamaged.
+    ///
+    /// A frame that fails its checksum was usually erased on purpose, and counts as damage only if the index
+    /// still refers to it. The index is locked only to look up such frames.
     pub(super) fn is_intact(&self, storage: &Storage) -> Result<bool, Fault> {
         for frame in self.frames.iter().filter(|frame| frame.body().is_none()) {
             if storage.index.read(|view| view.is_live(&Record::parse(&frame.header)?, frame.location))? {

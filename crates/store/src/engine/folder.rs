@@ -18,11 +18,11 @@ const FORMAT_FILE: &str = "format";
 const FORMAT_PREFIX: &str = "peerchannel message store ";
 const FORMAT: u32 = 2;
 
-/// The end of the `format` file: an empty line, which only format 2 has.
+/// The suffix of the `format` file. It ends the file with an empty line, which only format 2 does.
 ///
-/// If a file has this suffix and a higher version number, the number has a flipped bit, and the store is not
-/// of a newer format. The suffix is white space because earlier releases accept nothing else after the
-/// number.
+/// A file with this suffix and a higher version number therefore has a flipped bit in the number. It does not
+/// indicate a newer format. The suffix consists of white space because earlier releases accept nothing else
+/// after the number.
 const FORMAT_SUFFIX: &str = "\n\n";
 
 /// Maximum number of bytes read from the format file.
@@ -76,7 +76,7 @@ impl Folder {
         sync_folder(&self.path)
     }
 
-    /// Removes a log that was never completed.
+    /// Removes a log that a migration or a backup began but never completed.
     pub(super) fn discard_incomplete(&self) -> io::Result<()> {
         if self.path.join(INCOMPLETE_FILE).try_exists()? {
             let files = Files::new(&self.path, Access::ReadWrite);

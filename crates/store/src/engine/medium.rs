@@ -1,4 +1,5 @@
-//! The storage medium: a folder or a custom disk. Opening either migrates a store of format 1.
+//! The medium that holds a store: a folder or a custom disk. If the medium contains a store of format 1,
+//! opening it migrates that store.
 
 use std::fs::File;
 use std::path::Path;

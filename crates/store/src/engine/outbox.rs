@@ -1,4 +1,5 @@
-//! Reads the outbox. An entry with a damaged payload is skipped, but counts toward usage until it is removed.
+//! The store's methods for reading its outbox. They skip an entry whose payload is damaged, but that entry
+//! counts toward the store's usage until it is removed.
 
 use std::ops::Range;
 
@@ -115,8 +116,8 @@ impl Store {
             .collect())
     }
 
-    /// Reads outbox entries. A damaged entry is skipped only after the damage has been confirmed and
-    /// recorded, because the caller removes skipped entries.
+    /// Reads outbox entries, skipping damaged ones. The caller removes skipped entries from the outbox. This
+    /// function therefore confirms and records the damage before it skips an entry.
     fn read_entries(
         &self,
         read: impl Fn(View<'_>, &Storage) -> Result<Vec<Option<Stamped>>, Fault>,

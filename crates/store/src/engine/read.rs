@@ -1,4 +1,5 @@
-//! Reads the archive. Each call locks the index briefly, so a slow reader delays no commit.
+//! The store's methods for reading archived batches and values. Each call locks the index only briefly, so a
+//! slow reader does not delay commits.
 
 use bytes::Bytes;
 use peerchannel_wire::{

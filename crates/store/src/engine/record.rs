@@ -84,15 +84,15 @@ pub(crate) struct BatchRecord {
     pub(crate) withheld: Vec<u64>,
     #[prost(message, repeated, tag = "8")]
     pub(crate) arrivals: Vec<Arrival>,
-    /// Size of the publisher's member record, if this batch caused that record to be stored, and otherwise
-    /// zero. The retention limits count these bytes as part of the batch.
+    /// Size in bytes of the publisher's member record if that record was stored because of this batch, or
+    /// else zero. The retention limits count these bytes as part of the batch.
     #[prost(uint64, tag = "9")]
     pub(crate) publisher_bytes: u64,
     /// Whether this record is a placeholder for a damaged batch. Its body is then a [`LackingStores`].
     #[prost(bool, tag = "10")]
     pub(crate) is_damaged: bool,
-    /// Whether the batch was migrated from format 1. Its size is then counted as in format 1, so that the
-    /// migration evicts nothing.
+    /// Whether the batch was migrated from format 1. The retention limits count the size of such a batch as
+    /// format 1 did, so that a migration causes no eviction.
     #[prost(bool, tag = "11")]
     pub(crate) is_migrated: bool,
     /// Whether this placeholder is based only on another archive's unsigned damage report. If so, its
@@ -138,7 +138,8 @@ pub(crate) struct Arrival {
     /// The stream's last sequence number after the commit.
     #[prost(uint64, tag = "2")]
     pub(crate) end: u64,
-    /// The first message that arrived as a live broadcast and not as a copy of history, or zero if none did.
+    /// Sequence number of the entry's first message that arrived as a live broadcast and not as a copy of
+    /// history. Zero if no message arrived live.
     #[prost(uint64, tag = "3")]
     pub(crate) live: u64,
     #[prost(uint64, tag = "4")]
@@ -260,7 +261,8 @@ pub(crate) enum Property {
     Rules = 4,
     /// Maps an encoded [`Selector`] to its [`PurgeEntry`].
     Purge = 5,
-    /// Maps a ring buffer slot to a [`DamageEntry`](super::damage::DamageEntry).
+    /// Maps a slot in the ring buffer of recent damage reports to a
+    /// [`DamageEntry`](super::damage::DamageEntry).
     Damage = 6,
     /// Maps an outbox id to its [`Mark`].
     Mark = 7,
@@ -286,7 +288,8 @@ impl Property {
     }
 }
 
-/// The state that cannot be derived from live records. Every segment begins with a copy.
+/// The store-wide state that cannot be derived from the log's live records. Every segment begins with a copy
+/// of this summary.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Summary {
     /// The store id. Zero in a backup, which generates its own id when it is first opened.
@@ -300,8 +303,9 @@ pub(crate) struct Summary {
     /// The last number assigned to a stream or a value.
     #[prost(uint64, tag = "4")]
     pub(crate) number: u64,
-    /// The random id of the current era, which is one run of the store. A restore from a backup can reuse
-    /// arrival log offsets, and the era distinguishes them.
+    /// The random id of the current era, which is one run of the store. After a restore from a backup, the
+    /// store may assign the same arrival log offsets again. The era id distinguishes the new offsets from the
+    /// old ones.
     #[prost(fixed64, tag = "5")]
     pub(crate) era: u64,
     /// The last offset of the arrival log.
@@ -311,7 +315,7 @@ pub(crate) struct Summary {
     /// the channel name.
     #[prost(btree_map = "uint32, uint64", tag = "7")]
     pub(crate) removed_offsets: BTreeMap<u32, u64>,
-    /// Channels whose values were evicted. An empty name stands for all.
+    /// Names of the channels from which latest values were evicted. An empty name stands for all channels.
     #[prost(string, repeated, tag = "8")]
     pub(crate) lost_values: Vec<String>,
     /// The highest epoch in which the outbox has sent a message.
@@ -336,8 +340,8 @@ pub(crate) struct LossBound {
     pub(crate) time_ms: u64,
 }
 
-/// A list of the earlier segments and their lengths. Recovery uses it to tell a missing or truncated file
-/// from one that was deleted on purpose.
+/// A log record that lists the earlier segments and their lengths. Recovery uses the list to distinguish a
+/// missing or truncated segment from one that was deleted on purpose.
 #[derive(Clone, Message)]
 pub(crate) struct Catalog {
     #[prost(btree_map = "uint64, uint64", tag = "1")]
@@ -391,8 +395,8 @@ impl PublisherEntry {
         Ok(PublisherRecord { record, seen_ms: self.seen_ms })
     }
 
-    /// Returns whether this entry should replace `other`, because it is different and newer. A newer record
-    /// may carry a renewed certificate.
+    /// Returns whether this publisher entry differs from `other` and is newer, and so should replace it. The
+    /// newer entry may carry a renewed certificate.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
         self.record != other.record && self.seen_ms > other.seen_ms
     }

@@ -1,4 +1,5 @@
-//! Replays the log into the index, from the last checkpoint if that is usable, or else from the beginning.
+//! Recovery of the index by replaying the log. The replay starts at the last checkpoint if that is usable, or
+//! else at the beginning of the log.
 //!
 //! Recovery only reads the log, so it also works on a full disk, and alongside a running store.
 
@@ -13,8 +14,9 @@ use super::{Storage, guard, lock};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// The provisional bound (offset and time) of a loss that recovery has just found. A later commit replaces it
-/// with the real bound. Both values are the maximum, so until then every reader is notified of the loss.
+/// Provisional upper bounds for the arrival log offset and the time of a data loss that recovery has just
+/// found. Both bounds are the maximum value, so every reader is notified of the loss. A later commit replaces
+/// them with the real bounds.
 pub(super) const NEW_LOSS: LossBound = LossBound { offset: u64::MAX, time_ms: u64::MAX };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,9 +110,10 @@ impl Replay {
         self.finish(0)
     }
 
-    /// Returns the segments to replay, according to the newest catalog record. This excludes a segment whose
-    /// deletion a crash interrupted. Replaying it could revive removed records, because their tombstones may
-    /// already be gone.
+    /// Returns the segments to replay, according to the newest catalog record.
+    ///
+    /// The result excludes any segment that the store was deleting when it crashed. Replaying such a segment
+    /// could revive removed records, because their tombstones may already be gone.
     fn cataloged(&self) -> Result<Vec<u64>, Fault> {
         let mut numbers = self.storage.segments.numbers();
         for segment in numbers.clone().into_iter().skip(1).rev() {

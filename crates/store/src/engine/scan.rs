@@ -1,6 +1,8 @@
-//! Selects the streams for one page of a scan, which lists the streams that have new messages. The cost does
-//! not grow with the number of old streams. A *window* is the requested history range: the last N messages,
-//! or those since a given time.
+//! Selection of the streams for one page of a scan. A scan lists the streams that have new messages, and its
+//! cost does not grow with the number of old streams.
+//!
+//! The source of the streams depends on the request. In the table, a *window* is the requested history range:
+//! the last N messages, or those since a given time.
 //!
 //! | Request | Source |
 //! |---|---|
@@ -24,8 +26,8 @@ use crate::error::Fault;
 /// Maximum number of index entries that a scan reads for one page. Reading them takes about a second.
 const STEPS_MAX: usize = 1 << 20;
 
-/// Maximum number of streams that a scan lists at once for a requested history range. They take about 8 MiB.
-/// If the range has more streams, the scan pages through the arrival log instead.
+/// Maximum number of streams that a scan lists at once for a requested history range. This number of streams
+/// takes about 8 MiB. If the range has more streams, the scan pages through the arrival log instead.
 const WINDOW_STREAMS_MAX: usize = 1 << 16;
 
 /// Maximum number of arrival log entries that a scan reads per stream to find the first message that arrived
@@ -157,8 +159,8 @@ impl<'a> Scanner<'a> {
         Ok(Recent::Unknown)
     }
 
-    /// Reads up to one page of streams from the arrival log. If more remain, sets the answer's watermark to
-    /// the last entry read.
+    /// Reads up to one page of streams from the arrival log. If more streams remain, sets the watermark in
+    /// the scan's reply to the last log entry that was read.
     fn read_log(&mut self, since_ms: u64) -> Result<Keys, Fault> {
         let (mut keys, mut offset) = (Keys::new(), self.after.map_or(0, |after| after.offset));
         for (step, entry) in self.view.range(ARRIVALS, key([offset + 1])..).enumerate() {
@@ -252,7 +254,8 @@ impl<'a> Scanner<'a> {
         Ok((wall_age_ms > age_ms.saturating_add(LIVE_DELAY_MAX_MS)).then_some(age_ms))
     }
 
-    /// Returns whether the request reaches back far enough that it could include the lost records.
+    /// Returns whether the scan request reaches back far enough to include the records that were destroyed in
+    /// `loss`.
     fn may_include(&self, loss: LossBound) -> bool {
         match (self.after, self.scan.query.window) {
             (Some(after), _) => after.offset < loss.offset,

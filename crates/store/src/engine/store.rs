@@ -1,5 +1,5 @@
-//! The open store. It serializes writers, allows concurrent readers, and rebuilds the index if it is found
-//! damaged.
+//! The handle to an open store. It serializes writers, allows concurrent readers, and rebuilds the index if
+//! the index is damaged.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -42,8 +42,8 @@ pub struct Store {
 struct Open {
     // Dropped before the folder is unlocked. An error if rebuilding the index failed.
     engine: Result<Engine, StoreError>,
-    /// Number of index rebuilds so far. If several callers hit the same damage, the first one rebuilds the
-    /// index. The others see that this number has changed, and skip the rebuild.
+    /// Number of index rebuilds so far. If several callers hit the same damage, the first caller rebuilds the
+    /// index. The other callers see that the count has changed, and skip the rebuild.
     generation: u64,
     medium: Medium,
 }
@@ -54,11 +54,11 @@ struct Engine {
 }
 
 impl Store {
-    /// Opens the store in a folder, and creates both if they are missing. The folder stays locked until
-    /// the store is closed or dropped.
+    /// Opens the store in a folder. The folder and the store are created if they are missing. The folder
+    /// stays locked until the store is closed or dropped.
     ///
-    /// A commit that a crash interrupted is rolled back. Only the end of the log is read, unless the index is damaged
-    /// or the store has format 1, which is migrated.
+    /// A commit that a crash interrupted is rolled back. Opening normally reads only the end of the log. It
+    /// reads everything if the index is damaged, or if the store has format 1 and must be migrated.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -101,16 +101,18 @@ impl Store {
         })
     }
 
-    /// Writes changes, enforces the limits, and syncs. `now_ms` is the time in ms since 1970, and is trusted.
+    /// Writes `changes`, enforces the retention limits, and syncs to disk. `now_ms` is the wall-clock time in
+    /// ms since 1970. The store trusts that time, so a forward jump of the clock can expire messages.
     ///
     /// # Errors
-    /// [`StoreError`]. The changes may or may not be on disk then. Reads still work, and a later commit may
-    /// succeed.
+    /// [`StoreError`]. After an error, the changes may or may not be on disk. Reads still work, and a later
+    /// commit may succeed.
     pub fn commit(&self, changes: &Changes, now_ms: u64) -> Result<Committed, StoreError> {
         self.commit_at(changes, ClockReading::trusted(now_ms))
     }
 
-    /// Like [`commit`](Self::commit), but a step of the wall clock expires nothing.
+    /// Like [`commit`](Self::commit), but also takes a monotonic time. The store can then detect a sudden
+    /// adjustment of the wall clock, and expires no messages because of it.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -143,11 +145,14 @@ impl Store {
         })
     }
 
-    /// Verifies the checksums of the next segment, and leaves any damage to [`maintain`](Self::maintain). Returns the
-    /// segment's size in bytes, or `None` after the last one; the next call then starts over.
+    /// Verifies the checksums of one log segment. Each call checks the next segment. Any damage is repaired
+    /// later by [`maintain`](Self::maintain).
+    ///
+    /// Returns the segment's size in bytes, or `None` once all segments have been checked. The next call then
+    /// starts again with the first segment.
     ///
     /// # Errors
-    /// [`StoreError`]. The next call goes on with the following segment.
+    /// [`StoreError`]. The next call continues with the following segment.
     pub fn scrub(&self) -> Result<Option<u64>, StoreError> {
         self.with(|Engine { storage, .. }| {
             let start = key([self.scrubbed.swap(0, Ordering::Relaxed) + 1]);
@@ -199,7 +204,8 @@ impl Store {
         })
     }
 
-    /// Returns the state as of the last [`maintain`](Self::maintain). Never waits for the disk.
+    /// Returns the store's usage and damage counters as of the last call to [`maintain`](Self::maintain).
+    /// Never waits for the disk.
     #[must_use]
     pub fn health(&self) -> Health {
         lock(&self.health).clone()

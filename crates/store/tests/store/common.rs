@@ -1,4 +1,4 @@
-//! Stores, batches and readers for the tests.
+//! Test helpers that create stores and batches, and read a store's contents.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;

@@ -1,4 +1,4 @@
-//! Flipped bytes, and truncated or missing files.
+//! Tests of a store whose files have flipped bytes, are truncated or are missing.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -21,8 +21,8 @@ use crate::common::{
 
 const COUNT: u64 = 60;
 
-/// Returns the payload of a message. Most are small, so that damage often hits a header. The large ones make
-/// the log span two segments.
+/// Returns the payload of the test message with this number. Most payloads are small, so that random damage
+/// often hits a frame header. A few are large, so that the log spans two segments.
 fn text(number: u64) -> String {
     format!("<{number}>{}</{number}>", "x".repeat(if number.is_multiple_of(20) { 280_000 } else { 40 }))
 }
@@ -31,8 +31,8 @@ fn message(number: u64) -> LoggedBatch {
     batch(&stream(1, "a"), number, number, &[&text(number)])
 }
 
-/// Returns two filled stores. The first was closed cleanly. The second was killed, and half of its messages
-/// were written after its last checkpoint.
+/// Returns the folders of two filled stores. The first store was closed cleanly. The second is in the state
+/// that killing its process would leave, with half of its messages written after its last checkpoint.
 fn stores() -> [TempDir; 2] {
     let folder = tempfile::tempdir().unwrap();
     let fill = |numbers: std::ops::RangeInclusive<u64>| {

@@ -1,4 +1,4 @@
-//! Power failures, kills, full disks and misused folders.
+//! Tests of the store under power failures, killed processes, full disks and unusable folders.
 
 use std::fs;
 use std::time::Duration;

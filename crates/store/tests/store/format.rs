@@ -1,4 +1,5 @@
-//! Format compatibility: every release must read the complete contents of the stores in `golden`.
+//! Tests of format compatibility. Every release must be able to read the complete contents of the stores in
+//! `golden`.
 
 use std::fs;
 use std::path::Path;

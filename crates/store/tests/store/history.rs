@@ -1,4 +1,4 @@
-//! Appending, listing and reading.
+//! Tests of appending batches to a store, listing its streams and reading the batches back.
 
 use std::sync::Arc;
 

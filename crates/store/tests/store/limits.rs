@@ -1,4 +1,4 @@
-//! Limits by bytes and age.
+//! Tests of the store's retention limits on size and age.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The message store through its public API.
+//! Integration tests of the message store through its public API.
 
 mod common;
 mod damage;

@@ -1,4 +1,4 @@
-//! Operator tools, used on a running and on a stopped store.
+//! Tests of the operator tools, on both a running and a stopped store.
 #![allow(clippy::unwrap_used)]
 
 use std::ops::ControlFlow;

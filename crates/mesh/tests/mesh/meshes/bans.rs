@@ -1,4 +1,5 @@
-//! Bans: their effect on links and delivery, their expiry and their limit.
+//! Tests of banning a member: the effect on links and delivery, the expiry of bans, and the limit on their
+//! number.
 
 use std::time::Duration;
 

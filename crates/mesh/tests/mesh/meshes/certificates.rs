@@ -1,4 +1,4 @@
-//! Meshes with certificates: whose messages are delivered, and how members are expelled.
+//! Tests of meshes that require certificates: whose messages are delivered, and how members are expelled.
 
 use std::time::Duration;
 

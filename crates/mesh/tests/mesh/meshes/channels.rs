@@ -1,4 +1,5 @@
-//! Publishers with thousands of channels, and the release of idle ones.
+//! Tests of publishers that use thousands of channels, and of how a publisher frees the state of idle
+//! channels.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Properties that must hold under random faults, for every seed.
+//! Randomized tests of message delivery while links fail and members join and leave.
 //!
-//! A failing seed is printed; `PEERCHANNEL_SEED=n cargo test -p peerchannel-mesh --test mesh churn` replays
-//! it alone.
+//! A failing test prints its seed. `PEERCHANNEL_SEED=n cargo test -p peerchannel-mesh --test mesh churn`
+//! replays only that seed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

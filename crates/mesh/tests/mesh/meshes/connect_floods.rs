@@ -1,4 +1,5 @@
-//! Connection floods: many or repeated inbound links with arbitrary flags do not displace a node's neighbors.
+//! Tests of connection floods. Many or repeated inbound links must not displace a node's neighbors, whichever
+//! flags their `Connect` frames carry.
 
 use std::time::Duration;
 
@@ -105,7 +106,8 @@ fn direct_link_carries_only_direct_messages() {
     assert!(misbehaved(&world), "the link is closed, and the application told why");
 }
 
-/// The reported member is connected to the receiver only by a direct link.
+/// A node must not send a failure report to the reported member if their only link is a direct link, which
+/// carries only direct messages.
 #[test]
 fn failure_report_is_not_sent_on_direct_link() {
     let mut config = Config::default();
@@ -185,8 +187,8 @@ fn break_outbound_far(world: &mut World) -> usize {
     own.len()
 }
 
-/// The dialing peer decides whether a link is far. So inbound links must not count towards the far links that
-/// the node dials itself.
+/// The dialing peer decides whether a link is far, so a node cannot trust that an inbound far link is random.
+/// Inbound links therefore must not reduce the number of far links that the node dials itself.
 #[test]
 fn inbound_far_links_leave_outbound_slots_free() {
     let mut world = settled(20, &Config::default());

@@ -1,4 +1,4 @@
-//! Failure detection: which members are reported as failed, and how soon.
+//! Tests of failure detection in a mesh: which members are reported as failed, and how soon.
 
 use std::time::Duration;
 
@@ -94,8 +94,8 @@ fn repeatedly_suspected_member_proves_itself_alive() {
     assert!(world.node(other).stats().refutations + world.node(0).stats().refutations > 0);
 }
 
-/// The member's process is paused just when it is asked to refute a failure report. The pause is slightly
-/// shorter than the link timeout.
+/// A suspected member's process is paused just when the member is asked to refute a failure report. The pause
+/// is slightly shorter than the link timeout.
 #[test]
 fn suspected_member_that_pauses_briefly_is_not_reported_as_failed() {
     for count in [8, 20] {

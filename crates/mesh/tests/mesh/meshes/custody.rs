@@ -1,4 +1,5 @@
-//! Custody: which nodes commit a message, and how they hand it off when they leave.
+//! Tests of message custody: which nodes commit a message, and how a leaving custodian hands its messages to
+//! another member.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Restored and cloned identities (docs/protocol.md section 3.12).
+//! Tests of nodes whose identity was restored from a backup or is used by two processes (docs/protocol.md
+//! section 3.12).
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Time after which nodes have expired a departed member's record, but not yet its streams.
 const RECORDS_EXPIRE: Duration = Duration::from_secs(700);
 
-/// Time after which nodes have expired a departed publisher's streams. They then remember only a lower bound
-/// for its epochs.
+/// Time after which nodes have expired a departed publisher's streams. The nodes then remember only a lower
+/// bound for that publisher's epochs.
 const STREAMS_EXPIRE: Duration = Duration::from_secs(4200);
 
 /// Starts another process with the identity of node 0, and returns its index.

@@ -1,4 +1,4 @@
-//! Recovery from partitions, racing disconnects and stalled neighbors.
+//! Tests of how a mesh recovers from partitions, simultaneous disconnects and stalled neighbors.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Forged, replayed and misnumbered messages. A forwarder that alters a message loses its link.
+//! Tests with forged, replayed and misnumbered messages. A forwarder that alters a message must lose its
+//! link.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::world::{MESH, World, channel, node_id, sign};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Node indices of the receiver, the forwarder and the publisher.
+/// Node indices: `RECEIVER` gets the forged messages, `FORWARDER` sends them, and `ORIGIN` is their
+/// publisher.
 const RECEIVER: usize = 0;
 const FORWARDER: usize = 1;
 const ORIGIN: usize = 2;

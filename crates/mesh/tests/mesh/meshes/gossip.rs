@@ -1,4 +1,4 @@
-//! Dissemination of member records, and its cost.
+//! Tests of how member records spread through a mesh, and of how many frames that takes.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Partition healing: sides that declared each other failed merge into one mesh again.
+//! Tests of partition healing, in which groups of nodes that declared each other failed merge into one mesh
+//! again.
 
 use std::time::Duration;
 
@@ -96,8 +97,9 @@ fn evicted_messages_become_gaps_soon_after_healing() {
     }
 }
 
-/// Digests soon omit the streams of departed publishers, because each node expires those streams at a
-/// different time. The messages in them must still reach the other side when a partition heals.
+/// A node soon omits the streams of departed publishers from its digests, because each node expires those
+/// streams at a different time. The messages of those streams must still reach the other side of a partition
+/// when the partition heals.
 #[test]
 fn messages_of_departed_publisher_cross_healed_partition() {
     for (minutes, certified) in [(1, false), (3, false), (25, false), (3, true), (25, true)] {
@@ -176,8 +178,8 @@ fn streams_of_departed_members_expire_after_an_hour() {
     assert_eq!(world.node(1).stats().streams, 0);
 }
 
-/// The node's former neighbors are dead, its resolver returns nothing, and its dials have been failing for a
-/// long time.
+/// A node has been isolated for a long time: its former neighbors are dead, its resolver returns nothing, and
+/// its dials keep failing.
 #[test]
 fn long_isolated_node_rejoins_through_known_members() {
     let mut world = World::new(30, &Config::default());
@@ -281,9 +283,9 @@ fn false_failure_reports_cause_no_storm_of_liveness_checks() {
     assert!(audits(&world) - before <= 30 * 4, "{}", audits(&world) - before);
 }
 
-/// During a partition, members publish more than any node retains, and then leave. After healing, their
-/// oldest messages are missing, so their later ones fill the hold-back buffer. New in-order messages need no
-/// buffer space, so they must not be delayed.
+/// During a partition, some members publish more messages than any node retains, and then leave. After the
+/// partition heals, the other side cannot get the oldest of those messages, so the later ones fill its
+/// hold-back buffer. New messages that arrive in order need no buffer space, so they must not be delayed.
 #[test]
 fn backlog_repair_does_not_delay_new_messages() {
     const NEWS: usize = 1400;

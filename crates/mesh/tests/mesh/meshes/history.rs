@@ -1,4 +1,5 @@
-//! History for late joiners: the last messages, cursors, and messages that are no longer retained.
+//! Tests of the message history that a late joiner gets: the last N messages, resuming from a cursor, and
+//! messages that are no longer retained.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -235,7 +236,7 @@ fn evicted_messages_are_reported_as_a_gap_even_if_the_cursor_lacks_their_stream(
     }
 }
 
-/// A cursor with too many streams omits the oldest.
+/// A cursor has a limited size, so it omits its oldest streams if there are too many.
 #[test]
 fn history_skips_messages_older_than_the_cursor_even_if_it_omits_their_stream() {
     let mut world = world(2, &Config::default());

@@ -1,5 +1,5 @@
-//! An admitted neighbor sends arbitrary frames: nothing panics, memory stays bounded, and honest members are
-//! unaffected.
+//! Tests in which an admitted neighbor sends arbitrary frames. Nothing may panic, memory must stay bounded,
+//! and honest members must be unaffected.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Reports of possible message loss, for cases in which the node cannot name the exact gap.
+//! Tests of how a node reports possible message loss when it cannot tell exactly which messages are missing.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Members that opt out of a channel do not affect its subscribers.
+//! Tests of meshes in which some members opt out of a channel. The channel's subscribers must be unaffected.
 
 use std::time::Duration;
 
@@ -125,7 +125,7 @@ fn random_subscription_changes_cause_no_gaps() {
     }
 }
 
-/// A joining node may know only members that opted out of the channel.
+/// A joining node may know only members that are not subscribed to the channel whose history it requests.
 #[test]
 fn node_that_joins_through_an_unsubscribed_member_gets_the_complete_history() {
     let mut world = mesh(40, |_| Features::SUPPORTED);

@@ -1,5 +1,5 @@
-//! Large messages are chunked and forwarded before they are complete, with the same guarantees as other
-//! messages.
+//! Tests of large messages, which nodes split into chunks and forward before they are complete. Large
+//! messages have the same guarantees as other messages.
 
 use std::time::Duration;
 

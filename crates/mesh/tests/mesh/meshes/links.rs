@@ -1,4 +1,4 @@
-//! Links, neighbor maintenance and presence, in virtual time.
+//! Tests of link setup, neighbor maintenance and presence in a simulated mesh.
 
 use std::time::Duration;
 
@@ -342,7 +342,7 @@ fn same_seed_gives_the_same_run() {
     assert_eq!(run(), run());
 }
 
-/// The nodes of each pair discover each other simultaneously, but need only one link.
+/// In a small mesh, two nodes often discover each other simultaneously, but they need only one link.
 #[test]
 fn small_mesh_opens_few_duplicate_links() {
     for count in [5, 9, 33] {

@@ -1,4 +1,4 @@
-//! Member names and metadata, and complete and sampled member tables.
+//! Tests of member names and metadata, and of member tables that hold all members or only a sample.
 
 use std::time::Duration;
 

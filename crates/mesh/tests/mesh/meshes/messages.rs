@@ -1,4 +1,5 @@
-//! Messages: order, exactly once, repair and exact gaps, on virtual time.
+//! Tests of message delivery in a simulated mesh: ordering, exactly-once delivery, repair of lost messages,
+//! and gap reports.
 
 use std::time::Duration;
 
@@ -83,8 +84,8 @@ fn later_joiners_treat_an_expired_stream_as_history() {
     assert!(world.texts(5).is_empty());
 }
 
-/// In a mesh larger than `members_max`, a node does not learn of most departures. It keeps listing the
-/// departed members' streams in its digests long after other nodes have expired them.
+/// In a mesh larger than `members_max`, a node does not learn of most departures. The node therefore keeps
+/// listing the streams of departed members in its digests, long after other nodes have expired those streams.
 #[test]
 fn joiner_skips_expired_stream_even_if_member_tables_are_sampled() {
     for (gone, length) in (4..9).flat_map(|gone| [(gone, 1), (gone, 9000)]) {
@@ -612,8 +613,8 @@ fn publish_right_after_join_floods_a_large_mesh() {
     }
 }
 
-/// A forwarder may deliver a message sooner than the origin's own link does. It still must not replace the
-/// origin as the tree parent.
+/// A forwarder may deliver a message sooner than the direct path from the message's origin does. The
+/// forwarder still must not replace the origin as the receiver's parent in the broadcast tree.
 #[test]
 fn origin_stays_tree_parent_despite_slow_link() {
     let mut world = World::new(6, &Config::default());

@@ -1,4 +1,4 @@
-//! Meshes of a few nodes, on links with a delay and a virtual clock.
+//! Tests of simulated meshes of a few nodes. The links have a delay, and time is virtual.
 
 mod bans;
 mod certificates;

@@ -1,5 +1,5 @@
-//! Neighbor selection in meshes of a few dozen nodes: random (far) and low-latency (near) links, swaps,
-//! shuffles and degree limits.
+//! Tests of neighbor selection in meshes of a few dozen nodes. They cover random (far) and low-latency (near)
+//! links, link replacement, shuffles, and the limits on the number of neighbors.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

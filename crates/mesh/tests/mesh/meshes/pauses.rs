@@ -1,4 +1,5 @@
-//! Sleep, stopped processes and network changes: a node that was paused reports no false failures.
+//! Tests of system sleep, stopped processes and network changes. A node that was paused must not falsely
+//! report other members as failed.
 
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ fn node_that_was_paused_for_a_minute_rejoins_within_five_seconds() {
     assert_eq!(failures(&world, |i| i != 4), 0, "it accuses nobody for its own sleep");
 }
 
-/// Probing these links would be costly: a hundred nodes that wake together would flood probes for eight
-/// hundred neighbors, twice.
+/// A node that wakes from sleep has lost all its links, but must not probe its former neighbors. Otherwise a
+/// hundred nodes that wake together would flood the mesh with probes for eight hundred neighbors, twice.
 #[test]
 fn node_does_not_probe_the_neighbors_that_it_lost_while_asleep() {
     let mut world = grown(30, &Config::default());

@@ -1,5 +1,8 @@
-//! End-to-end receipts. An origin limits its publish rate to that of the slowest member, neighbor or not,
-//! unless that member is too slow to wait for. It can also count the members that have a message.
+//! Tests of end-to-end acknowledgements.
+//!
+//! A publisher limits its rate to that of the slowest member, even if that member is not its neighbor. It
+//! does not wait for a member that is extremely slow. A publisher can also count the members that have
+//! received a message.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -87,8 +90,8 @@ fn origin_paces_itself_to_slow_distant_member() {
     assert_eq!(left, 0);
 }
 
-/// At first, the children of the slow forwarder cannot tell whether its uplink or their own downlink is the
-/// bottleneck.
+/// A forwarder in the broadcast tree has a slow uplink. At first, its children cannot tell whether that
+/// uplink or their own downlink is the bottleneck.
 #[test]
 fn slow_forwarder_is_replaced_in_the_tree() {
     // Runs are deterministic, so the tree has the same inner nodes in the runs below.
@@ -157,8 +160,8 @@ fn straggler_gets_gaps_and_stalls_origin_only_briefly() {
     assert_eq!(accounted_for, WARM_UP as u64 + 384, "each is delivered or told as missing");
 }
 
-/// The member always lags behind, and once stops receiving for a few seconds. The origin must keep waiting
-/// for it.
+/// One member always lags behind the publisher, and once stops receiving for a few seconds. The publisher
+/// must keep waiting for that member.
 #[test]
 fn slow_member_that_pauses_is_not_a_straggler() {
     for count in [50, 62, 66] {
@@ -179,8 +182,8 @@ fn slow_member_that_pauses_is_not_a_straggler() {
     }
 }
 
-/// A member that is too slow to wait for (a *straggler*) switches to faster neighbors. Its first neighbor
-/// waited a long time for it, but the new neighbors must not repeat that wait.
+/// A member that is too slow to wait for (a *straggler*) switches to faster neighbors. The straggler's first
+/// neighbor has already waited a long time for it. The new neighbors must not wait that long again.
 #[test]
 fn straggler_delays_each_new_neighbor_only_briefly() {
     for count in [50, 62, 66] {
@@ -323,7 +326,7 @@ fn publisher_never_counts_more_receivers_than_actually_have_the_message() {
 mod full {
     use super::*;
 
-    /// The member's bandwidth is barely enough for one copy of each message.
+    /// One member's bandwidth is barely enough to receive a single copy of each message.
     #[test]
     fn low_bandwidth_member_gets_all_with_few_duplicates() {
         for (count, rate, size, messages) in [

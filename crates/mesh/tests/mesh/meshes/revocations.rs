@@ -1,4 +1,4 @@
-//! Ticket revocations reach every member, including those that were offline.
+//! Tests of ticket revocation. A revocation must reach every member, including members that were offline.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A joining node learns promptly that its member table is complete, regardless of how its first links were
-//! opened.
+//! Tests of how a joining node gets the member table. The node must learn promptly that its table is
+//! complete, regardless of how its first links were opened.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::world::{DELAY, World, address, node_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Deadline for a prompt result. It allows several round trips, but is shorter than any retry timer.
+/// Time within which a joining node must learn the members of the mesh. It allows several round trips, but is
+/// shorter than any retry timer.
 const PROMPT: Duration = Duration::from_millis(400);
 
 #[test]

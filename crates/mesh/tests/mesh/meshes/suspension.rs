@@ -1,4 +1,4 @@
-//! Suspension: members that suspend and then resume, leave or crash.
+//! Tests of members that suspend and then resume, leave or crash.
 
 use std::time::Duration;
 
@@ -195,8 +195,8 @@ fn member_that_crashed_while_suspended_expires() {
     });
 }
 
-/// Resolvers keep returning the suspended member. Dialing it would be useless, because it closes each link
-/// immediately.
+/// Resolvers keep returning the address of a suspended member. Dialing that member would be useless, because
+/// it closes each link immediately.
 #[test]
 fn suspended_member_is_not_dialed() {
     let mut world = grown(5, &Config::default());

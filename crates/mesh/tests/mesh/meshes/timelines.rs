@@ -1,5 +1,5 @@
-//! A joining node correctly tells messages from before its join (history) from later ones, regardless of link
-//! order and wall clocks.
+//! Tests of how a joining node distinguishes messages published before its join (history) from later ones.
+//! The result must not depend on wall clocks or on the order in which links open.
 
 use std::time::Duration;
 

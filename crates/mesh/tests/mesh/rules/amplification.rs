@@ -1,6 +1,7 @@
-//! Traffic amplification: the bytes sent to other neighbors per byte received from a hostile one.
+//! Tests of traffic amplification: the bytes that a node sends to its other neighbors per byte that it
+//! receives from a hostile neighbor.
 //!
-//! Replies to the hostile neighbor are not counted, because they are bounded by the rate at which it reads.
+//! Replies to the hostile neighbor are not counted, because that neighbor's read rate bounds them.
 
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input};
@@ -16,7 +17,7 @@ const ATTACKER: u16 = 1;
 /// Per-packet overhead in bytes: IP, UDP and QUIC headers, and the AEAD tag.
 const PACKET: usize = 55;
 
-/// Maximum amplification factor.
+/// Maximum bytes that a node may send to its honest neighbors per byte received from a hostile neighbor.
 const LIMIT: f64 = 8.0;
 
 /// Returns the wire bytes of the control frames that the node sent to its honest neighbors.
@@ -118,7 +119,8 @@ fn control_frame_amplification_is_at_most_eightfold() {
     assert!(worst <= LIMIT, "{worst:.2} bytes to others for each of the neighbor's");
 }
 
-/// The node forwards these control frames to every neighbor, as it does messages.
+/// A node forwards some kinds of control frames to every neighbor, as it does messages. Each neighbor must
+/// get only one copy.
 #[test]
 fn broadcast_frames_are_forwarded_once_per_neighbor() {
     let revoked = factor(1000, "revoked tickets", &mut |number| {

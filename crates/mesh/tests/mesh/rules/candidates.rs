@@ -1,4 +1,5 @@
-//! Candidates, shuffles and resolver queries of one node: docs/protocol.md sections 3.8 and 3.9.
+//! Tests of one node's dial candidates, shuffles and resolver queries (docs/protocol.md sections 3.8 and
+//! 3.9).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -281,8 +282,8 @@ fn losing_last_neighbor_resets_resolver_backoff() {
     }
 }
 
-/// Section 3.9: the node may have just scheduled its next resolver query far ahead when it loses neighbors.
-/// It must then query sooner.
+/// Section 3.9: a node may lose neighbors just after it has scheduled its next resolver query far ahead. The
+/// node must then query its resolvers sooner.
 #[test]
 fn node_below_low_limit_queries_resolvers_within_a_minute() {
     let mut stage = Stage::new(&no_audits());

@@ -1,4 +1,5 @@
-//! docs/protocol.md section 5.6: a direct message survives the graceful close of its link.
+//! Tests of direct messages on a link that is closed gracefully. Such messages must not be lost
+//! (docs/protocol.md section 5.6).
 
 use bytes::Bytes;
 use peerchannel_mesh::{Config, DirectError, Event, Input, Lane, LinkId};

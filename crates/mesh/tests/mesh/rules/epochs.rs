@@ -1,4 +1,5 @@
-//! How a node handles claims about other epochs of its identity (docs/protocol.md section 3.12).
+//! Tests of how a node handles claims that its identity has been used with another epoch (docs/protocol.md
+//! section 3.12).
 
 use peerchannel_mesh::{Config, Event, Input, Output};
 use peerchannel_wire::limits::SEQUENCE_MAX;

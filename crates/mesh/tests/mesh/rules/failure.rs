@@ -1,5 +1,7 @@
-//! Failure detection by one node: probes, audits (liveness checks of random members), and the reservoir (a
-//! sample of past members that is dialed to heal partitions). See docs/protocol.md sections 3.10 and 3.11.
+//! Tests of failure detection by one node (docs/protocol.md sections 3.10 and 3.11).
+//!
+//! They cover probes, audits (liveness checks of random members), and the reservoir (a sample of past members
+//! that the node dials to heal partitions).
 
 use std::time::Duration;
 
@@ -229,7 +231,8 @@ fn member_that_left_is_never_dialed_again() {
     assert_eq!(stage.dials_of(20), []);
 }
 
-/// Section 3.11: a report by a third party is not signed by the member, so it may be false.
+/// Section 3.11: a third party's report that a member has left is not signed by that member, so the report
+/// may be false.
 #[test]
 fn member_reported_left_by_others_is_still_dialed() {
     let mut stage = with_former_neighbors(2, 1, MemberStatus::Left);

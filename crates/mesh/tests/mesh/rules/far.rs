@@ -1,5 +1,5 @@
-//! Far and near links, rotation and swaps: docs/protocol.md sections 3.5 and 3.7, seen from one
-//! node.
+//! Tests of how one node selects and replaces its far (random) and near (low-latency) links. See
+//! docs/protocol.md sections 3.5 and 3.7.
 
 use std::time::Duration;
 
@@ -65,8 +65,9 @@ fn far_links_are_dialed_in_two_stages() {
     assert_eq!(stage.outbound_far().len(), 4);
 }
 
-/// Section 3.5, rule 2: half of a node's target links must be far, and inbound links count toward that. A
-/// quarter of the target must be outbound far links regardless.
+/// Section 3.5, rule 2: half of a node's target number of links must be far links, and inbound far links
+/// count toward that half. However many inbound far links it has, the node must dial a quarter of its target
+/// as far links itself.
 #[test]
 fn inbound_far_links_do_not_replace_outbound_ones() {
     let mut stage = Stage::new(&no_audits());
@@ -200,7 +201,7 @@ fn node_periodically_replaces_the_newest_far_link_that_the_peer_can_spare() {
     }
 }
 
-/// Section 3.5, rule 6: a full node does not rotate.
+/// Section 3.5, rule 6: a node at its neighbor limit skips the periodic replacement of a far link.
 #[test]
 fn full_node_does_not_rotate_far_links() {
     let mut stage = before_rotation(1, 7, |_| ());
@@ -301,7 +302,8 @@ fn node_dials_a_trial_link_only_if_a_much_faster_candidate_can_replace_a_link() 
     check("the slow link was not measured", 6, &|stage| _ = stage.mute.insert(1), 4);
 }
 
-/// Section 3.7, rule 3: the measured round-trip time decides, not the predicted one.
+/// Section 3.7, rule 3: a node decides whether to keep a trial link by its measured round-trip time, not by
+/// the predicted one.
 #[test]
 fn trial_link_is_dropped_if_measured_too_slow() {
     // The measured round-trip time in ms, and the peer that is dropped.

@@ -1,4 +1,4 @@
-//! Messages that a propagation filter blocks are never forwarded or served.
+//! Tests of propagation filters. A node must never forward or serve a message that its filter blocks.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The rules and bounds of docs/protocol.md section 4.11, seen from one node.
+//! Tests of how one node requests and serves message history (docs/protocol.md section 4.11).
 
 use std::sync::Arc;
 
@@ -178,8 +178,8 @@ fn lying_neighbor_cannot_alter_or_stall_history() {
     assert!(puts_off.1 <= 3, "{} s", puts_off.1);
 }
 
-/// The subscription's next cursor will be newer than these messages, so no neighbor would offer them again.
-/// The node must therefore report them as a gap now.
+/// A neighbor offers past messages but never sends them. The subscription's next cursor will be newer than
+/// those messages, so no neighbor would offer them again. The node must therefore report them as a gap now.
 #[test]
 fn history_that_a_neighbor_offers_but_never_sends_is_reported_as_a_gap() {
     let mut stage = stage();
@@ -326,8 +326,8 @@ fn offered_value_that_never_arrives_is_reported_as_a_gap_unless_its_source_retra
     }
 }
 
-/// Two restarted nodes may connect to each other before they reach the publisher, so neither knows its
-/// streams.
+/// Two restarted nodes may connect to each other before they reach a publisher. Neither node then knows that
+/// publisher's streams.
 #[test]
 fn cursor_keeps_its_newest_streams_even_if_no_neighbor_knows_them() {
     let mut stage = stage();

@@ -1,4 +1,5 @@
-//! Introductions to members that cannot be dialed, as seen from one node: docs/protocol.md section 5.11.
+//! Tests of how one node handles introductions, which connect members that cannot be dialed (docs/protocol.md
+//! section 5.11).
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -139,8 +140,8 @@ fn node_routes_at_most_two_introduction_replies_per_neighbor_back_to_the_caller(
     assert_eq!(answered(&mut stage), [], "too late");
 }
 
-/// Hole punching must not amplify traffic. An attacker that spoofs an address must send more than the host at
-/// that address receives.
+/// Hole punching must not amplify traffic. If an attacker spoofs a victim's address, the attacker must have
+/// to send more than the victim receives.
 #[test]
 fn target_punches_holes_only_for_known_members() {
     let mut stage = stage();
@@ -263,8 +264,8 @@ fn introduction_is_retried_while_messages_are_pending() {
     assert!((5..=7).contains(&asked), "every three seconds for seventeen, not {asked} times");
 }
 
-/// The core has no pending dial for a byte stream, so it must retry the introduction without being prompted
-/// by a dial failure.
+/// When the application opens a byte stream to a member, the core has no pending dial whose failure would
+/// trigger a retry. The core must therefore retry the introduction by itself.
 #[test]
 fn introduction_is_retried_for_a_byte_stream() {
     let mut stage = stage();

@@ -1,4 +1,4 @@
-//! The rules and bounds of docs/protocol.md section 4.14, seen from one node.
+//! Tests of how one node receives and serves the chunks of large messages (docs/protocol.md section 4.14).
 
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Event, Input};
@@ -212,8 +212,8 @@ fn pull_of_unretained_chunks_is_answered_with_gone() {
     assert!(stage.log.iter().any(gone));
 }
 
-/// The node buffers a gap marker for each oversized message until that message is next in order. The markers
-/// count against the hold-back limit.
+/// For each message above its size limit, a node buffers a gap marker until that message is next in sequence.
+/// These markers count against the limit of the hold-back buffer.
 #[test]
 fn oversized_messages_are_bounded_by_hold_back_limit() {
     let mut config = Config::default();

@@ -1,4 +1,4 @@
-//! The rules of docs/protocol.md sections 3.1 to 3.3, seen from one node.
+//! Tests of how one node opens, deduplicates and closes links (docs/protocol.md sections 3.1 to 3.3).
 
 use std::time::Duration;
 
@@ -29,7 +29,8 @@ fn link_without_handshake_closes_after_ten_seconds() {
     assert!(closes.contains(&(late, 2, CloseCause::TooLate)), "no Welcome: {closes:?}");
 }
 
-/// Section 3.1: a direct link does not count as a neighbor. Section 7: a node accepts 32 of them.
+/// Section 3.1: the peer of a direct link does not count as a neighbor. Section 7: a node accepts up to 32
+/// direct links.
 #[test]
 fn direct_links_have_their_own_limit_of_32() {
     let mut stage = Stage::new(&Config::default());
@@ -67,7 +68,8 @@ fn flood_on_direct_link_is_a_violation() {
     assert_eq!(stage.drops(), [(Time::ZERO, 2, DisconnectReason::ProtocolViolation)]);
 }
 
-/// Section 3.1: the record must match the peer's id and the stated epoch.
+/// Section 3.1: the member record in a link's handshake must match the peer's id and the epoch that the peer
+/// states.
 #[test]
 fn record_with_wrong_id_or_epoch_is_a_violation() {
     let mut stage = Stage::new(&Config::default());
@@ -120,7 +122,7 @@ fn node_ids_decide_between_two_new_links_while_an_old_one_is_tested() {
     }
 }
 
-/// Section 3.1: the node already knows a later epoch of the peer.
+/// Section 3.1: a node refuses a peer's `Connect` if it already knows a later epoch of that peer.
 #[test]
 fn connect_with_old_epoch_is_refused_as_stale() {
     let mut stage = Stage::new(&Config::default());
@@ -131,7 +133,8 @@ fn connect_with_old_epoch_is_refused_as_stale() {
     assert_eq!(stage.neighbors(), [1]);
 }
 
-/// Section 3.3: the peer does not read its control lane.
+/// Section 3.3: a peer that does not read its control lane causes the node's send queue for that lane to
+/// fill.
 #[test]
 fn peer_is_dropped_as_too_slow_only_if_its_control_queue_is_full() {
     for (lane, drops) in [(Lane::Data, vec![]), (Lane::Control, vec![DisconnectReason::NodeTooSlow])] {

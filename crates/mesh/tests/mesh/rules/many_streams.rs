@@ -1,4 +1,4 @@
-//! What one node sends when it follows thousands of streams.
+//! Tests of the frames that one node sends when it tracks thousands of streams.
 
 use peerchannel_mesh::{Config, Input, Lane};
 use peerchannel_wire::{

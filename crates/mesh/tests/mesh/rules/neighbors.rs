@@ -1,4 +1,4 @@
-//! Neighbor limits and pruning, as seen from one node: docs/protocol.md section 3.4.
+//! Tests of one node's neighbor limits, and of how it prunes excess links (docs/protocol.md section 3.4).
 
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ fn gone(stage: &Stage) -> Vec<u16> {
     stage.drops().into_iter().map(|(_, n, _)| n).collect()
 }
 
-/// Rule 5: the preset has a low limit of 2, a target of 3 and a high limit of 7. In a mesh of nine, a node
-/// accepts at most seven links, even from peers that report a lack of links.
+/// Rule 5: the Peer Channel preset has a low limit of 2 neighbors, a target of 3 and a high limit of 7. In a
+/// mesh of nine, a node accepts at most seven links, even from peers that report having too few links.
 #[test]
 fn peer_channel_preset_accepts_at_most_seven_neighbors() {
     let mut stage = Stage::without_audits(Config::peer_channel());
@@ -60,8 +60,8 @@ fn hanging_dials_trigger_more_dials_up_to_sixteen() {
     assert_eq!(stage.dials().len(), 16);
 }
 
-/// Rules 3 and 4: in its first 6 s, a node dials until it is one link short of its low limit. After that, it
-/// dials up to the limit. Each dial beyond the limit is delayed.
+/// Rules 3 and 4: in its first 6 s, a node dials until it is one link short of its low neighbor limit. After
+/// that, it dials immediately until it reaches the low limit. Each dial beyond the low limit is delayed.
 #[test]
 fn dials_are_immediate_only_below_low_limit() {
     let mut stage = linked(1);
@@ -166,8 +166,8 @@ fn excess_link_is_pruned_only_after_minimum_age() {
     }
 }
 
-/// Rule 8: the interval between prunes is 10 s divided by the number of excess links. Above the high limit,
-/// the base is 5 s.
+/// Rule 8: a node prunes excess links at an interval of 10 s divided by the number of excess links. Above its
+/// high neighbor limit, the node divides 5 s instead.
 #[test]
 fn prune_interval_shrinks_with_more_excess_links() {
     let mut stage = linked_as(20, |mut stage| {
@@ -220,8 +220,9 @@ fn only_replaceable_links_are_pruned_below_high_limit() {
     }
 }
 
-/// Rule 8 (c): the peer must have more links than its target, or it would dial a replacement. Above the
-/// node's high limit, it is enough that the peer exceeds its low limit.
+/// Rule 8 (c): a node prunes a link only if the peer has more links than the peer's target. Otherwise the
+/// peer would dial a replacement. If the node is above its high limit, the peer only needs to be above its
+/// low limit.
 #[test]
 fn link_is_pruned_only_if_the_peer_can_spare_it() {
     for (links, balance, left) in [
@@ -255,8 +256,8 @@ fn node_asks_the_peer_again_whether_it_can_spare_a_link_before_pruning_it() {
     assert_eq!(stage.drops(), []);
 }
 
-/// Rule 8: above its high limit, the node keeps asking a peer that reported no spare link. After eight
-/// replies it asks only once a minute.
+/// Rule 8: a node above its high neighbor limit repeatedly asks a peer whether it can spare their link, even
+/// if the peer has said no. After eight replies, the node asks only once a minute.
 #[test]
 fn peer_without_spare_link_is_asked_again_above_high_limit() {
     let mut stage = linked(14);
@@ -316,8 +317,8 @@ fn near_link_is_pruned_before_slower_far_link() {
     assert_eq!(gone(&stage), [21, 20]);
 }
 
-/// Rule 9: the node prunes a peer that has reported a spare link before a peer that it would have to ask
-/// again.
+/// Rule 9: when choosing a link to prune, a node prefers a peer that has already reported a spare link. A
+/// peer that the node would first have to ask again comes later.
 #[test]
 fn peer_with_known_spare_link_is_pruned_before_slower_peer() {
     // Each peer is asked again after 5 s, so try every phase of that interval.
@@ -365,8 +366,9 @@ fn node_above_its_limit_drops_the_least_useful_near_link_first() {
     assert!([1, 2, 3, 11, 13, 14].iter().all(|n| stage.is_neighbor(*n)));
 }
 
-/// Rules 8 and 9: the node accepts inbound links that heal a partition even above its limit. After their
-/// grace period it drops them before all other links, newest first, however useful they are.
+/// Rules 8 and 9: a node accepts inbound links that heal a partition even above its neighbor limit. Once
+/// their grace period has ended, the node drops these links before all others, however useful they are. The
+/// newest goes first.
 #[test]
 fn node_drops_healing_links_before_other_links_once_their_grace_period_ends() {
     let mut config = Config::default();
@@ -392,7 +394,8 @@ fn node_drops_healing_links_before_other_links_once_their_grace_period_ends() {
     assert!(gone.contains(&16) && (1..=10).all(|n| stage.is_neighbor(n)), "{gone:?}");
 }
 
-/// Section 3.11: any peer can set `healing`, so a node with few other links must still dial.
+/// Section 3.11: any peer can set the `healing` flag in `Connect`, so such links cannot be trusted. A node
+/// with few other links must still dial more neighbors.
 #[test]
 fn healing_links_do_not_count_toward_low_limit() {
     let mut stage = linked(2);
@@ -494,7 +497,8 @@ fn node_below_low_limit_redials_busy_peer_sooner() {
     }
 }
 
-/// Rule 2: in a small mesh, only the ten-second backoff of rule 10 applies.
+/// Rule 2: in a small mesh, a node waits only ten seconds before it redials a peer that pruned their link.
+/// The longer backoffs of rule 10 do not apply.
 #[test]
 fn small_mesh_redials_pruned_peer_after_ten_seconds() {
     let mut stage = Stage::without_audits(Config::default());

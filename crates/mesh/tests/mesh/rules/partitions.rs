@@ -1,4 +1,4 @@
-//! Partition healing, as seen from one node: docs/protocol.md section 3.11.
+//! Tests of how one node detects and heals partitions (docs/protocol.md section 3.11).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -111,7 +111,8 @@ fn node_queries_resolvers_immediately_when_it_suspects_a_partition() {
     }
 }
 
-/// Section 3.11: more links for partition healing would displace neighbors.
+/// Section 3.11: a node limits the links that it dials to heal a partition, because too many of them would
+/// displace its neighbors.
 #[test]
 fn node_stops_dialing_healing_links_when_it_is_four_links_above_its_limit() {
     for (above, dials) in [(3, true), (4, false)] {

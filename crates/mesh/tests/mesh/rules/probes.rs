@@ -1,4 +1,5 @@
-//! Probe forwarding, probe timeouts, local health and audits of one node: docs/protocol.md section 3.10.
+//! Tests of one node's liveness probes: forwarding, timeouts, the local health score and audits
+//! (docs/protocol.md section 3.10).
 
 use std::time::Duration;
 
@@ -61,7 +62,8 @@ fn node_answers_a_pending_probe_once_it_has_a_link_to_the_suspect() {
     assert_eq!(answers(&stage, 2), 1);
 }
 
-/// Section 3.10: the probe is sent even if the node had no neighbor when it began to suspect the member.
+/// Section 3.10: a node may have no neighbor when it begins to suspect a member. It must then send the
+/// liveness probe to its next neighbor.
 #[test]
 fn outstanding_probe_is_sent_to_new_neighbor() {
     for neighbors in [8, 1] {
@@ -106,7 +108,8 @@ fn late_timers_extend_probe_timeout_up_to_cap() {
     }
 }
 
-/// Section 3.10: an answer may have arrived while the node was stalled.
+/// Section 3.10: if a probe's timer fires late, the node was stalled, and an answer to the probe may have
+/// arrived during the stall.
 #[test]
 fn probe_is_repeated_if_its_timer_fires_late() {
     for (late, asked) in [(400, 1), (600, 2)] {
@@ -120,7 +123,8 @@ fn probe_is_repeated_if_its_timer_fires_late() {
     }
 }
 
-/// Section 3.10: covers both a pause that the node detects from a late timer and one that the driver reports.
+/// Section 3.10: a node defers its probes after its process was paused. The test covers a pause that the node
+/// detects from a late timer, and a pause that the driver reports.
 #[test]
 fn node_defers_its_probes_by_two_seconds_after_a_long_process_pause() {
     /// A test case: its label, a function that pauses the node, and the seconds for which probes are then
@@ -172,7 +176,8 @@ fn probe_count(stage: &Stage) -> usize {
     stage.sent(1, |frame| matches!(frame, ControlFrame::Probe { .. })).len()
 }
 
-/// Section 3.10, audit: a refusal proves that the member is alive.
+/// Section 3.10: a node audits a member's liveness by dialing it. Even a refusal of that dial proves that the
+/// member is alive.
 #[test]
 fn auditing_node_sends_a_probe_only_if_its_dial_does_not_reach_the_member() {
     let refused = DialFailure::Refused { reason: AdmissionRefusal::Busy, retry_after: None };
@@ -187,8 +192,9 @@ fn auditing_node_sends_a_probe_only_if_its_dial_does_not_reach_the_member() {
     }
 }
 
-/// Section 3.10, liveness audit: once a node vouches for the member, no further probe is needed. If that node
-/// later loses its link to the member, it sends its own probes.
+/// Section 3.10, liveness audit: once another node vouches for the audited member, the auditor needs no
+/// further probe. If the vouching node later loses its link to the member, the vouching node sends probes
+/// itself.
 #[test]
 fn answered_audit_probe_is_not_repeated() {
     let mut stage = audited(&DialFailure::Unreachable(String::new()));

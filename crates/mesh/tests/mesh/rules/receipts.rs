@@ -1,5 +1,5 @@
-//! Roll calls as seen from one node: docs/protocol.md section 4.6. An origin uses a roll call to collect the
-//! aggregated acknowledgements of all members.
+//! Tests of how one node handles roll calls (docs/protocol.md section 4.6). A publisher uses a roll call to
+//! collect the aggregated acknowledgements of all members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,8 +133,8 @@ fn node_answers_a_roll_call_only_once_the_messages_in_question_arrive() {
     assert_eq!(answers(&mut stage), [(1, 7, 2, 1, true)]);
 }
 
-/// A neighbor that opted out of the channel is counted as having the message as soon as this node has it.
-/// This node retains the stream on that neighbor's behalf.
+/// A node counts a neighbor that opted out of a channel as a receiver of a message as soon as the node itself
+/// has that message. The node retains the channel's messages on that neighbor's behalf.
 #[test]
 fn node_counts_an_unsubscribed_neighbor_as_a_receiver_once_it_has_the_message_itself() {
     let mut stage = stage(2);

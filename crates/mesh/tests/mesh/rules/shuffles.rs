@@ -1,4 +1,5 @@
-//! Sections 3.5 and 3.8: subnet diversity of far links, and the contents of shuffles.
+//! Tests of the subnet diversity of far links, and of the contents of shuffles (docs/protocol.md sections 3.5
+//! and 3.8).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +19,8 @@ fn linked(seed: u8, count: u16) -> Stage {
     stage
 }
 
-/// Section 3.5, rule 5 also applies to far links that are dialed in parallel.
+/// Section 3.5, rule 5: the limit on far links per subnet also applies to far links that are dialed in
+/// parallel.
 #[test]
 fn parallel_far_dials_respect_the_subnet_limit() {
     let mut wrong = Vec::new();

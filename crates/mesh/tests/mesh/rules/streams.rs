@@ -1,4 +1,4 @@
-//! The rules of docs/protocol.md section 4.5, seen from one node.
+//! Tests of how one node tracks streams and pulls missing messages (docs/protocol.md section 4.5).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,8 +75,9 @@ fn newcomer(config: &Config) -> Stage {
     stage
 }
 
-/// A neighbor's timeline gives the ages of a stream's messages, and so shows which ones predate the join.
-/// Pulled messages travel on a data lane and could arrive before the timeline, so the node must not pull yet.
+/// A joining node learns from a neighbor's timeline how old a stream's messages are, and thus which of them
+/// predate the join. Pulled messages travel on a data lane and could overtake the timeline. The node
+/// therefore must not pull before the timeline arrives.
 #[test]
 fn joiner_does_not_pull_messages_until_it_knows_their_age() {
     for (members_max, first_source_is_lost) in [(10_000, false), (16, false), (10_000, true), (16, true)] {
@@ -107,7 +108,8 @@ fn joiner_does_not_pull_messages_until_it_knows_their_age() {
     }
 }
 
-/// The first neighbor may have missed the publisher's last messages, and so not know their ages.
+/// A joining node's first neighbor may have missed a publisher's last messages. That neighbor then cannot
+/// report how old those messages are.
 #[test]
 fn joiner_skips_more_old_messages_if_a_second_neighbor_sends_a_longer_timeline() {
     for digest_comes_first in [false, true] {
@@ -197,7 +199,7 @@ enum Offer {
     AnnouncementThenGone,
 }
 
-/// The node's prior knowledge of the stream.
+/// What the node under test knows about a stream before a neighbor offers it an old message of that stream.
 #[derive(Debug, Clone, Copy)]
 enum Prior {
     Nothing,
@@ -289,7 +291,8 @@ fn node_reports_no_message_ages_for_a_stream_of_unknown_age() {
     assert_eq!((extensions(&stage), stage.node.stats().gaps), (before, 0));
 }
 
-/// A node could otherwise store signed messages of an old epoch, and replay them to every joiner as new.
+/// Without this rule, an attacker could store signed messages of a publisher's old epoch, and replay them to
+/// every joining node as new messages.
 #[test]
 fn joiner_does_not_deliver_messages_of_an_old_epoch_that_predate_its_join() {
     let joined_ms = 10_000_000;
@@ -431,7 +434,8 @@ fn pulled_through(stage: &Stage, neighbor: u16, last: u64) -> bool {
     })
 }
 
-/// The missing messages are already in the tree parent's queue, so a pull would duplicate them.
+/// Messages that are queued at a node's parent in the broadcast tree will arrive anyway, so pulling them
+/// would cause duplicates.
 #[test]
 fn backlog_is_not_pulled_while_parent_keeps_sending() {
     for (ahead, bytes, at_once) in
@@ -450,7 +454,8 @@ fn backlog_is_not_pulled_while_parent_keeps_sending() {
     }
 }
 
-/// If the tree parent only announced a message, it is not sending it, so the node has no reason to wait.
+/// A parent in the broadcast tree does not push a message that it has only announced. The node therefore has
+/// no reason to wait before pulling that message.
 #[test]
 fn messages_announced_by_parent_are_pulled_promptly() {
     let mut stage = child_node();
@@ -477,7 +482,8 @@ fn duplicates_do_not_count_as_stream_progress() {
     assert!(pulled_through(&stage, 2, 99));
 }
 
-/// Without this pull, a tree parent could delay a stream forever by forwarding only an occasional message.
+/// A node must pull from a faster neighbor if its tree parent is too slow. Otherwise the parent could delay a
+/// stream forever by forwarding only an occasional message.
 #[test]
 fn node_pulls_from_a_faster_neighbor_if_its_parent_forwards_too_slowly() {
     let mut stage = child_node();
@@ -543,8 +549,8 @@ fn node_pulls_elsewhere_if_a_lagging_parent_sends_only_duplicates() {
     assert!(pulled_through(&stage, 2, 99));
 }
 
-/// A congested node only announces its messages, so its child in the tree sends a pull every few
-/// milliseconds.
+/// A congested node announces its messages instead of pushing them. Its child in the broadcast tree therefore
+/// sends a pull every few milliseconds.
 #[test]
 fn deferred_pulls_are_all_served_after_queue_drains() {
     let mut stage = child_node();
@@ -562,8 +568,9 @@ fn deferred_pulls_are_all_served_after_queue_drains() {
     assert_eq!(stage.node.stats().served, 1000);
 }
 
-/// When messages queue behind a burst, the node waits longer before pulling them. A message that is missing
-/// between two received ones cannot be in the queue, so the node pulls it without that delay.
+/// During a burst, a node waits longer before it pulls missing messages, because they may still be in the
+/// sender's queue. A message that is missing between two received messages cannot be in that queue. The node
+/// therefore pulls it without the extra wait.
 #[test]
 fn message_missing_between_two_others_is_pulled_without_delay() {
     let mut config = Config::default();

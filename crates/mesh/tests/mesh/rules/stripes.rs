@@ -1,5 +1,5 @@
-//! Striping as seen from one node: docs/protocol.md section 4.17. A publisher that stripes sends each batch
-//! to only one neighbor, which forwards it to the others.
+//! Tests of how one node handles striping (docs/protocol.md section 4.17). A publisher that stripes sends
+//! each batch to only one neighbor, which forwards the batch to the others.
 
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input, Lane};
@@ -247,8 +247,9 @@ fn legacy_neighbor_gets_every_batch_from_publisher() {
     assert_eq!((1..LEGACY).map(copies_to).sum::<u64>(), 3 * BATCHES - 2 * striped);
 }
 
-/// If a forwarder withholds the batches assigned to it, no other neighbor acknowledges them. Its own
-/// acknowledgements must not keep the publisher sending through forwarders.
+/// A striping publisher sends each batch through one forwarder. If a forwarder withholds its batches, only
+/// that forwarder acknowledges them. Those acknowledgements alone must not make the publisher continue
+/// striping.
 #[test]
 fn publisher_stops_striping_if_only_one_forwarder_acknowledges() {
     let (mut stage, through) = striping();

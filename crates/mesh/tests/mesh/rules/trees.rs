@@ -1,4 +1,4 @@
-//! The rules of docs/protocol.md section 4.4 about trees, seen from one node.
+//! Tests of how one node builds and repairs broadcast trees (docs/protocol.md section 4.4).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,8 +121,8 @@ fn tree_messages_go_only_to_grafted_neighbors() {
     assert_eq!(pushed(&mut stage), [2, 3, 4]);
 }
 
-/// On a busy tree, the node keeps both the old and the new parent until the next message shows which is
-/// faster. The node must not resend messages that the old parent delivered, because that would bias the
+/// A node that changes its parent in a busy broadcast tree keeps both parents until the next message shows
+/// which is faster. Messages that the old parent delivered must not be resent, because that would bias this
 /// comparison.
 #[test]
 fn node_that_changes_parent_on_a_busy_tree_keeps_the_old_one_until_the_next_message() {
@@ -216,8 +216,9 @@ fn lost_parent_is_replaced_by_loop_free_backup() {
     assert_eq!(cuts(&mut stage), [2], "the first to bring a message is the parent");
 }
 
-/// If a node's parent loses its own parent and has no backup, it asks to become a child of its children (a
-/// *graft*). One of them may have a backup parent.
+/// A node's parent in a broadcast tree may lose its own parent and have no backup. The orphaned parent then
+/// asks each of its children to become its new parent (a *graft*), because one of the children may have a
+/// backup parent.
 #[test]
 fn graft_from_parent_triggers_a_parent_switch() {
     let mut stage = stage(4);
@@ -378,7 +379,8 @@ fn origin_that_published_offline_still_builds_tree() {
     );
 }
 
-/// Otherwise the first forwarder could suppress a message by routing it on a tree that does not exist.
+/// A node floods a message on all links if it does not know the tree that the message names. Otherwise the
+/// first forwarder could suppress a message by routing it on a tree that does not exist.
 #[test]
 fn message_on_unknown_tree_floods_all_links() {
     let mut stage = stage(4);
@@ -464,7 +466,8 @@ fn parent_is_kept_if_it_continues_after_skipping_messages() {
     assert_eq!(said, [(1, "pull")]);
 }
 
-/// If the node kept such a parent, the parent could omit messages forever.
+/// A node must replace a tree parent that skips many messages. Otherwise that parent could omit messages
+/// forever.
 #[test]
 fn parent_that_skips_many_messages_is_replaced() {
     let mut stage = stage(4);
@@ -505,8 +508,8 @@ fn new_child_is_sent_recent_messages_if_they_are_small() {
     }
 }
 
-/// In a fully connected mesh, every member forwards messages to a new neighbor. The neighbor needs only one
-/// copy, so it can opt out.
+/// In a fully connected mesh, every member forwards messages to a new neighbor. The new neighbor needs only
+/// one copy of each message, so it can ask the members to stop forwarding.
 #[test]
 fn node_pushes_messages_to_a_new_neighbor_until_it_opts_out_or_a_timeout_expires() {
     let mut stage = stage(4);
@@ -540,7 +543,8 @@ fn origin_uses_an_existing_tree_while_it_builds_a_new_one() {
     assert_eq!(routes, [Route::SharedTree(3), Route::SharedTree(3), Route::SharedTree(number)]);
 }
 
-/// Neighbors of the first release flood every link, and may be faster than the tree.
+/// Neighbors that run the first release know no broadcast trees and flood every link. Their copies of a
+/// message may arrive before the copy sent along the tree.
 #[test]
 fn tree_frames_are_not_sent_on_legacy_links() {
     let mut stage = stage(2);

@@ -1,5 +1,5 @@
-//! The publish window (the limit on unacknowledged messages), bursts and channel fairness: docs/protocol.md
-//! section 4.6.
+//! Tests of the publish window (the limit on unacknowledged messages), of bursts, and of fairness between
+//! channels. See docs/protocol.md section 4.6.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -59,8 +59,8 @@ fn background_channel_uses_half_of_the_publish_window() {
     assert_eq!(fill(&mut stage, "logs"), 0);
 }
 
-/// Background channels are also limited to half of the buffer before the first neighbor connects. The error
-/// states the halved limit.
+/// Until its first neighbor connects, a node buffers the messages that it publishes. Background channels may
+/// fill only half of that buffer, and the resulting error states the halved limit.
 #[test]
 fn background_channel_uses_half_of_offline_buffer() {
     let config = Config::default();
@@ -115,7 +115,8 @@ fn execute_outputs(stage: &mut Stage, jobs: &mut Vec<JobId>) -> usize {
     execute_outputs(stage, jobs)
 }
 
-/// The node sends a burst in portions. Each portion is small enough to fit into a half-full queue.
+/// A node sends a burst of messages in portions. Each portion is small enough to fit into a neighbor's send
+/// queue that is already half full.
 #[test]
 fn burst_does_not_overflow_neighbor_queues() {
     const QUEUE: usize = 1 << 20;

@@ -1,5 +1,5 @@
-//! Neighbors that withhold messages: docs/protocol.md section 4.5. A node that detects withholding falls back
-//! to pushing messages instead of only announcing them.
+//! Tests with neighbors that withhold messages (docs/protocol.md section 4.5). A node that detects
+//! withholding falls back to pushing messages instead of only announcing them.
 
 use std::sync::Arc;
 
@@ -151,8 +151,8 @@ fn neighbor_that_ignores_test_pulls_is_dropped() {
     assert!(stage.is_neighbor(2) && stage.is_neighbor(3));
 }
 
-/// Section 4.5: if only one neighbor delivers messages, it may be the only honest one, so the node tests the
-/// others with pulls.
+/// Section 4.5: if only one neighbor delivers messages, that neighbor may be the only honest one. The node
+/// therefore sends pulls to the other neighbors, to test whether they withhold messages.
 #[test]
 fn node_sends_test_pulls_to_other_neighbors_if_only_a_few_have_delivered_messages() {
     let mut config = Config::default();

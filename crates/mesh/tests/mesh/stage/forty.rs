@@ -1,4 +1,5 @@
-//! Fixtures for a mesh of forty, which most tests of neighbor and member rules use.
+//! Test fixtures for one node in a mesh of forty members. Most tests of neighbor and membership rules use
+//! them.
 
 use peerchannel_mesh::{Config, Event, MemberLoss, Time};
 use peerchannel_wire::ControlFrame;

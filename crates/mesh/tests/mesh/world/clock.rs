@@ -1,4 +1,4 @@
-//! Virtual time and the event queue.
+//! The virtual clock and the event queue of the simulated test network.
 
 use std::time::Duration;
 

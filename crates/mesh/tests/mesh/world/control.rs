@@ -1,4 +1,5 @@
-//! Simulated control lanes. Like a real driver's, each has a bounded queue, and an overflow ends the link.
+//! The control lanes of the simulated test network. As in the real driver, each lane has a bounded queue, and
+//! an overflow ends the link.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Fault injection for nodes and links.
+//! Fault injection for the nodes and links of the simulated test network.
 
 use std::time::Duration;
 

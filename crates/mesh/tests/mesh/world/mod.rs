@@ -52,7 +52,8 @@ struct End {
 struct Wire {
     number: LinkNumber,
     ends: [End; 2],
-    /// Whether frames are dropped silently. The ends find out only when the test notifies them.
+    /// Whether the simulated connection drops frames silently. The nodes at its ends find out only when the
+    /// test notifies them.
     dead: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Executes the nodes' outputs, as a driver does.
+//! Execution of the nodes' outputs in the simulated test network, which stands in for the driver.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Bandwidth limits on a node's uplink or downlink, with their queues.
+//! Simulated bandwidth limits on a test node's uplink or downlink, and the queues that form behind them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -76,7 +76,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns a row that must exist because another row refers to it. A missing row is an index error.
+    /// Returns a row that another row of the index refers to. Such a row must exist, so its absence is
+    /// reported as damage to the index.
     pub(crate) fn require<V: Message + Default>(self, table: &Table<V>, key: &[u8]) -> Result<V, Fault> {
         self.get(table, key)?.ok_or_else(|| Fault::Index(format!("table {} lacks a row", table.0)))
     }

@@ -27,8 +27,8 @@ use super::log::{Location, LogPosition, unless_missing};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// Number of changed entries that triggers a checkpoint. They take about 8 MiB of memory, and replaying them
-/// after a crash takes well under a second.
+/// Number of changed index entries in memory at which the index writes a checkpoint. This number of entries
+/// takes about 8 MiB, and replaying their records after a crash takes well under a second.
 const CHANGED_MAX: usize = 1 << 16;
 
 /// Tolerance for the size of the on-disk tree, in bytes. The index rewrites the tree only if it exceeds its
@@ -47,7 +47,7 @@ struct State {
     meta: Meta,
     tree: Option<Tree>,
     changed: Layer,
-    /// The log position at which a replay would start.
+    /// The position from which the log would be replayed into the index after a crash.
     checkpoint: LogPosition,
     /// Bytes by which the on-disk tree was over its disk budget right after its last rewrite.
     excess_bytes: u64,

@@ -1,5 +1,5 @@
-//! A bounded summary of the streams that the store has removed. The store uses it to warn a scanning reader
-//! that the reader may have missed a stream.
+//! A bounded summary of the streams that the store has removed. The store uses the summary to warn a reader
+//! that its scan may have missed a stream.
 //!
 //! Offsets refer to the arrival log, which records in commit order which streams got new messages.
 
@@ -7,8 +7,9 @@ use peerchannel_wire::{ChannelName, Channels};
 
 use crate::engine::record::Summary;
 
-/// Number of hash buckets for the channel names of removed streams. A second set of 64 buckets serves channel
-/// patterns. It hashes only the part of each name before the first `/`.
+/// Number of hash buckets into which the store sorts removed streams by channel name. A second set of 64
+/// buckets answers queries by channel pattern. For that set, only the part of each name before the first `/`
+/// is hashed.
 const BUCKETS: u8 = 64;
 
 /// Records that a stream, or the placeholder of a damaged batch, was removed. `offset` is its last entry in

@@ -62,8 +62,8 @@ pub(crate) struct Meta {
     /// The checksum key of the last segment, which ties a checkpoint to its log.
     #[prost(fixed64, tag = "4")]
     pub(crate) salt: u64,
-    /// Hash of the retention rules under which the entries were assigned to eviction pools. Empty if not all
-    /// entries were assigned under the same rules.
+    /// Hash of the retention rules that were in force when the index's entries were assigned to eviction
+    /// pools. Empty if different entries were assigned under different rules.
     #[prost(bytes = "vec", tag = "5")]
     pub(crate) fingerprint: Vec<u8>,
     #[prost(btree_map = "uint64, message", tag = "6")]
@@ -111,8 +111,8 @@ impl Meta {
 pub(crate) struct PoolRow {
     #[prost(message, required, tag = "1")]
     pub(crate) cost: Cost,
-    /// Lower bound of this pool's keys in [`EVICTION`]. A search starts at this key to skip the tombstones of
-    /// evicted entries.
+    /// Lower bound of this eviction pool's keys in [`EVICTION`]. A search for the pool's oldest entry starts
+    /// at this key, to skip the tombstones of evicted entries.
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) floor: Vec<u8>,
 }
@@ -192,7 +192,7 @@ pub(crate) struct StreamRow {
     /// The timestamps of the stream's last batch. If no batch is left, those of the stream's expiry record.
     #[prost(message, required, tag = "6")]
     pub(crate) times: Times,
-    /// When a batch last expired.
+    /// The time at which a batch of this stream last expired, in ms since 1970.
     #[prost(uint64, tag = "7")]
     pub(crate) expired_ms: u64,
     #[prost(message, optional, tag = "8")]
@@ -213,8 +213,8 @@ pub(crate) struct StreamRow {
     /// Offset of the stream's last entry in the arrival log.
     #[prost(uint64, tag = "14")]
     pub(super) last_offset: u64,
-    /// The last sequence that is known to exist in the stream. Later sequences appear only in other archives'
-    /// damage reports, which are unsigned and may be false.
+    /// The last sequence number that is known to exist in the stream. Any later sequence numbers come only
+    /// from other archives' damage reports. Those reports are unsigned and may be false.
     #[prost(uint64, tag = "15")]
     pub(crate) verified_end: u64,
 }
@@ -270,15 +270,17 @@ pub(crate) struct BatchRow {
     /// See [`BatchRecord::is_unverified`](record::BatchRecord::is_unverified).
     #[prost(bool, tag = "10")]
     pub(crate) is_unverified: bool,
-    /// Offset of the batch's second entry in the arrival log, or zero if it has none. Only an unverified
-    /// placeholder has a second entry. The entry is added when one more store reports that it lacks the
-    /// batch.
+    /// Offset of the batch's second entry in the arrival log, or zero if there is none.
+    ///
+    /// Only a placeholder that is based on another archive's damage report has a second entry. The entry is
+    /// added when one more store reports that it lacks the batch.
     #[prost(uint64, tag = "11")]
     pub(super) later_offset: u64,
 }
 
 impl BatchRow {
-    /// Returns the batch's offsets in the arrival log. A copy of its record must keep them.
+    /// Returns the batch's offsets in the arrival log. Code that rewrites the batch's record must preserve
+    /// these offsets.
     pub(crate) fn offsets(&self) -> impl Iterator<Item = u64> + use<> {
         [self.offset, self.later_offset].into_iter().filter(|offset| *offset > 0)
     }

@@ -1,4 +1,5 @@
-//! The index on disk: an LSM tree that gets one sorted table per checkpoint, and has no journal or threads.
+//! The on-disk part of the index: an LSM tree without a journal or background threads. Each checkpoint adds
+//! one sorted table to the tree.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -25,7 +26,8 @@ const OPEN_TABLES_MAX: usize = 64;
 /// when data arrives slowly.
 const TABLE_BYTES: u64 = 4 << 20;
 
-/// Compaction steps per checkpoint: about one for each level.
+/// Maximum number of LSM tree compaction steps per checkpoint. It allows about one step for each level of the
+/// tree.
 const COMPACTIONS_MAX: usize = 6;
 
 /// A handle to the LSM tree. Clones share the tree.

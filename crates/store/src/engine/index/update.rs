@@ -1,4 +1,5 @@
-//! Applies records to the index. Commits, the replay after a crash and a rebuild all go through here.
+//! Updates of the index from log records. Commits, the replay after a crash, and index rebuilds all use this
+//! module.
 //!
 //! # Invariants
 //! - Live records may come in any order, because compaction moves them.
@@ -38,8 +39,8 @@ pub(crate) struct Update<'a> {
 #[derive(Default)]
 pub(crate) struct Dead {
     pub(crate) frames: Vec<Location>,
-    /// The segments whose dead frames must be erased soon, because they hold a message or value that was
-    /// removed. Frames that were merely superseded can wait.
+    /// The segments whose obsolete frames must be erased soon, because those frames hold a removed message or
+    /// value. Frames that a newer record has merely superseded can be erased later.
     pub(crate) urgent: BTreeSet<u64>,
 }
 
@@ -99,8 +100,10 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// Accounts for a record whose body was erased, without indexing it. Extends the segment's length and
-    /// raises the counters, so that the record's stream or value number, revision and offsets are not reused.
+    /// Accounts for a record whose body was erased, without adding the record to the index.
+    ///
+    /// This extends the recorded length of the record's segment. It also raises the store's counters, so that
+    /// the record's stream or value number, revision and arrival log offsets are not reused.
     pub(crate) fn skip(&mut self, record: &Record, location: Location) -> Result<(), Fault> {
         let (number, revision, arrivals) = match record {
             Record::Batch(batch) => (batch.number, batch.revision, &batch.arrivals[..]),
@@ -292,9 +295,11 @@ impl<'a> Update<'a> {
         self.replace_stream(name, Some(&old), stream)
     }
 
-    /// Removes a batch. If it is an unverified placeholder, also removes its entries in the arrival log. The
-    /// placeholder's messages may not have been published yet, and a reader's watermark must not count them
-    /// as read.
+    /// Removes a batch from the index.
+    ///
+    /// If the batch is a placeholder from another archive's unverified damage report, its entries in the
+    /// arrival log are removed too. The messages that such a placeholder names may not have been published
+    /// yet, so a reader's watermark must not count them as read.
     fn remove_batch(&mut self, stream: &mut StreamRow, (last, row): (u64, BatchRow)) -> Result<(), Fault> {
         for offset in row.offsets().filter(|_| row.is_unverified) {
             self.set(Change::Remove, STREAM_ARRIVALS, &key([stream.number, offset]), &Arrival::default());
@@ -460,8 +465,8 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Updates the eviction queue. Must precede [`charge`](Self::charge), because it checks whether the pool
-    /// is still empty.
+    /// Inserts an entry into the eviction queue, or removes one. Call this before [`charge`](Self::charge),
+    /// because this function checks whether the entry's eviction pool is still empty.
     fn queue_for_eviction(&mut self, change: Change, row_key: [u64; 4], value_key: &[u8]) {
         let (pool, row_key) = (self.delta.meta.pools.entry(row_key[0]).or_default(), key(row_key));
         if pool.cost.nominal == 0 || row_key < pool.floor {

@@ -20,8 +20,8 @@ use super::volume::{FileName, Volume, zeros};
 use crate::disk::Disk;
 use crate::engine::{lock, random_id};
 
-/// Size of the superblock, which equals one page of redb, the database of format 1. If a migration is
-/// interrupted, redb must still accept the disk's length.
+/// Size of the superblock in bytes. It equals one page of redb, the database that format 1 used, so that redb
+/// still accepts the disk's length after an interrupted migration.
 const SUPERBLOCK_BYTES: u64 = 4096;
 const BLOCK_BYTES: u64 = 64 << 10;
 const LABEL_BYTES: usize = 64;

@@ -1,4 +1,4 @@
-//! A [`Volume`] in a folder.
+//! An implementation of [`Volume`] that stores the log's files in a file system folder.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};

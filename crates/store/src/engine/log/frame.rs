@@ -20,8 +20,8 @@ const CHECKSUM_BYTES: usize = 8;
 /// Offset of the first byte that the header checksum covers.
 const CHECKED_FROM: usize = 12;
 
-/// The flag that marks the first frame of a commit. If recovery finds such a frame, all earlier commits were
-/// synced.
+/// The flag that marks the first frame of a commit. A commit begins only after the previous one is synced. If
+/// recovery finds a frame with this flag, it therefore knows that all earlier commits were synced.
 pub(super) const BEGINS_COMMIT: u8 = 1;
 pub(super) const ENDS_COMMIT: u8 = 2;
 

@@ -28,13 +28,14 @@ use crate::error::Fault;
 
 const HEAD_BYTES: usize = 128;
 
-/// Minimum length for hole punching. A range of this length always includes a whole file system block.
+/// Minimum length in bytes of a range that the log erases by punching a file hole. A range of this length
+/// always includes a whole file system block.
 pub(super) const HOLE_BYTES_MIN: u64 = 8192;
 
 /// Size of each read when salvaging a file that has unreadable sectors.
 const PAGE_BYTES: usize = 4096;
 
-/// A position between two frames.
+/// A position in the log, at the boundary between two frames.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(crate) struct LogPosition {
     #[prost(uint64, tag = "1")]
@@ -43,13 +44,13 @@ pub(crate) struct LogPosition {
     pub(crate) offset: u64,
 }
 
-/// The content of the head file.
+/// The content of the head file, which records how far the log has been synced.
 #[derive(Clone, Message)]
 pub(crate) struct LogHead {
     /// The position up to which the log is synced.
     #[prost(message, required, tag = "1")]
     pub(crate) end: LogPosition,
-    /// The store id. With `mesh`, it is a redundant copy of the store's identity.
+    /// The store's id. This field and `mesh` are a redundant copy of the store's identity.
     #[prost(fixed64, tag = "2")]
     pub(crate) id: u64,
     #[prost(bytes = "vec", tag = "3")]
@@ -101,8 +102,8 @@ impl Segments {
         self.volume.write(name, at.offset, &buffer).map(|()| at.offset + buffer.len() as u64)
     }
 
-    /// Preallocates space by writing zeros after the end of the log. A commit that overwrites them changes no
-    /// file metadata, so its sync need not wait for the file system's journal.
+    /// Preallocates space by writing zeros after the end of the log. A later commit that overwrites the zeros
+    /// changes no file metadata. Syncing that commit therefore need not wait for the file system's journal.
     pub(crate) fn preallocate(&self, segment: u64, range: Range<u64>) -> io::Result<()> {
         let Some(name) = self.name(segment) else { return Ok(()) };
         self.volume.write(name, range.start, &zeros(range.end - range.start)?)
@@ -175,8 +176,10 @@ impl Segments {
         Ok(SegmentScan { frames, unparsed_end: (!frame::is_zero(&bytes[parsed as usize..])).then_some(end) })
     }
 
-    /// Reads a range, skipping bad sectors. Fails only if the whole device has failed: no page is readable,
-    /// and a test write fails too. The data may then still be intact, so it must not count as damaged.
+    /// Reads a range of a file, skipping bad sectors.
+    ///
+    /// Fails only if the whole device has failed, which means that no page is readable and a test write fails
+    /// too. The data on a failed device may still be intact, so the store must not treat it as damaged.
     fn salvage(&self, name: FileName, range: Range<u64>) -> io::Result<Bytes> {
         let mut buffer = zeros(range.end - range.start)?;
         let mut result = self.volume.read(name, range.start, &mut buffer);
@@ -198,7 +201,8 @@ impl Segments {
         self.sync_head()
     }
 
-    /// Returns the newer of the two head copies, or `None` if both are damaged or missing.
+    /// Reads both copies of the head file, which records the synced end of the log. Returns the newer copy,
+    /// or `None` if both are damaged or missing.
     pub(crate) fn head(volume: &dyn Volume) -> Option<LogHead> {
         let read = |name| {
             let mut buffer = [0; HEAD_BYTES];

@@ -1,4 +1,4 @@
-//! The file operations that the log needs, from a folder or from a custom disk.
+//! The file operations that the log needs. A folder or a custom disk provides them.
 
 use std::fmt::{self, Debug};
 use std::io;
@@ -7,7 +7,8 @@ use std::io;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct FileName {
     pub(crate) number: u64,
-    /// Random key for the segment's checksums, so that no payload can be mistaken for a frame.
+    /// Random key for the segment's checksums. It ensures that no message payload can be mistaken for a frame
+    /// of the log.
     pub(crate) salt: u64,
 }
 

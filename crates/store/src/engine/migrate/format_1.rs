@@ -1,4 +1,5 @@
-//! The tables and rows of format 1, which was one redb database. `tests/golden` holds a store of this format.
+//! The tables and rows of store format 1, which was a single redb database. `tests/golden` holds a store of
+//! this format.
 
 use std::collections::BTreeMap;
 
@@ -37,10 +38,11 @@ pub(crate) const ENDS: TableDefinition<'_, (u64, u64), (u64, u64, u64)> = TableD
 /// The last arrival log offset of each earlier era, by era id. An era is one run of the store.
 pub(crate) const ERAS: TableDefinition<'_, u64, u64> = TableDefinition::new("eras");
 
-/// First sequence, publish time and storage time.
+/// A batch's first sequence number, publish time and storage time.
 pub(crate) type HeadRow = (u64, u64, u64);
 
-/// Pool, storage time, the number of the stream or value, and the last sequence of a batch.
+/// A key of the eviction queue: (eviction pool, storage time, stream or value number, last sequence of the
+/// batch).
 pub(crate) type ExpiryKey = (u64, u64, u64, u64);
 
 #[derive(Clone, Message)]
@@ -74,8 +76,9 @@ pub(crate) struct Meta {
     /// The highest epoch in which the outbox has sent a message.
     #[prost(uint64, tag = "11")]
     pub(crate) outbox_epoch: u64,
-    /// The id of the current era, which is one run of the store. A release without an arrival log drops this
-    /// field when it writes the store. The arrival log must then be rebuilt.
+    /// The id of the current era, which is one run of the store. An older release that has no arrival log
+    /// drops this field when it writes the store. A missing id therefore means that the arrival log must be
+    /// rebuilt.
     #[prost(fixed64, tag = "20")]
     pub(crate) era: u64,
     /// The last offset of the arrival log.
@@ -107,7 +110,7 @@ pub(crate) struct StreamRow {
     /// The time at which the stream's last batch expired, if no batch is left.
     #[prost(uint64, optional, tag = "7")]
     pub(crate) emptied_ms: Option<u64>,
-    /// When a batch last expired.
+    /// The time at which a batch of this stream last expired, in ms since 1970.
     #[prost(uint64, tag = "8")]
     pub(crate) expired_ms: u64,
 }

@@ -1,4 +1,5 @@
-//! Copies a store of format 1 into a log. The store keeps its id and its arrival log, so cursors stay valid.
+//! Migration of a store from format 1 (a redb database) to the log format. The store keeps its id and its
+//! arrival log, so cursors stay valid.
 
 mod format_1;
 mod overlay;
@@ -301,8 +302,8 @@ impl Migration {
         )
     }
 
-    /// Returns whether the store has a valid arrival log. Release 0.2.0 has none, and leaves a stale one
-    /// behind if it opens a newer store.
+    /// Returns whether the old store has a valid arrival log. Release 0.2.0 writes no arrival log. If that
+    /// release has opened a newer store, the store's arrival log is stale.
     const fn has_arrivals(&self) -> bool {
         self.meta.era != 0
     }

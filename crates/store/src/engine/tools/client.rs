@@ -1,4 +1,5 @@
-//! Executes a tool's request through the running store, or in this process if the store is not running.
+//! Execution of an operator tool's request. The running store executes the request, or the tool's own process
+//! does if the store is not running.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -68,7 +69,8 @@ fn lock_control(path: &Path) -> Result<std::fs::File, Fault> {
     })
 }
 
-/// Executes a request in this process. The store is opened without rules, so that nothing is evicted.
+/// Executes an operator tool's request in this process. The store is opened without retention rules, so that
+/// nothing is evicted.
 fn execute_locally(
     folder: Folder,
     request: &Request,

@@ -1,4 +1,4 @@
-//! Reads the messages and values of a snapshot, for an export or a backup.
+//! Reading of the messages and values in a store snapshot, for an export or a backup.
 
 use std::ops::ControlFlow;
 

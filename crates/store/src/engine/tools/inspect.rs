@@ -1,4 +1,4 @@
-//! Describes and verifies a snapshot.
+//! Inspection of a store snapshot: summarizing its contents and verifying its checksums.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -59,7 +59,7 @@ pub struct Verification {
     pub bytes: u64,
     /// The files that are damaged now.
     pub damage: Vec<Damage>,
-    /// The data lost to the current or to earlier damage.
+    /// The data that the store has lost, whether to damage found by this verification or to earlier damage.
     pub losses: Vec<Loss>,
     /// See [`Health::has_unidentified_loss`].
     pub has_unidentified_loss: bool,

@@ -1,4 +1,4 @@
-//! An operator's tools, which work whether or not another process has the store open.
+//! Operator tools for a store's folder. They work whether or not another process has the store open.
 
 mod client;
 mod copy;
@@ -45,13 +45,14 @@ pub struct StoreFolder {
     path: PathBuf,
 }
 
-/// A tool's progress: in bytes for a verification, and otherwise in messages and values.
+/// The progress of a long-running operation on a store's folder. A verification counts bytes. Other
+/// operations count messages and values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Progress {
-    /// The number of completed units.
+    /// The number of bytes, or of messages and values, processed so far.
     pub done: u64,
-    /// The total number of units; zero if unknown.
+    /// The total number of bytes, or of messages and values, to process. Zero if unknown.
     pub total: u64,
 }
 
@@ -67,7 +68,7 @@ pub struct Tally {
     pub losses: Vec<Loss>,
     /// See [`Health::has_unidentified_loss`](crate::Health::has_unidentified_loss).
     pub has_unidentified_loss: bool,
-    /// The messages in the outbox, which a backup leaves out.
+    /// The number of messages in the store's outbox. A backup does not include these messages.
     pub omitted_outbox_messages: u64,
 }
 
@@ -183,8 +184,11 @@ impl StoreFolder {
         })
     }
 
-    /// Erases the messages and values of the selected channels: all of them, or those stored before `before`.
-    /// This store does not copy them from other archives again, but those archives retain their own copies.
+    /// Erases the messages and values of the selected channels. If `before` is given, only those stored
+    /// before that time are erased.
+    ///
+    /// This store will not copy the erased data from other archives again. The other archives still retain
+    /// their own copies.
     ///
     /// # Errors
     /// [`StoreError`]. The purge may then be partial, and the call can be repeated.

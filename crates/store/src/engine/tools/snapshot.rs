@@ -1,7 +1,7 @@
 //! A private, read-only view of a store that another process may be writing.
 //!
-//! It takes no lock, so the store may move or erase a record at any time. A read that fails is therefore repeated in a
-//! newer view, and counts as damage only if it keeps failing.
+//! The view takes no lock, so the running store may move or erase a record at any time. A read that fails is
+//! therefore repeated in a newer view. The failure counts as damage only if the read keeps failing.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -26,8 +26,8 @@ use crate::rules::Rules;
 /// view, because a single failure may be a race with the running store.
 pub(super) const ATTEMPTS: usize = 3;
 
-/// Maximum number of attempts to load a view. An attempt can fail because the running store deletes a
-/// segment.
+/// Maximum number of attempts to load a read-only view of a store. An attempt can fail if the running store
+/// deletes a segment at the same time.
 const LOADS_MAX: usize = 16;
 
 const PAGE_ROWS: usize = 1024;

@@ -1,5 +1,5 @@
-//! Commits transactions to the log, then erases the frames and deletes the segments that they made obsolete.
-//! The steps are ordered to be crash safe.
+//! The I/O side of the store's writer. It appends transactions to the log, then erases the frames and deletes
+//! the segments that they made obsolete. The order of these steps makes them crash safe.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +13,10 @@ use crate::engine::log::{Frame, HOLE_BYTES_MIN, Location, LogHead, LogPosition};
 use crate::engine::record::Record;
 use crate::error::Fault;
 
-/// Target number of segments: the segment size is the log's live bytes divided by this number. Small segments
-/// waste less space, both in a partly obsolete segment and in the disk space reserved for compaction.
+/// Target number of log segments. The segment size is the log's live bytes divided by this number.
+///
+/// Small segments waste less space. A partly obsolete segment then holds less garbage, and compaction needs
+/// less reserved disk space.
 const SEGMENT_SHARE: u64 = 128;
 const SEGMENT_BYTES_MIN: u64 = 512 << 10;
 
@@ -27,12 +29,12 @@ const REPLAY_BYTES_MAX: u64 = 16 << 20;
 /// Number of bytes to preallocate after the end of the log while commits are small.
 const PREALLOCATED_BYTES: u64 = 64 << 10;
 
-/// Maximum size of a commit that counts as small. Larger ones would use up the preallocated space too soon to
-/// benefit.
+/// Maximum size in bytes of a commit that counts as small, for deciding whether to preallocate log space.
+/// Larger commits would use up the preallocated space too quickly to benefit from it.
 const SMALL_COMMIT_BYTES: u64 = PREALLOCATED_BYTES / 16;
 
-/// Number of consecutive small commits after which preallocation begins. A short-lived process does not reach
-/// it.
+/// Number of consecutive small commits after which the store begins to preallocate log space. A short-lived
+/// process makes fewer commits, and so preallocates nothing.
 const SMALL_COMMITS_MIN: u32 = 16;
 
 pub(crate) struct Appender {
@@ -116,10 +118,10 @@ impl Appender {
     }
 
     /// Frees space on a full disk, as a last resort. Builds a transaction without committing it, and punches
-    /// file holes over the frames that it would make obsolete.
+    /// file holes over the frames that the transaction would make obsolete.
     ///
     /// Returns the affected segments, which the caller must compact afterwards. If the process crashes before
-    /// that, they count as damaged.
+    /// that compaction, the store treats those segments as damaged.
     pub(super) fn punch_before_commit<T>(
         &mut self,
         build: impl FnOnce(&mut Transaction<'_>) -> Result<T, Fault>,
@@ -185,16 +187,19 @@ impl Appender {
         self.erase_in(|_| true)
     }
 
-    /// Erases obsolete frames, but only in segments from which a message or value was removed. Other segments
-    /// are skipped: their obsolete frames were merely superseded and are scattered, so each would cost a page
-    /// write.
+    /// Erases obsolete frames in the segments from which a message or value was removed.
+    ///
+    /// Other segments are skipped, because their obsolete frames were only superseded by newer records. Such
+    /// frames are scattered, so erasing each would cost a page write.
     pub(super) fn erase_urgent(&mut self) -> Result<(), Fault> {
         let urgent = self.urgent.clone();
         self.erase_in(|segment| urgent.contains(segment))
     }
 
-    /// Erases obsolete frames, then writes a checkpoint of the index. The order matters: after a crash, only
-    /// the log replay can find unerased frames, and the replay skips everything before the checkpoint.
+    /// Erases obsolete frames, then writes a checkpoint of the index.
+    ///
+    /// The frames must be erased first. After a crash, the store finds unerased frames only by replaying the
+    /// log, and the replay skips everything before the checkpoint.
     pub(crate) fn checkpoint(&mut self) -> Result<(), Fault> {
         self.erase()?;
         let salt = self.storage.segments.name(self.end().segment).map_or(0, |name| name.salt);

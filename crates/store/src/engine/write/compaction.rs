@@ -1,15 +1,19 @@
-//! Chooses the segments to compact, greedily as in a log-structured file system. No I/O.
+//! Selection of the log segments to compact. The choice is greedy, as in a log-structured file system. This
+//! module does no I/O.
 //!
-//! With a single rule, segments expire in order and are deleted without copying. Only records that outlive
-//! the rest of their segment are copied: latest values, and the messages of a rule with a longer retention.
+//! With a single retention rule, segments expire in order and are deleted without copying. Only records that
+//! outlive the rest of their segment are copied: latest values, and the messages of a rule with a longer
+//! retention.
 
 use std::collections::BTreeMap;
 
 use crate::engine::index::schema::SegmentRow;
 
-/// Divisor for the allowed garbage: compaction starts when obsolete bytes exceed the live bytes divided by
-/// this number, plus a fixed allowance. The garbage and the reserve file together then stay within a tenth of
-/// the byte limits.
+/// Divisor that sets how many obsolete bytes the log may hold. The limit is the log's live bytes divided by
+/// this number, plus a fixed allowance. Compaction starts above that limit.
+///
+/// With this value, the obsolete bytes and the file that reserves disk space together stay within a tenth of
+/// the retention byte limits.
 const GARBAGE_SHARE: u64 = 25;
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 

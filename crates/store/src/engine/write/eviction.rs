@@ -1,4 +1,5 @@
-//! Selects what to evict under the size and age limits. A stream loses batches only from its beginning.
+//! Selection of the data to evict under the store's size and age limits. A stream always loses its oldest
+//! batches first.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -96,8 +97,8 @@ pub(super) fn expire(
     }))
 }
 
-/// Removes an unverified placeholder because of a limit or a purge. Readers that have not seen the
-/// placeholder yet are notified that their history is truncated.
+/// Removes a placeholder that came from another archive's damage report, when a retention limit or a purge
+/// requires it. Readers that have not seen the placeholder yet are notified that their history is truncated.
 pub(super) fn evict_placeholder(
     transaction: &mut Transaction<'_>,
     name: &[u8],
@@ -112,9 +113,11 @@ pub(super) fn evict_placeholder(
     remove_placeholder(transaction, name, last)
 }
 
-/// Removes an unverified placeholder, but does not mark its sequences as expired. The placeholder comes from
-/// a damage report that may be false. An expiry would remove the stream's earlier batches, and reject the
-/// real batches when they arrive.
+/// Removes a placeholder that came from another archive's damage report, without marking its sequence numbers
+/// as expired.
+///
+/// The report may be false. Marking the sequence numbers as expired would remove the stream's earlier
+/// batches. It would also make the store reject the real batches when they arrive.
 pub(super) fn remove_placeholder(
     transaction: &mut Transaction<'_>,
     name: &[u8],

@@ -1,4 +1,4 @@
-//! Fills a new log with ready-made records, for a migration or a backup.
+//! Bulk import of existing records into a new log, for a migration or a backup.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Decides which batches and values of a commit are stored, and assigns their timestamps.
+//! The step of a commit that decides which batches and values to store, and assigns their timestamps.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -21,8 +21,9 @@ use crate::engine::record::{
 use crate::error::Fault;
 use crate::log::ValueStamp;
 
-/// Maximum time by which a damage report may date a lost value into the future. The store ignores reports
-/// with later timestamps. The value is the usual tolerance for clock skew.
+/// Maximum time in ms by which the timestamp of a lost value may lie in the future, when another archive
+/// reports the loss. The store ignores reports with later timestamps. The limit equals the usual tolerance
+/// for clock skew.
 const FUTURE_MAX_MS: u64 = 60_000;
 
 pub(super) struct Ingest<'a, 'b> {
@@ -32,7 +33,8 @@ pub(super) struct Ingest<'a, 'b> {
     now: Now,
     /// The arrival log entry of each stream that got new messages in this commit.
     arrivals: HashMap<&'a StreamId, Arrival>,
-    /// The recorded purges. They are loaded when the commit first handles a copy from another archive.
+    /// The channels and cutoff time of each earlier purge. `None` until the commit first handles data copied
+    /// from another archive.
     purges: Option<Vec<(Channels, u64)>>,
 }
 
@@ -188,8 +190,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         self.transaction.add_with_body(Record::Batch(record), body.encode_to_vec().into())
     }
 
-    /// Removes a stream's unverified placeholders after `newest`. That message was just published, so later
-    /// ones cannot exist.
+    /// Removes a stream's unverified placeholders for the messages after `newest`. Message `newest` was just
+    /// published, so later messages cannot exist yet.
     fn remove_placeholders_after(&mut self, stream: &StreamId, newest: u64) -> Result<(), Fault> {
         let name = record::stream_key(stream);
         loop {
@@ -309,17 +311,20 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(publisher_bytes(&entry))
     }
 
-    /// Returns the bytes of the publisher's record that the retention limits count as part of a value. This
-    /// is the record's full size for a stream's first message, which may be the publisher's only one. It is
-    /// zero for later messages.
+    /// Returns how many bytes of the publisher's member record the retention limits count as part of a latest
+    /// value.
+    ///
+    /// If the value is its stream's first message, the whole record counts, because the publisher may never
+    /// send another message. For later messages, the result is zero.
     fn publisher_share(&self, stream: &StreamId, sequence: u64) -> u64 {
         let publisher = self.changes.publishers.get(&stream.origin).filter(|_| sequence == 1);
         publisher.map_or(0, |publisher| publisher_bytes(&PublisherEntry::new(publisher)))
     }
 
-    /// Returns whether a batch or value copied from another archive matches an earlier purge. A stream's
-    /// expired position is not enough to reject such a copy, because the store may forget the position before
-    /// it forgets the purge.
+    /// Returns whether an earlier purge covers a batch or value that was copied from another archive.
+    ///
+    /// A purge also marks a stream's messages as expired, but that alone cannot reject such a copy. The store
+    /// may forget the expired stream before it forgets the purge.
     fn is_purged(
         &mut self,
         stream: &StreamId,
@@ -370,8 +375,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(view.get(STREAMS, name)?.unwrap_or_else(|| StreamRow::new(view.meta.summary.number + 1)))
     }
 
-    /// Adjusts `times` so that storage times never decrease within a stream. Otherwise evicting a batch could
-    /// remove a newer one.
+    /// Adjusts the `times` of a new batch so that storage times never decrease within its stream. Evicting a
+    /// batch also removes the stream's earlier batches, so those must not have later storage times.
     fn after_previous(&self, stream: &StreamRow, first: u64, mut times: Times) -> Result<Times, Fault> {
         if let Some(previous) = self.times_before(stream, first)? {
             times.stored_ms = times.stored_ms.max(previous.stored_ms);

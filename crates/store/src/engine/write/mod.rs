@@ -41,27 +41,29 @@ use crate::error::Fault;
 use crate::health::Damage;
 use crate::rules::Rules;
 
-/// Maximum number of entries that a commit evicts from each eviction pool. A commit may evict one more for
-/// each record that it adds. Without this cap, lowering a retention limit would stall writers.
+/// Maximum number of entries that a commit evicts from each eviction pool. A commit may evict one more entry
+/// for each record that it adds. Without this cap, lowering a retention limit would cause one huge eviction
+/// that stalls writers.
 const EVICTIONS_MAX: usize = 4096;
 
 /// Maximum number of entries in a forced eviction. The writer forces an eviction when the disk is too full
-/// even to record it. The value is enough to empty a segment of the smallest messages.
+/// even for the log records that describe the eviction. The limit is high enough to empty a segment that
+/// holds only the smallest messages.
 const FORCED_EVICTIONS_MAX: usize = 1 << 18;
 
 /// Interval at which the writer erases obsolete frames. During the wait, many segments become entirely
 /// obsolete, and the writer can delete them instead of erasing each frame.
 const ERASE_INTERVAL_MS: u64 = 5000;
 
-/// Interval at which the writer also erases frames that a newer record has superseded. If a retention rule
-/// has a shorter age limit, the writer uses that limit as the interval.
+/// Interval at which the writer erases the frames that a newer record has superseded. If a retention rule has
+/// an age limit shorter than this interval, the writer uses that age limit instead.
 const SWEEP_INTERVAL_MS: u64 = 10 * 60 * 1000;
 
 /// Maximum rounds of compaction after one commit. Each copies about one segment.
 const COMPACTION_ROUNDS_MAX: usize = 16;
 
-/// Number of log bytes that an outbox may leave for the next start to replay. If no more than this was
-/// written since the last checkpoint, closing the store skips the checkpoint. This keeps one-shot commands
+/// Maximum number of log bytes since the last checkpoint for which an outbox skips writing a checkpoint when
+/// it closes. The next start replays those bytes instead. Skipping the checkpoint keeps one-shot commands
 /// fast.
 const SHORT_REPLAY_BYTES: u64 = 256 << 10;
 
@@ -72,8 +74,9 @@ pub(super) struct Writer {
     clock: SteadyClock,
     now: Now,
     era: u64,
-    /// The time, by the steady clock, at which the writer last erased obsolete frames. `swept_ms` is the time
-    /// at which it last erased superseded frames too.
+    /// The time, by the steady clock, at which the writer last erased the frames of removed messages and
+    /// values. `swept_ms` is the time at which it last also erased the frames that newer records have
+    /// superseded.
     erased_ms: u64,
     swept_ms: u64,
     /// Segments with deliberately punched holes, which are not reported as damage.
@@ -260,8 +263,8 @@ impl Writer {
         })
     }
 
-    /// Frees space on a full disk by evicting what the limits require. The reserved space may be used only to
-    /// evict, to drain the outbox and to acknowledge a loss.
+    /// Frees space on a full disk by evicting the data that exceeds the retention limits. The disk space that
+    /// the store has reserved may be used only to evict, to drain the outbox and to acknowledge a data loss.
     fn free_space(&mut self, changes: &Changes) -> Result<(), Fault> {
         if changes.only_drains_outbox() || changes.acknowledges_loss {
             self.reserve.spend();
@@ -371,8 +374,8 @@ impl Writer {
         self.storage.index.read(|view| eviction::due_in_ms(view.meta, &self.storage.rules, self.now))
     }
 
-    /// Moves every entry to the eviction pool of the rule that now matches its channel, if the rules'
-    /// patterns have changed.
+    /// Reassigns every entry to the eviction pool of the retention rule that now matches its channel. Does
+    /// nothing unless the rules' channel patterns have changed.
     fn apply_rules(&mut self) -> Result<(), Fault> {
         let fingerprint = self.storage.rules.fingerprint();
         if self.storage.rules.is_empty()
@@ -410,8 +413,11 @@ impl Writer {
     }
 }
 
-/// Records a loss of unidentified records, or clears it if `changes` acknowledges it. A new loss gets its own
-/// offset in the arrival log. A reader whose watermark has passed that offset has already been notified.
+/// Records that damage destroyed records that the store cannot identify, or clears that state if `changes`
+/// acknowledges the loss.
+///
+/// A new loss gets its own offset in the arrival log. If a reader's watermark is past that offset, the reader
+/// has already been notified of the loss.
 fn write_loss(
     transaction: &mut Transaction<'_>,
     changes: &Changes,

@@ -1,4 +1,4 @@
-//! Turns a commit's changes of the outbox into records.
+//! Conversion of a commit's outbox changes into log records.
 
 use peerchannel_wire::{ArchiveScope, Position};
 
@@ -9,7 +9,8 @@ use crate::engine::index::schema::OUTBOX;
 use crate::engine::record::{self, Mark, MessageId, OutboxRecord, Property, Record, ScopeList};
 use crate::error::Fault;
 
-/// Maximum number of channels whose last outbox message is recorded. All are read at each start.
+/// Maximum number of channels for which the store records the last message that left the outbox. The limit
+/// exists because all of these records are read at each start.
 const TAILS_MAX: u64 = 1 << 16;
 
 pub(super) fn write(transaction: &mut Transaction<'_>, changes: &Changes) -> Result<(), Fault> {

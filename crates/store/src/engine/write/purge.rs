@@ -1,7 +1,7 @@
-//! Decides what a purge removes, in steps of one commit each.
+//! Selection of the data that a purge removes. A purge proceeds in steps of one commit each.
 //!
-//! Purged streams keep their position, and purged values keep their version stamp. The store therefore
-//! rejects later copies of both.
+//! The store remembers the position of each purged stream and the version stamp of each purged value. It can
+//! therefore reject later copies of the purged data.
 
 use std::ops::Range;
 
@@ -137,8 +137,9 @@ impl Purge {
     }
 }
 
-/// Returns whether an entry was stored before `before_ms`. If its storage time lies in the future, the wall
-/// clock has stepped, so the entry's steady time decides instead.
+/// Returns whether an entry was stored before `before_ms`. If the entry's wall-clock storage time lies in the
+/// future, the wall clock has been set back since. The function then also checks the entry's storage time by
+/// the steady clock.
 const fn is_before(times: Times, before_ms: u64, now: Now) -> bool {
     times.stored_ms < before_ms
         || (times.stored_ms > now.wall_ms && times.steady_ms < now.steady_at(before_ms))

@@ -84,8 +84,8 @@ impl<'a> Transaction<'a> {
         &mut self.update.meta_mut().summary
     }
 
-    /// Returns the index metadata for modification. Use it only for hints, because these changes are not
-    /// written to the log.
+    /// Returns the index metadata for modification. Changes made this way are not written to the log and can
+    /// be lost, so use it only for hints.
     pub(super) const fn meta_mut(&mut self) -> &mut Meta {
         self.update.meta_mut()
     }
