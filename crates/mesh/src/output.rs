@@ -99,7 +99,7 @@ pub enum Output {
     Deliver(Delivery),
     /// Start a subscription with the history that was requested by `Node::history`.
     History {
-        /// The token that `Node::history` returned.
+        /// The request number that `Node::history` returned.
         token: u64,
         /// The requested history.
         past: Past,
@@ -430,7 +430,7 @@ pub enum Event {
     },
     /// A direct message from this node was acknowledged or has failed.
     DirectDone {
-        /// The token that `Node::send_direct` returned.
+        /// The message number that `Node::send_direct` returned.
         token: u64,
         /// Whether the recipient's node acknowledged the message.
         result: Result<(), DirectError>,

@@ -75,9 +75,10 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Creates the admission of an open mesh, which any node that knows the name may join.
+    /// Creates the admission settings of an open mesh, which any node that knows the name may join.
     ///
-    /// Neither side proves that it knows the name: a responder may know only the tag that it received.
+    /// Neither side proves that it knows the name: the handshake carries only a tag derived from the name,
+    /// which a responder can simply accept.
     #[must_use]
     pub fn open(name: &MeshName) -> Self {
         Self::of(mesh_id(name, CredentialKind::Open))

@@ -84,7 +84,7 @@ impl ControlStream {
     }
 
     /// Sends one complete frame, including its length prefix, as encoded by the wire crate. Waits for flow
-    /// control. Not cancel safe: dropping the future may leave a partial frame on the wire, after which only
+    /// control. Not cancel safe. Dropping the future may leave a partial frame on the wire, after which only
     /// [`reject`](Self::reject) is valid.
     ///
     /// # Errors
@@ -98,8 +98,8 @@ impl ControlStream {
         })
     }
 
-    /// Receives the body of the next frame, or `None` if the peer finished the stream between frames. Cancel
-    /// safe.
+    /// Receives the body of the next frame, or `None` if the peer finished the stream between frames.
+    /// Cancel safe.
     ///
     /// # Errors
     /// [`StreamError`]; the stream is then unusable.

@@ -151,7 +151,7 @@ impl Sequence {
         self.plus(1)
     }
 
-    /// Adds `count`, saturating at the maximum.
+    /// Returns the number that is `count` steps after this one, saturating at the maximum.
     #[must_use]
     pub const fn plus(self, count: u64) -> Self {
         let sum = self.0.saturating_add(count);

@@ -56,10 +56,10 @@ pub const CONTROL_FRAME_MAX: usize = 64 * 1024;
 /// Maximum size of an admission frame in bytes. It fits two CPace shares, a confirmation and small fields.
 pub const ADMISSION_FRAME_MAX: usize = 1024;
 
-/// Maximum size of an admission frame while a certificate is expected: the certificate plus framing.
+/// Maximum size of an admission frame in bytes while a certificate is expected: the certificate plus framing.
 pub const CERTIFICATE_FRAME_MAX: usize = MEMBER_CERTIFICATE_MAX + 16;
 
-/// Maximum size of a directory frame in bytes, which fits a reply with [`RESOLVED_NODES_MAX`] nodes.
+/// Maximum size of a directory frame in bytes: it fits a reply with [`RESOLVED_NODES_MAX`] nodes.
 pub const RESOLVER_FRAME_MAX: usize = 16 * 1024;
 
 /// Maximum number of nodes in one directory reply. 32 nodes of 16 IPv6 addresses each fill one frame. A
@@ -147,7 +147,7 @@ pub const FRAMED_BODY_MAX: usize = 1024 * 1024;
 /// BLAKE3's 1024-byte chunks, so that each chunk is a subtree of the body's hash.
 pub const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Number of chunks in the largest message.
+/// Maximum number of chunks in a message: those of the largest message.
 pub const CHUNKS_MAX: usize = MESSAGE_MAX / CHUNK_BYTES;
 
 /// Maximum overhead of a batch beyond its bodies: header, signature, hop fields, and a tag and length per
@@ -160,7 +160,7 @@ pub const INTERACTIVE_FRAME_MAX: usize = BATCH_BYTES_MAX + INTERACTIVE_BODY_MAX 
 /// Maximum size of a frame on the bulk lane in bytes: the largest body plus the batch overhead.
 pub const BULK_FRAME_MAX: usize = FRAMED_BODY_MAX + BATCH_OVERHEAD_MAX;
 
-/// Longest key of a message in bytes: a node id in hexadecimal digits fits.
+/// Maximum length of a message key in bytes: enough to use a node id in hexadecimal as a key.
 pub const KEY_MAX: usize = 64;
 
 /// Maximum payload of a direct message in bytes. It is small because direct messages share the control lane.

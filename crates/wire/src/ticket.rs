@@ -258,7 +258,7 @@ pub enum ParseTicketError {
     /// The checksum does not match: the text is mistyped or truncated.
     #[error("the ticket is damaged: a character was mistyped or is missing; copy it again")]
     Checksum,
-    /// The text is longer than any ticket.
+    /// The text has this number of characters, which is more than any ticket has.
     #[error("a ticket has at most {TICKET_TEXT_MAX} characters, this text has {0}")]
     TooLong(usize),
     /// The checksum matches, but the content is invalid: a bug in the program that wrote it.

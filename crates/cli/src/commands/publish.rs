@@ -235,7 +235,7 @@ async fn publish(
         Lane::Reliable => loop {
             match channel.publish_keyed(key.clone(), payload.clone()).await {
                 Err(PublishError::Rejected(PublishRejectReason::HeldFull { .. })) => {
-                    mesh.wait_online().await?
+                    mesh.wait_online().await?;
                 }
                 // With a neighbor, the message is sent without the outbox.
                 Err(error @ PublishError::Store(_)) => {

@@ -139,8 +139,8 @@ impl Histories {
         pending.deliver(cx, tasks, past);
     }
 
-    /// Starts a replay for each pending history that can now be replayed, and tells the core to stop
-    /// gathering it.
+    /// Starts a replay for each pending history request that a replay can now serve. The core's own fetch for
+    /// that request is cancelled.
     fn switch_to_replay(&mut self, cx: &Context, tasks: &mut Tasks) {
         for (token, pending) in std::mem::take(&mut self.0) {
             if can_replay(cx, &pending.began) {

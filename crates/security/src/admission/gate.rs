@@ -197,7 +197,7 @@ impl Gate {
     }
 
     /// Returns whether `peer` authenticated in any mesh of this node in the last 24 h and has not failed
-    /// since.
+    /// to authenticate or violated the protocol since.
     #[must_use]
     pub fn knows(&self, now: Duration, peer: NodeId) -> bool {
         let (first, last) = (MeshId::from_bytes([0; 32]), MeshId::from_bytes([0xff; 32]));

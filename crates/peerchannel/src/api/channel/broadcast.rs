@@ -263,10 +263,10 @@ impl Channel {
 
     /// Publishes like [`publish_volatile`](Self::publish_volatile), with a custom lifetime.
     ///
-    /// Cancel safe: if the future is dropped, the value was either sent or is not sent at all.
+    /// Cancel safe: if the future is dropped, the value may or may not have been sent.
     ///
     /// # Errors
-    /// [`PublishError::DatagramTooLarge`] names the limit.
+    /// [`PublishError::DatagramTooLarge`] if the key and the payload do not fit in one datagram.
     pub async fn publish_volatile_for(
         &self,
         lifetime: Duration,

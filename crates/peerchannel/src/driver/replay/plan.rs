@@ -207,7 +207,7 @@ impl Progress {
         self.is_unfinished(stream) || self.predecessors.contains(stream)
     }
 
-    /// Records the read positions found in `survey`, then keeps only its streams with planned messages left.
+    /// Records the read positions found in `survey`, then removes the streams that are fully read from it.
     pub(super) fn limit_to_unfinished(&mut self, survey: &mut Survey) {
         self.predecessors.note_lookups(survey, &self.positions);
         survey.streams.retain(|stream, _| self.is_unfinished(stream));
