@@ -63,6 +63,18 @@ export class DashboardPage {
     });
     const box = await this.page.locator("#graph").boundingBox();
     await this.page.mouse.move(box.x + x, box.y + y, { steps: 2 });
+    return { x, y };
+  }
+
+  /** Clicks a member in the graph, and aims again if an update moved it before the button went down. */
+  click(node) {
+    return eventually(async () => {
+      const aimed = await this.pointAt(node);
+      await this.page.mouse.down();
+      const { x, y } = (await this.graph()).nodes.find(({ id }) => id === node);
+      await this.page.mouse.up();
+      assert.deepEqual({ x, y }, aimed);
+    });
   }
 
   /** Waits until table and graph show `size` healthy, fully connected members. */

@@ -32,9 +32,7 @@ test("a member can be found and selected in the graph, by search and by keyboard
   const { dashboard, page, members, other } = await open(t);
   await dashboard.shows("#graph-labels .link", /\d ms.*B\/s$/);
 
-  await dashboard.pointAt(other.node);
-  await page.mouse.down();
-  await page.mouse.up();
+  await dashboard.click(other.node);
   await dashboard.shows("#details-name", other.name);
   assert.equal(await page.locator("#details-links tr").count(), members.length - 1);
   for (const { ends, classes } of (await dashboard.graph()).edges) {
