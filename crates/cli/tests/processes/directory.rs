@@ -63,8 +63,8 @@ fn directory_crash_preserves_registrations_and_links() {
         node.wait_from(0, "message", ONLINE, |event| event["payload"] == "hello from cleo");
         for seen in &node.events()[formed..] {
             assert_ne!(seen.event["event"], "offline", "{seen:?}");
-            // After a simultaneous dial, one of the two links may be closed at any time.
-            let lost = seen.event["event"] == "neighbor_down" && seen.event["cause"] != "duplicate";
+            // After a simultaneous dial, one of the two links is closed.
+            let lost = seen.event["event"] == "neighbor_down" && seen.event["node"] != json!(cleo.id());
             assert!(!lost, "{seen:?}");
         }
     }
