@@ -10,7 +10,7 @@ use crate::membership::Membership;
 use crate::policy::Policy;
 use crate::store::Store;
 
-/// The lower components that broadcast works with during one call.
+/// The lower-layer components that the broadcast component borrows for the duration of one call.
 pub(crate) struct Env<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) links: &'a Links,
@@ -19,7 +19,7 @@ pub(crate) struct Env<'a> {
     pub(crate) policy: &'a mut Policy,
 }
 
-/// Borrows an [`Env`] from the fields of a value that has them all.
+/// Builds an [`Env`] by borrowing the fields of the same names from the given struct.
 macro_rules! broadcast_env {
     ($owner:expr) => {
         $crate::broadcast::env::Env {
@@ -34,7 +34,7 @@ macro_rules! broadcast_env {
 
 pub(crate) use broadcast_env;
 
-/// An event for `node`, which routes it to other components.
+/// An event of the broadcast component. The `node` module routes it to the other components.
 #[derive(Debug)]
 pub(crate) enum BroadcastEvent {
     /// Messages of a stream were delivered or reported as lost, and must be acknowledged.
@@ -46,7 +46,8 @@ pub(crate) enum BroadcastEvent {
     Acknowledged { link: LinkId, positions: Vec<Position> },
     /// This node is sending a digest on the link, so a ping sent now can share the same packet.
     DigestSent(LinkId),
-    /// All neighbors so far are joining too, so the baseline is still unknown.
+    /// This node is waiting for a baseline that none of its current neighbors can provide, for example
+    /// because they are joining too.
     BaselineWanted,
     /// The wait for a baseline is over. `from` is the link that delivered it, or `None` if the wait timed
     /// out.
@@ -106,7 +107,8 @@ pub(crate) mod tests {
             StreamId { origin: NodeId::from_bytes([origin; 32]), ..own }
         }
 
-        /// Drains the outputs, and returns the control frames with their link numbers.
+        /// Removes all pending outputs, and returns the control frames among them, each with the number of
+        /// its link.
         pub(crate) fn control_frames(&mut self) -> Vec<(u64, ControlFrame)> {
             let control = |output| match output {
                 Output::Control { link, frame } => Some((link.0, frame)),
@@ -115,7 +117,8 @@ pub(crate) mod tests {
             self.cx.outputs.by_ref().filter_map(control).collect()
         }
 
-        /// Drains the outputs, and returns the link number of each data frame.
+        /// Removes all pending outputs, and returns the number of the link on which each data frame among
+        /// them was sent.
         pub(crate) fn data_links(&mut self) -> Vec<u64> {
             let data = |output| match output {
                 Output::Data { link, .. } => Some(link.0),
@@ -124,7 +127,8 @@ pub(crate) mod tests {
             self.cx.outputs.by_ref().filter_map(data).collect()
         }
 
-        /// Drains the outputs, and returns the sequences of the delivered messages.
+        /// Removes all pending outputs, and returns the sequence numbers of the messages that they deliver to
+        /// the application.
         pub(crate) fn delivered(&mut self) -> Vec<u64> {
             let delivered = |output| match output {
                 Output::Deliver(delivery) => Some(delivery.sequence.get()),

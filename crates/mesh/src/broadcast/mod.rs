@@ -1,14 +1,15 @@
-//! Reliable, ordered dissemination of messages.
+//! The broadcast component, which disseminates messages reliably and in order.
 //!
-//! Batches are pushed along trees and announced on other links (Plumtree, Leitão et al., SRDS 2007). Digests
-//! find what both missed (range-based set reconciliation, Meyer 2023). See docs/protocol.md section 4.
+//! Batches are pushed along trees and announced on other links (Plumtree, Leitão et al., SRDS 2007).
+//! Neighbors also exchange digests to find messages that were neither pushed nor announced to them
+//! (range-based set reconciliation, Meyer 2023). See docs/protocol.md section 4.
 //!
-//! Each part owns its state, and imports only the parts below it in this table. `dispatch::flood` is the
-//! path of one message from top to bottom.
+//! Each submodule owns its state, and imports only the submodules below it in this table. To follow one
+//! message through all of them, start at `dispatch::flood`.
 //!
 //! | Module | Type | Owns |
 //! |---|---|---|
-//! | `dispatch` | `Broadcast` | the parts, the receive path and the entry points |
+//! | `dispatch` | `Broadcast` | the types below, the receive path and the entry points |
 //! | `repair` | `LossRecovery` | loss detection, pulls and digests |
 //! | `stripes` | `Striping` | the notices of striped batches |
 //! | `tree` | `Plumtree` | eager and lazy peers, announcements and interest |

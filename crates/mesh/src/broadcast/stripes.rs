@@ -34,10 +34,12 @@ pub(crate) const STRIPE_TIMEOUT: Duration = Duration::from_secs(2);
 /// During this time, the node pulls the batches assigned to that neighbor instead of waiting for them.
 const DISTRUST: Duration = Duration::from_secs(60);
 
-/// Maximum number of stored stripe notices per publisher: four seconds' worth at the highest batch rate.
+/// Maximum number of stripe notices that this node stores per publisher. A notice names the neighbor that
+/// forwards a striped batch. The value covers four seconds at the highest batch rate.
 const NOTICES_MAX: usize = 4096;
 
-/// The striped batches that one neighbor has announced.
+/// The stripe notices received from one neighbor. Each notice names the node that forwards one of that
+/// neighbor's striped batches.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
     /// The publisher's notices of striped batches, keyed by each batch's channel and last sequence.
@@ -62,8 +64,8 @@ enum Role {
     Forward,
     /// Another neighbor of the publisher forwards the striped batch to this node.
     Receive,
-    /// The publisher sends the batches to this node directly, without a forwarder. They are still in the
-    /// publisher's send queue, and the notice of a later striped batch has overtaken them.
+    /// The publisher sent these batches directly to this node, without striping them. They have not arrived
+    /// yet, because the notice of a later striped batch overtook them in the publisher's send queue.
     Direct,
 }
 
@@ -83,7 +85,8 @@ impl Notices {
         self.of(channel, sequence).next().copied().filter(|stripe| stripe.first <= sequence)
     }
 
-    /// Adds a stripe notice, and drops the channel's notices for messages up to `contiguous`.
+    /// Stores a notice that names the forwarder of a striped batch. Also drops the channel's notices that are
+    /// no longer needed, because this node has all messages up to `contiguous`.
     fn add(&mut self, channel: &ChannelName, stripe: Stripe, contiguous: Sequence) {
         let done = (channel.clone(), Sequence::ZERO)..=(channel.clone(), contiguous);
         self.stripes.extract_if(done, |_, _| true).for_each(drop);
@@ -112,7 +115,8 @@ impl Notices {
         owed.map(|stripe| (stripe.first.max(range.first()), stripe.last.min(range.last())))
     }
 
-    /// Returns the subranges of a range that this node does not expect from any stripe forwarder.
+    /// Returns the parts of a range of missing messages that this node must pull. The other parts are striped
+    /// batches that it still expects from their forwarders.
     fn unawaited(
         &self,
         links: &Links,
@@ -138,7 +142,8 @@ pub(crate) struct StripingParts<'a> {
     pub(crate) tree: &'a mut Plumtree,
 }
 
-/// The stripe notices of all neighbors, and the forwarding of striped batches.
+/// The state for receiving and forwarding striped batches. For each publishing neighbor, it records which
+/// node forwards each batch.
 #[derive(Debug, Default)]
 pub(crate) struct Striping {
     notices: PerLink<Notices>,
@@ -327,10 +332,10 @@ pub(crate) fn send_striped(
     }
 }
 
-/// Pushes a striped batch to a neighbor.
+/// Pushes a striped batch to a neighbor, or announces the batch if it cannot be pushed now.
 ///
-/// If the batch has to be announced instead, the announcement is sent at once. A pending announcement holds
-/// only one range per stream, so a later batch could replace this one in it.
+/// Unlike other announcements, this one is sent at once. A delayed announcement holds only one range per
+/// stream, so a later batch could overwrite this batch's range.
 fn push_stripe(env: &mut Env<'_>, parts: &mut StripingParts<'_>, now: Time, id: LinkId, flood: &Flood) {
     parts.tree.eager_push(env, parts.chunks, now, id, flood);
     parts.tree.flush_ihave(env, parts.streams, id);

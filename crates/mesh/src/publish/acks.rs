@@ -1,5 +1,7 @@
-//! Sends acknowledgements, commits this node's messages when custodians acknowledge them, and detects slow
-//! neighbors.
+//! Handling of acknowledgements between neighbors.
+//!
+//! This module acknowledges the messages that neighbors publish, and commits this node's own messages when a
+//! custodian acknowledges them. It also detects neighbors that are too slow to wait for.
 
 use std::time::Duration;
 
@@ -18,8 +20,9 @@ use crate::time::Time;
 /// Interval between checks for slow neighbors. The checks run while local messages await acknowledgements.
 const SLOW_CHECK: Duration = Duration::from_secs(1);
 
-/// Maximum number of custody requests accepted from one neighbor per second. The limit lets a neighbor hand
-/// off 32,768 streams.
+/// Maximum number of custody requests that this node accepts from one neighbor per second. A custody request
+/// asks a custodian to take responsibility for messages. The limit is high enough for a leaving neighbor to
+/// hand off 32,768 streams.
 const REQUESTS_PER_SECOND: usize = 512;
 
 /// Minimum interval between requests for a neighbor's stream positions.
@@ -33,8 +36,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Receiver {
     /// Whether the neighbor has stalled, and so no longer applies backpressure to `publish`.
     slow: bool,
-    /// Whether the neighbor keeps up with all publishers: it either has their messages, or receives them at
-    /// `min_rate` or faster. If not, publishers do not wait for the neighbor.
+    /// Whether the neighbor receives messages fast enough for publishers to wait for it. That is the case if
+    /// it has all their messages, or receives them at `min_rate` or faster.
     pub(super) keeps_up: bool,
     /// The last time that the neighbor acknowledged a new message or had none outstanding.
     pub(super) progress: Time,
@@ -94,7 +97,8 @@ impl Publisher {
         self.answer_calls(env, now, stream);
     }
 
-    /// Starts a new neighbor's acknowledgement timeout.
+    /// Starts the timeout within which a new neighbor must acknowledge this node's messages before it counts
+    /// as slow.
     pub(crate) fn start_pacing(&mut self, links: &Links, now: Time, id: LinkId) {
         if let Some(link) = links.get(id) {
             self.peers.of_mut(link).progress = now;
@@ -123,11 +127,12 @@ impl Publisher {
         }
     }
 
-    /// Acknowledges this node's baseline positions to each neighbor that publishes in many channels.
+    /// Sends acknowledgements for the messages that this node skipped as history, to each neighbor that
+    /// publishes in many channels.
     ///
-    /// This node skips the messages before its baseline, and normally acknowledges them together with the
-    /// channel's next message. But a publisher with many channels may never use a channel again. The skipped
-    /// messages would then stay in its publish window.
+    /// Normally, this node's acknowledgement of a channel's next message also covers the skipped messages.
+    /// But a publisher with many channels may never use a channel again. The skipped messages would then stay
+    /// unacknowledged, and occupy its publish window.
     pub(crate) fn ack_baseline(&mut self, env: &mut Env<'_>) {
         for link in env.links.flooding() {
             if link
@@ -226,7 +231,8 @@ impl Publisher {
         true
     }
 
-    /// Updates the publish window, custody and any handoff after an acknowledgement.
+    /// Updates the publish window and the custody state after a neighbor has acknowledged messages. If this
+    /// node is leaving, also reports that its handoff of messages to a custodian has progressed.
     pub(crate) fn after_acknowledgement(&mut self, env: &mut Env<'_>, now: Time) {
         self.recompute_confirmed(env);
         self.update_custody(env, now);

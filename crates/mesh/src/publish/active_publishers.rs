@@ -1,7 +1,8 @@
-//! Counts the active publishers, which share each member's retention.
+//! Counting of the publishers that are currently active, for use in flow control.
 //!
-//! A slow member loses no messages as long as other members still retain them. All publishers share that
-//! retention, so each may run ahead of the slowest member only by its own share.
+//! A slow member loses no messages as long as other members still retain them. All publishers share each
+//! member's retention. So each publisher may run ahead of the slowest member only by its own share of
+//! retention, which depends on the number of publishers.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! The send budget: limits how many bytes of this node's messages the core hands to the driver at once.
+//! The send budget, a limit on how many bytes of this node's messages the core hands to the driver at once.
 //!
 //! The core learns how full the link queues are only after the driver has executed its outputs. Until then,
-//! the core emits only as much as is sure to fit, and the remaining channels wait in a queue. So a burst
-//! reaches the neighbors at link speed and needs little repair.
+//! the core emits only as many bytes as are sure to fit into those queues. Channels with more to send wait
+//! their turn. A burst of messages therefore does not overflow the queues: it reaches the neighbors at link
+//! speed, and few messages have to be pulled.
 //!
 //! Each data lane has its own budget, so large and background messages never delay small ones. Messages sent
 //! in chunks bypass the budget, because `broadcast::chunked` paces them.
@@ -21,10 +22,10 @@ use crate::context::{Context, Leaving, Timer};
 use crate::links::Link;
 use crate::time::Time;
 
-/// Maximum bytes of this node's messages that may wait in the core's outputs for the driver.
+/// Maximum bytes of this node's messages that the core emits before the driver takes its outputs.
 ///
-/// The driver may still be sending one full budget while the core emits the next. Two budgets must therefore
-/// fit into a 1 MiB link queue, even if the queue is already half full.
+/// The driver may still be sending the previous outputs while the core emits the next. Twice this value must
+/// therefore fit into a 1 MiB link queue, even if the queue is already half full.
 const BUDGET_MAX: usize = 3 * BATCH_BYTES_MAX;
 
 /// Maximum time that sending pauses for a neighbor whose queue is more than half full.
@@ -65,9 +66,10 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// Returns the send budget that a batch consumes while it is being signed. Even a small batch has a
-    /// minimum cost. Otherwise many small batches could fill the signature queue and leave no capacity for
-    /// verifications.
+    /// Returns how much of the send budget a batch of `bytes` bytes uses while it is being signed.
+    ///
+    /// Small batches are charged a minimum amount. Otherwise many of them could fill the queue of signature
+    /// jobs, and leave no capacity for verifying received batches.
     pub(super) fn of_signing(lane: DataLane, bytes: usize) -> Self {
         Self { lane, bytes: bytes.max(BATCH_COST_MIN) }
     }

@@ -22,8 +22,9 @@ use crate::config::Config;
 use crate::input::LinkId;
 use crate::publish_error::PublishError;
 
-/// Maximum number of channels for which this node makes separate roll calls. With more channels, one roll
-/// call covers several of them, because a neighbor forwards only 1024 roll calls per second.
+/// Threshold for the number of channels that each get their own roll calls. If more of this node's channels
+/// await a roll call, one call covers several of them. The reason is that a neighbor forwards only 1024 roll
+/// calls per second.
 pub(super) const SEPARATE_CALLS_MAX: usize = 64;
 
 /// Number of periodic cleanup passes that an idle channel survives before its send state is freed. The passes
@@ -44,15 +45,16 @@ pub(crate) struct Publishing {
     uncalled: BTreeSet<ChannelName>,
     // Invariant: the sums of all loads, by priority.
     totals: [(usize, u64); 2],
-    /// Bytes left over from channels whose send state was freed before all members had acknowledged them.
-    /// Indexed by priority. The next batch of the same priority takes over these bytes for flow control.
+    /// For each priority, the sent bytes that not all members have acknowledged, in channels whose send state
+    /// has since been freed. These bytes still count for flow control. They are added to the next batch of
+    /// the same priority, and are acknowledged together with it.
     orphaned: [u64; 2],
     /// Number of channels in which this node has published a reliable message in this epoch, including
     /// channels whose send state was freed.
     pub(super) streams: usize,
-    /// Number of channels left in `uncalled` after the last merge. In a merge, `note_flooded` moves the byte
-    /// counts of many channels to one, so that a single roll call covers them. The next merge happens once
-    /// `uncalled` has grown by `SEPARATE_CALLS_MAX`.
+    /// The size of `uncalled`, the set of channels that await a roll call, after it was last compacted. To
+    /// compact the set, `note_flooded` moves the unacknowledged bytes of many channels to one channel, so
+    /// that a single roll call covers them. It does so again once the set has grown by `SEPARATE_CALLS_MAX`.
     unmerged: usize,
     /// The neighbors whose acknowledgements the publish window waits for, as of its last update. If this set
     /// changes, the acknowledged position of every busy channel must be recomputed.
@@ -190,12 +192,15 @@ impl Publishing {
         }
     }
 
-    /// Charges a sent batch to the mesh-wide flow control window. The bytes leave the window when a roll call
-    /// confirms their delivery.
+    /// Counts a sent batch against the mesh-wide flow control window. Its bytes stay in that window until a
+    /// roll call confirms that the members have received them.
     ///
-    /// If many channels have bytes awaiting a roll call, their byte counts move to this channel. Those bytes
-    /// were sent earlier along the same route, so a roll call about this batch confirms them too. A channel
-    /// with an open roll call keeps its own count, because a slow consumer may be delaying that call.
+    /// If many channels are waiting for a roll call, their unconfirmed bytes are transferred to this batch's
+    /// channel. One roll call can then confirm all of them, because they were sent before this batch and
+    /// along the same route.
+    ///
+    /// The bytes of a channel whose roll call is still open are not transferred, because a slow consumer of
+    /// that channel may be delaying the call.
     pub(super) fn note_flooded(&mut self, channel: &ChannelName, last: Sequence, bytes: u64) {
         let priority = self.priority(channel);
         let mut adopted = std::mem::take(&mut self.orphaned[priority as usize]);
@@ -233,9 +238,11 @@ impl Publishing {
         self.channels.len() + self.released.len()
     }
 
-    /// Returns one of a channel's sequence numbers, selected from its send state by the callback `of`. If the
-    /// send state was freed, returns the channel's last sequence number, because all its messages were sent
-    /// and acknowledged.
+    /// Returns a position of one of this node's channels. The callback `of` selects it from the channel's
+    /// send state, for example the last committed message.
+    ///
+    /// An idle channel may have no send state any more. All of its messages were then sent and acknowledged,
+    /// so its last sequence number is returned.
     pub(super) fn position(
         &self,
         channel: &ChannelName,

@@ -1,8 +1,8 @@
-//! Holds this node's signed batches until the driver allows them to be sent.
+//! Buffering of this node's signed batches until the driver allows them to be sent.
 //!
-//! A driver with an outbox writes each batch to disk before any other member can receive it. Later batches
-//! are signed meanwhile, so one disk sync can cover several. A held batch still counts against the send
-//! budget, which limits the burst when the batches are released.
+//! A driver with an outbox writes each batch to disk before any other member can receive it. The core signs
+//! later batches meanwhile, so one disk sync can cover several batches. A buffered batch still counts against
+//! the send budget, so that only a limited burst is sent when the driver allows it.
 
 use std::sync::Arc;
 

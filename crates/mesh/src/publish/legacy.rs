@@ -1,8 +1,8 @@
-//! Publishing while all neighboring custodians run release 0.1.0.
+//! Special handling of publishes for the case that all neighboring custodians run release 0.1.0.
 //!
 //! Such a neighbor tracks a fixed number of streams per origin, and silently drops the messages of further
-//! streams. The dropped messages stay uncommitted until another custodian appears. They must not block
-//! publishing in the other channels.
+//! streams. The dropped messages stay uncommitted until another custodian appears. This module keeps them
+//! from blocking publishes in the other channels.
 
 use std::collections::BTreeSet;
 
@@ -36,8 +36,9 @@ impl Publisher {
 
     /// Returns the number of unacknowledged bytes to count against the publish window.
     ///
-    /// Custodians of release 0.1.0 ignore channels beyond their stream limit. If all neighboring custodians
-    /// run that release, bytes in ignored channels are exempt, up to the size of one window.
+    /// A custodian of release 0.1.0 ignores the channels beyond its stream limit, and never acknowledges
+    /// their messages. So if all neighboring custodians run that release, the bytes in ignored channels are
+    /// not counted. At most one window's worth of bytes is left out in this way.
     pub(super) fn window_bytes(&self, env: &Env<'_>) -> usize {
         let (all, window) = (self.publishing.unconfirmed_bytes(), env.cx.config.publish_window_bytes);
         let may_block = all > window / 8 && self.publishing.streams > env.cx.config.legacy_channels();

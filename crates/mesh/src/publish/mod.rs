@@ -1,4 +1,5 @@
-//! Handles this node's own messages, from `publish` until a custodian has them.
+//! The publishing component, which handles this node's own messages from the call to `publish` until a
+//! custodian has them.
 //!
 //! The component owns sequence numbers, batching, the publish window, acknowledgements, roll calls and
 //! custody. Flow control uses two sliding windows. One advances with the acknowledgements of neighbors. The
@@ -7,7 +8,7 @@
 //!
 //! # Invariants
 //! - In each channel, `committed <= flooded <= accepted`.
-//! - Only a custodian commits a message. An uncommitted message stays in the window.
+//! - Only a custodian commits a message. An uncommitted message stays in the publish window.
 //! - A publish that returns an error has accepted nothing.
 
 mod acks;
@@ -109,7 +110,8 @@ impl Publisher {
 pub(crate) enum PublishEvent {
     /// No neighbor takes custody of messages, so other members have to be found.
     CustodianWanted,
-    /// A handoff made progress, so a leaving node should check whether it can disconnect.
+    /// This leaving node has made progress in handing its messages off to a custodian, and should check
+    /// whether it can disconnect now.
     HandoffProgress,
 }
 

@@ -21,15 +21,18 @@ use crate::time::Time;
 /// would limit the throughput of small messages.
 const BURST: u32 = 4;
 
-/// Interval between batches after a [`BURST`]. An isolated message is never delayed.
+/// Minimum interval between two batches of a stream, once [`BURST`] batches have been signed back to back. A
+/// message that is published on its own is never delayed.
 const PACE: Duration = Duration::from_millis(1);
 
 /// Minimum bytes that a message counts against the publish window. The minimum limits the number of empty
 /// messages in flight.
 const MESSAGE_COST_MIN: usize = 64;
 
-/// Minimum bytes that a batch counts against the publish window. A batch of one small message takes about 550
-/// bytes of retention. This minimum ensures that a full window of such batches fits in retention.
+/// Minimum number of bytes that a batch counts against the publish window.
+///
+/// A batch with one small message takes about 550 bytes of retention, far more than its payload. Without the
+/// minimum, a publish window full of such batches would not fit in retention.
 pub(super) const BATCH_COST_MIN: usize = 192;
 
 /// Payload bytes at which a batch counts as full. A full batch is signed without a pacing delay.
@@ -81,14 +84,15 @@ pub(crate) struct Outgoing {
     signing: Option<UnsignedBatch>,
     /// The send budget held by the batch that is being signed.
     pub(super) signing_cost: Option<Cost>,
-    /// Signed and not yet sent, in order.
+    /// The batches that are signed but not sent yet, in sequence order. They wait until the driver allows
+    /// them to be sent.
     pub(super) held: VecDeque<Held>,
     // The sequence and window cost of each message above `confirmed`.
     unconfirmed: VecDeque<(Sequence, usize)>,
     /// Payload bytes that neighbors have yet to acknowledge. Each message counts as at least
     /// [`MESSAGE_COST_MIN`].
     pub(super) unconfirmed_bytes: usize,
-    /// Mesh-wide delivery progress.
+    /// How many of this channel's bytes have been sent, and how many of them all members have acknowledged.
     pub(super) spread: MeshProgress,
     pub(super) striping: Striping,
     /// The priority relative to this node's other channels.
@@ -104,15 +108,15 @@ pub(crate) struct Outgoing {
 /// in the publish window, where small messages have a minimum cost.
 #[derive(Debug, Default)]
 pub(crate) struct MeshProgress {
-    /// Total bytes sent. If one roll call covers several channels, their bytes move to the total of the
-    /// channel named in the call.
+    /// Total bytes that this node has sent in the channel. When one roll call is to cover several channels,
+    /// their unacknowledged bytes are transferred to the total of the channel that the call names.
     pub(super) flooded: u64,
     /// Byte offset up to which a mesh-wide acknowledgement (roll call) has been requested.
     pub(super) called: u64,
     /// Byte offset that all members have acknowledged, not counting slow members.
     pub(super) reached: u64,
-    /// Bytes sent in this channel since its last roll call. Unlike `flooded`, the count never includes bytes
-    /// moved from other channels, and never loses bytes to them.
+    /// Bytes that this node has sent in this channel since the channel's last roll call. Bytes that are
+    /// transferred between channels to share a roll call affect only `flooded`, not this count.
     pub(super) own_uncalled: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The publish path: validate, filter, number, coalesce, sign and send.
+//! The steps that a message takes when this node publishes it: validation, filtering, numbering, batching,
+//! signing and sending.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +76,8 @@ impl Publisher {
         }
     }
 
-    /// Checks, filters and numbers a reliable message.
+    /// Accepts a reliable message for publishing. Checks its size and the flow control limits, applies the
+    /// propagation filter, and assigns its sequence number.
     fn accept(
         &mut self,
         env: &mut Env<'_>,
@@ -337,7 +339,8 @@ impl Publisher {
         }
     }
 
-    /// Moves uncommitted messages to the streams of the next epoch, numbered from 1.
+    /// Moves this node's uncommitted messages to the streams of its new epoch, where they get new sequence
+    /// numbers starting at 1.
     pub(crate) fn renumber(&mut self, env: &mut Env<'_>, now: Time) {
         env.cx.jobs.cancel_batch_signatures();
         self.signed.iter_mut().for_each(Vec::clear);

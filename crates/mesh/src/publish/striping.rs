@@ -1,5 +1,6 @@
-//! Decides when to stripe a channel. A striping publisher sends each batch to one neighbor, which forwards it
-//! to the others. Striping uses the members' uplinks when the publisher's uplink is the bottleneck.
+//! The logic that decides when this node stripes the batches of a channel. A striping publisher sends each
+//! batch to one neighbor, which forwards it to the others. Striping uses the members' uplinks when the
+//! publisher's uplink is the bottleneck.
 //!
 //! ```text
 //!             window full, and the rate has stopped growing
@@ -7,14 +8,17 @@
 //!     ▲◄──────────── the load fell, or 60 s have passed ──────────────┤
 //!     └◄── no faster, or stalled: exponential backoff until the next ─┘
 //! ```
-//! Data that QUIC has buffered cannot be taken back. The bytes in flight are therefore limited to a window,
-//! which holds a few measurement rounds of data at the measured rate. The uplink is saturated when the window
-//! is full and the rate stops growing, as in the startup of BBR (Cardwell et al., 2016).
+//! The publisher cannot reroute data that QUIC has already buffered. It therefore limits its bytes in flight
+//! to a window. The window holds as much data as is delivered in a few rounds of rate measurement. The uplink
+//! counts as saturated when the window is full and the rate stops growing, as in the startup of BBR (Cardwell
+//! et al., 2016).
 //!
-//! Without striping, the rate is measured at the fastest custodian, so that one slow member does not trigger
-//! striping. With striping, the rate is measured at the second fastest neighbor. The fastest may be a
-//! forwarder that withholds its stripes, and so is the only one to receive everything. `broadcast::stripes`
-//! sends and forwards the stripes (docs/protocol.md section 4.17).
+//! Without striping, the publisher measures the rate of the fastest custodian, so that one slow member does
+//! not trigger striping. With striping, it measures the rate of the second fastest neighbor. The fastest
+//! neighbor may be withholding the batches that it should forward, and would then be the only one to receive
+//! all batches.
+//!
+//! `broadcast::stripes` sends and forwards the striped batches (docs/protocol.md section 4.17).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -85,9 +89,9 @@ struct Striped {
     since: Time,
     direct_rate: u64,
     batches: usize,
-    /// The bytes delivered in the current evaluation period, which spans `EVALUATION_ROUNDS` measurement
-    /// rounds. At the end of the period, the delivery rate is compared with `direct_rate`, the rate without
-    /// striping, to decide whether to keep striping.
+    /// The bytes delivered so far in the current period of `EVALUATION_ROUNDS` rate measurements. At the end
+    /// of the period, this node compares the delivery rate with `direct_rate`, the rate without striping. It
+    /// stops striping if striping is not faster.
     period: Round,
 }
 

@@ -1,4 +1,4 @@
-//! Tests of the component without a `Node`.
+//! Unit tests of `Publisher`, run without a `Node`.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

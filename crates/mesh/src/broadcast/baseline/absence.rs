@@ -1,5 +1,7 @@
-//! The record of periods in which this node may have missed messages. It holds when the node joined, when it
-//! had no neighbors, and how recent the streams were that it has expired.
+//! Tracking of the periods in which this node may have missed messages.
+//!
+//! This module records when the node joined the mesh, and when it had no neighbors. It also records the time
+//! of the newest message among the streams that the node has expired.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,11 +14,12 @@ use crate::time::Time;
 /// Maximum time from a link's last frame until it is detected as dead (the idle timeout, rounded up).
 pub(super) const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Approximate time from a member's last frame until it is declared failed.
+/// Approximate time that failure detection takes, from a member's last frame until the member is declared
+/// failed.
 const FAILURE_DETECTION: Duration = Duration::from_secs(15);
 
-/// Maximum number of failed members to remember. It matches the number of past members that a node dials to
-/// heal a partition.
+/// Maximum number of failed members whose time of last contact this node remembers. The value equals the
+/// number of past members that a node remembers for healing partitions.
 const FAILURES_MAX: usize = 256;
 
 /// Assumed maximum time that a node needs to find neighbors again after it was offline, or that a partition
@@ -38,8 +41,8 @@ pub(crate) struct Absence {
     /// The members that were declared failed, each with the time of its last contact (an estimate), oldest
     /// first. They may still be running in another partition.
     failures: VecDeque<(NodeId, Moment)>,
-    /// The time of last contact with the failed member that was most recently evicted from `failures`. A
-    /// member that is missing from `failures` is assumed to have been unreachable since this time.
+    /// When this node last had contact with the failed member that it most recently evicted from the bounded
+    /// list `failures`. The time serves as the estimate for any failed member that is not in that list.
     evicted_failure: Option<Moment>,
     reports: TokenBucket,
 }
@@ -91,7 +94,8 @@ impl Absence {
         self.met_custodian = true;
     }
 
-    /// Records that a stream has expired. `newest` is the time of its newest message.
+    /// Records that this node has expired a stream, and so can no longer serve its messages. `newest` is the
+    /// time of the stream's newest message.
     pub(crate) fn note_expired(&mut self, newest: Option<Moment>) {
         self.forgotten = self.forgotten.max(newest);
     }
@@ -122,11 +126,11 @@ impl Absence {
         self.joined
     }
 
-    /// Returns the start of this node's current or recent absence. An absence is a period without a neighbor.
-    /// A pause of the process counts too, because the links may have died during it.
+    /// Returns when this node's current or recent absence began. An absence is a period in which the node had
+    /// no neighbor, or in which its process was paused long enough that its links may have died.
     ///
-    /// An absence still counts for a while after it ends, because the first new neighbor may have joined too
-    /// recently to know what this node missed.
+    /// An absence is still returned for `HEALING_TIME` after it has ended. The reason is that the node's
+    /// first new neighbor may have joined only recently, and so may not know which messages the node missed.
     pub(crate) fn absent_since(&self, now: Time) -> Option<Moment> {
         self.absence_within(now, HEALING_TIME)
     }

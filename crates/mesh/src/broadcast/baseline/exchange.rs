@@ -17,27 +17,29 @@ use crate::time::Time;
 /// Timeout for a neighbor's baseline. A neighbor that sends none by then is assumed to have none.
 const BASELINE_LIMIT: Duration = Duration::from_secs(5);
 
-/// Timeout for a neighbor's baseline while its frames keep arriving. The value is enough to transfer the
-/// baseline of 65,536 streams at 100 KB/s.
+/// Extended timeout for receiving a neighbor's baseline, which applies as long as frames of that baseline
+/// keep arriving. The value is enough to transfer the baseline of 65,536 streams at 100 KB/s.
 const LONG_BASELINE_LIMIT: Duration = Duration::from_secs(60);
 
-/// Poll interval while this node waits for a baseline and all of its neighbors are joining too. Each poll
-/// decides whether to keep waiting. The wait delays delivery, but loses no message.
+/// Interval at which a joining node decides whether to keep waiting for a baseline, when all of its neighbors
+/// are joining too. Waiting delays the delivery of messages, but loses none.
 const BASELINE_POLL: Duration = Duration::from_millis(20);
 
-/// Maximum wait for a baseline while a resolver query is outstanding (a guess).
+/// Maximum time for which a joining node waits for a baseline because a resolver query is outstanding (a
+/// guess). The resolver may still name a member that can send a baseline.
 const BASELINE_GRACE_RESOLVING: Duration = Duration::from_millis(250);
 
 /// Maximum time for which a joining node waits for a baseline while its dials are pending.
 ///
-/// The value allows a few round trips. It is well below the time for which a leaving neighbor waits for
-/// acknowledgements.
+/// The value allows a few round trips. It is also well below the time for which a leaving neighbor waits for
+/// this node to acknowledge its messages.
 const BASELINE_GRACE_DIALING: Duration = Duration::from_millis(500);
 
-/// Maximum wait for a baseline if the resolver returns its answer in parts, one from each node.
+/// Maximum time for which a joining node waits for a baseline if its resolver collects addresses from many
+/// nodes, each of which answers separately.
 ///
-/// With such a resolver, joining nodes discover each other first. Discovering the established members takes
-/// over a second longer, and they must then be dialed. Without this wait, the joining nodes would treat the
+/// With such a resolver, nodes that join together discover each other first. They discover the established
+/// members over a second later, and must then dial them. If they stopped waiting sooner, they would treat the
 /// mesh's earlier messages as new.
 const BASELINE_GRACE_IN_PARTS: Duration = Duration::from_secs(2);
 
@@ -47,7 +49,8 @@ const BASELINE_GRACE_IN_PARTS: Duration = Duration::from_secs(2);
 /// The value is a guess: no message is in flight that long, and wall clocks rarely differ by more.
 const HISTORY_AFTER_MS: u64 = 60_000;
 
-/// The progress of resolver queries. A pending answer may still name a node that can send a baseline.
+/// The state of a joining node's resolver queries. The node uses it to decide how long to wait for a
+/// baseline, since a resolver may still name a member that can send one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Discovery {
     /// Whether a resolver query is outstanding.
@@ -129,8 +132,8 @@ impl JoinBaseline {
         }
     }
 
-    /// Returns whether this node is still waiting for a baseline, because its neighbors so far are joining
-    /// too or have sent only a provisional one.
+    /// Returns whether this node is waiting for a further neighbor to send it a baseline. It does so if its
+    /// current neighbors are joining too, or have sent only baselines that may be outdated.
     pub(crate) fn awaits_baseline(&self) -> bool {
         !self.known && self.waiting_since.is_some()
     }
@@ -164,9 +167,11 @@ impl JoinBaseline {
         }
     }
 
-    /// Handles the last frame of a neighbor's baseline. If this node is a custodian and the neighbor is not,
-    /// this node waits briefly for a baseline from a custodian. The reason is that only custodians keep their
-    /// record of message ages (timelines) up to date.
+    /// Handles the last frame of a neighbor's baseline, which normally ends this node's wait for a baseline.
+    ///
+    /// If this node is a custodian and the neighbor is not, this node waits briefly for a second baseline
+    /// from a custodian. Only custodians keep their timelines up to date, so the neighbor's baseline may be
+    /// outdated.
     pub(crate) fn on_baseline_end(
         &mut self,
         env: &mut Env<'_>,
@@ -182,7 +187,8 @@ impl JoinBaseline {
         Some(self.await_baseline(env.cx, now))
     }
 
-    /// Handles the baseline timer. Stops waiting once no neighbor is expected to send a better baseline.
+    /// Handles the timer that runs while this node waits for a baseline. Ends the wait if no neighbor is
+    /// expected to send a baseline that is more complete than what this node has.
     pub(crate) fn on_deadline(
         &mut self,
         env: &mut Env<'_>,
@@ -234,12 +240,12 @@ impl JoinBaseline {
     }
 }
 
-/// Returns whether a batch is history (published before this node joined) although the baseline omitted its
-/// stream. If so, also skips the earlier messages of that stream.
+/// Returns whether a batch was published before this node joined, in a stream that this node's baseline did
+/// not list. If so, also skips the stream's earlier messages as history.
 ///
-/// A baseline can omit a stream when member tables hold only a sample of the mesh. The neighbor that sent the
-/// baseline may know that the publisher is gone, and so may have expired the stream early. Other neighbors
-/// may not know this, and still list the stream in their digests.
+/// A baseline can omit a stream if member tables hold only a sample of the mesh. The neighbor that sent the
+/// baseline may have known that the publisher was gone, and expired the stream early. Another neighbor, whose
+/// sample lacks the publisher, may still advertise the stream.
 pub(crate) fn skip_if_history(
     env: &Env<'_>,
     streams: &mut StreamTable,
@@ -275,9 +281,11 @@ pub(crate) fn skip_if_history(
     is_history
 }
 
-/// Returns whether to treat an unrecoverable stream as history instead of reporting a gap. This applies if
-/// the member table is only a sample, and the stream's publisher joined before this node and is not known to
-/// be alive.
+/// Returns whether this node should assume that a stream's unrecoverable messages predate its join, and so
+/// report no gap for them.
+///
+/// It assumes so only if it has a sampled member table, and knows the stream only from advertisements. The
+/// stream's publisher must also have joined no later than this node, and must not be known to be alive.
 pub(crate) fn is_presumed_history(env: &Env<'_>, streams: &StreamTable, stream: &StreamId) -> bool {
     !env.membership.members().is_complete()
         && stream.epoch <= env.cx.me.epoch

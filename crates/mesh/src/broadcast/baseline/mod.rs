@@ -30,8 +30,8 @@ use crate::time::Time;
 pub(crate) struct JoinBaseline {
     /// Whether the baseline is final. Until then, nothing is delivered.
     known: bool,
-    /// When this node began to wait for a baseline from a further neighbor, because its current neighbors
-    /// were joining too or had sent only a provisional baseline.
+    /// When this node began to wait for a baseline from an additional neighbor. It does so if its current
+    /// neighbors are joining too, or have sent only baselines that may be outdated.
     waiting_since: Option<Time>,
     /// When a neighbor last sent a frame with the maximum number of stream timelines (positions and message
     /// ages). A full frame suggests that more of the baseline will follow.
@@ -46,8 +46,9 @@ pub(crate) struct JoinBaseline {
 /// The state of the baseline exchange with one neighbor.
 #[derive(Debug, Default)]
 struct Neighbor {
-    /// The baseline that this node still has to send to a joining neighbor, or `None` if it owes none. It
-    /// holds the positions that this node had in its own streams when the link came up.
+    /// Set if this node owes a joining neighbor a baseline, but cannot send it until it knows its own. Holds
+    /// the positions of the streams that this node publishes, as they were when the link to the neighbor came
+    /// up.
     deferred_baseline: Option<Vec<Position>>,
     /// Whether the neighbor's baseline is only provisional, because the neighbor was not a custodian when it
     /// sent it. The message ages in such a baseline may be outdated.

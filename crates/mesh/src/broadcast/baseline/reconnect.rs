@@ -16,16 +16,17 @@ use crate::links::{Arrival, NeighborStatus};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Time for which a member counts as returning from an absence after it reconnects. Every neighbor that it
-/// gains in this time treats it as returning, not only the first.
+/// Time after a member returns from an absence during which its new neighbors assume that it may have missed
+/// messages. The assumption is made by every neighbor that the member gains in this time, not only by the
+/// first.
 const RETURN_WINDOW: Duration = Duration::from_secs(60);
 
 impl JoinBaseline {
-    /// Infers whether a new neighbor is joining, returning or was connected all along. The result is used
-    /// until the neighbor reports its own status.
+    /// Infers whether a new neighbor is joining the mesh, is returning after an absence, or was online all
+    /// along. This node uses the inferred status until the neighbor reports its own.
     ///
-    /// `apart` is set if the neighbor returns from an absence or a partition. Call this method before merging
-    /// the neighbor's record into the member table.
+    /// `apart` is set if the neighbor is known to be returning from an absence or a partition. Call this
+    /// method before merging the neighbor's record into the member table.
     pub(crate) fn status_on_arrival(
         &self,
         membership: &Membership,
@@ -48,11 +49,11 @@ impl JoinBaseline {
         NeighborStatus::new(arrival, self.absence.absent_since(now).into_iter().chain(partitioned).min())
     }
 
-    /// Reports that this node may have lost messages while it was unreachable. Other nodes published those
-    /// messages in that period, and have since expired them. The messages are now at least `age` old.
+    /// Reports to the application that this node may have lost messages while it was unreachable. The
+    /// messages are at least `age` old, and the other nodes have already expired them.
     ///
-    /// If the cause was a partition, also notifies the neighbors that were in the same partition as this
-    /// node, since they missed the same messages.
+    /// If a partition was the cause, this node's longer-standing neighbors were on the same side of it and
+    /// missed the same messages. This node then notifies them too.
     pub(crate) fn report_absence(
         &mut self,
         env: &mut Env<'_>,

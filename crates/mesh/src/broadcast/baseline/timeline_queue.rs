@@ -25,7 +25,8 @@ impl TimelineQueue {
         }
     }
 
-    /// Arranges for the queue's last frame to be flagged as the end of the neighbor's baseline.
+    /// Records that the queued timelines are part of a baseline. The frame that empties the queue is then
+    /// flagged as the end of that baseline.
     pub(super) const fn end_with_baseline(&mut self) {
         self.ends_baseline = true;
     }

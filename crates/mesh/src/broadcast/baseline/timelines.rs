@@ -26,21 +26,25 @@ const FRAME_PAUSE: Duration = Duration::from_millis(1);
 /// can take more than a second at 5 % packet loss.
 const TIMELINE_WAIT: Duration = Duration::from_secs(3);
 
-/// Time after joining during which this node expects to discover streams that began before it joined (a
+/// Time after its join during which this node expects to discover streams that began before the join (a
 /// guess).
 ///
-/// If the member table is only a sample, digests may reveal old streams of publishers that the table lacks.
-/// During this time, the node requests the timeline of such a stream, and waits for the answer before it
-/// pulls the stream's messages. Afterwards the node neither waits nor repeats the request, because the delay
-/// would help neighbors that withhold messages.
+/// A sampled member table lacks some publishers, so digests may reveal old streams that this node does not
+/// know. During this time, the node requests the timeline of such a stream. It pulls the stream's messages
+/// only after the timeline has arrived.
+///
+/// After this time, the node neither waits for the timeline nor repeats the request. Otherwise a neighbor
+/// that withholds messages could use the wait to delay them further.
 const NEWCOMER_FOR: Duration = Duration::from_secs(10);
 
-/// Time after which this node assumes that it knows all existing streams of a member, counted from when it
-/// learned of the member. It allows for two rounds of digests.
+/// Time after first learning of a member at which this node assumes that it knows all of that member's
+/// streams. The value allows for two digest exchanges with each neighbor.
 const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
 
-/// Maximum time in ms for which a message is assumed to be in flight (a guess). A message published within
-/// this time before this node joined is accepted without asking for its stream's timeline.
+/// Maximum time in ms for which a message is assumed to be in flight (a guess).
+///
+/// A message that was published at most this long before this node joined may still have been in flight at
+/// the join. This node accepts such a message as new, without requesting the stream's timeline.
 const IN_FLIGHT_MS: u64 = 2000;
 
 /// The effect on a stream of a timeline (its position and message ages) that a neighbor sent.
@@ -50,7 +54,8 @@ pub(crate) enum TimelineOutcome {
     Ignored,
     /// The neighbor's timeline was recorded, and this node's position in the stream is unchanged.
     Recorded,
-    /// Messages were skipped as history, so held messages may be deliverable now.
+    /// The timeline showed that some messages predate this node's join, and this node skipped them. Later
+    /// messages that were held back may now be deliverable.
     Skipped,
 }
 
@@ -76,7 +81,8 @@ impl JoinBaseline {
     /// Sends stream timelines to a neighbor that was unreachable, so that the neighbor learns of messages
     /// that it may have missed.
     ///
-    /// A stream is included if it has advanced since the neighbor joined, unless digests still list it.
+    /// Only streams that have advanced since the neighbor joined are included. Streams that the neighbor will
+    /// learn of from digests or from its baseline are left out.
     pub(crate) fn send_missed_timelines(
         &mut self,
         env: &mut Env<'_>,
@@ -260,8 +266,8 @@ impl JoinBaseline {
         TimelineOutcome::Skipped
     }
 
-    /// Returns whether this node may skip a stream's messages as history, on the basis of a timeline that
-    /// arrived after the baseline was final.
+    /// Returns whether this node may skip a stream's messages as history because of a neighbor's timeline
+    /// that arrived late, after this node had finalized its baseline.
     fn may_skip_late(
         &self,
         env: &Env<'_>,
@@ -306,8 +312,8 @@ fn is_in_baseline(env: &Env<'_>, now: Time, stream: &StreamId, inbound: &Inbound
     !ended || inbound.advanced_since(Moment::at(now).minus(ENDED_STREAM_LIFETIME_CROWDED))
 }
 
-/// Asks `sources` for the timeline of a stream whose first messages are missing, to learn whether they were
-/// published before this node joined.
+/// Requests a stream's timeline from the neighbors in `sources`. This node lacks the stream's first messages,
+/// and the timeline shows whether they were published before this node joined.
 pub(crate) fn request_timeline(
     env: &mut Env<'_>,
     streams: &mut StreamTable,

@@ -21,8 +21,8 @@ use crate::input::LinkId;
 use crate::policy::Policy;
 use crate::time::Time;
 
-/// Lower bound of the timeout for the next chunk from a source (a guess). For comparison, a chunk takes about
-/// 100 ms on a slow link or path.
+/// Minimum time for which this node waits for the next requested chunk from a neighbor before it asks another
+/// neighbor (a guess). For comparison, a chunk takes about 100 ms on a slow link or path.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a received manifest relates to the reassemblies in progress.
@@ -65,7 +65,8 @@ impl ChunkTransfers {
         ManifestMatch::Duplicate
     }
 
-    /// Starts the reassembly of a live message. `sources` holds the neighbors' positions in its stream.
+    /// Starts to reassemble a large message that is to be delivered live, rather than as history. `sources`
+    /// holds each neighbor's position in the message's stream, and so shows which neighbors can send chunks.
     pub(crate) fn begin_live(
         &mut self,
         env: &mut Env<'_>,
@@ -251,8 +252,9 @@ impl ChunkTransfers {
         send_chunk_requests(env.cx, key, requests);
     }
 
-    /// Adds a neighbor as a source of chunks for each large message of a range that this node is
-    /// reassembling. `whole` is set if the neighbor has all chunks of those messages.
+    /// Records that the neighbor `from` has advertised the messages in `range`. If this node is reassembling
+    /// any of them, it may now request their chunks from that neighbor. `whole` is set if the neighbor has
+    /// all chunks of the messages.
     pub(crate) fn note_source(
         &mut self,
         env: &mut Env<'_>,
@@ -283,8 +285,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Removes a source that no longer retains a message. Returns `true` if no source is left, and then also
-    /// drops the reassembly.
+    /// Handles a neighbor's refusal to send the chunks of a large message that it no longer retains. If no
+    /// other neighbor can send them, drops the message's reassembly and returns `true`.
     pub(crate) fn on_chunks_refused(
         &mut self,
         env: &mut Env<'_>,
@@ -379,7 +381,8 @@ impl ChunkTransfers {
         Some(stalled)
     }
 
-    /// Returns whether a new message fits in memory. `is_next` is set if it is next in order in its stream.
+    /// Returns whether there is enough memory to start reassembling a large message. `is_next` is set if the
+    /// message is the next one to be delivered in its stream.
     pub(crate) fn has_capacity(
         &self,
         cx: &Context,
@@ -422,16 +425,17 @@ impl ChunkTransfers {
         if self.reassemblies.is_empty() { Vec::new() } else { self.reassemblies.within(range) }
     }
 
-    /// Returns the bytes that are reserved for reassemblies.
+    /// Returns the bytes of memory that are reserved for the large messages being reassembled.
     pub(super) fn reserved_bytes(&self) -> usize {
         self.reassemblies.bytes()
     }
 }
 
-/// Returns the bytes that must fit in the memory budget for a large message to be accepted.
+/// Returns how many bytes must be available for this node to start reassembling a large message.
 ///
-/// For a message that is next in order (`is_next`), this is its size. An out-of-order message shares the
-/// hold-back budget, so the bytes that are already held back are added.
+/// If the message is the next one to be delivered in its stream (`is_next`), the result is its size.
+/// Otherwise it must share memory with the other out-of-order messages, so the result also includes all bytes
+/// that are held back.
 fn bytes_needed(streams: &StreamTable, large: &Large, is_next: bool) -> usize {
     large.manifest.size() + if is_next { 0 } else { streams.held_bytes() }
 }
@@ -442,7 +446,8 @@ pub(super) fn may_forward(policy: &Policy, key: &MessageId, reassembly: &Reassem
     reassembly.verified && reassembly.is_live() && !policy.filters_channel(&key.0.channel)
 }
 
-/// Asks a neighbor not to send the chunks that would otherwise follow its manifest unrequested.
+/// Asks a neighbor not to send the chunks of a large message. Has no effect if the neighbor's manifest stated
+/// that it sends chunks only on request.
 pub(crate) fn decline_chunks(cx: &mut Context, link: LinkId, key: &MessageId, supply: Supply) {
     if supply != Supply::Asked {
         send_chunk_requests(cx, key, vec![(link, ChunkSet::default())]);

@@ -21,11 +21,14 @@ use crate::context::MessageId;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum number of sources among which the missing chunks of a message are divided at once.
+/// Maximum number of neighbors from which this node requests the missing chunks of one large message in
+/// parallel.
 const SOURCES_MAX: usize = 3;
 
-/// Minimum number of chunks that one source must still have to send before half of them are reassigned to a
-/// second source (a guess). With fewer chunks this gains nothing, because half of them are already in flight.
+/// Threshold for splitting a download between two neighbors, as a number of chunks (a guess).
+///
+/// If one neighbor still has at least this number of chunks to send, this node may request half of them from
+/// a second neighbor. With fewer chunks, a split gains nothing, because half of them are already in flight.
 const SPLIT_MIN: usize = 8;
 
 /// Time after which the download of a large message counts as slow (a guess). Any other neighbor that has the
@@ -39,7 +42,8 @@ const STALLED: Duration = Duration::from_secs(2);
 /// The state of this node's request to one neighbor for the chunks of a large message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SourceState {
-    /// The source has the message, or is receiving it.
+    /// The neighbor has the message or is receiving it, but this node has no request for chunks outstanding
+    /// there.
     Known,
     /// This node has requested chunks from the source, and waits for them.
     Asked,
@@ -57,13 +61,13 @@ enum SourceState {
 struct Source {
     link: LinkId,
     state: SourceState,
-    /// The chunks that this source is asked to send. After the message's first chunk has arrived, no chunk is
-    /// assigned to two sources.
+    /// The chunks that this node has requested from this neighbor. Two neighbors may be asked for the same
+    /// chunk only until the message's first chunk has arrived.
     share: ChunkSet,
-    /// When the source was last asked, or last sent a chunk.
+    /// When this node last requested chunks from this neighbor, or last received a chunk from it.
     heard: Time,
-    /// Whether the source itself sent this message's manifest. If so, an invalid chunk from it is a protocol
-    /// violation.
+    /// Whether this neighbor sent the message's manifest to this node. If so, an invalid chunk from the
+    /// neighbor counts as a protocol violation.
     sent_manifest: bool,
     /// Whether the source has the complete message.
     whole: bool,
@@ -158,14 +162,16 @@ impl Reassembly {
         self.sources.is_empty()
     }
 
-    /// Returns the received chunks and the sources, the most recently active source first.
+    /// Consumes the reassembly. Returns the received chunks, and the neighbors that have the message, with
+    /// the most recently active neighbor first.
     pub(super) fn into_parts(mut self) -> (Assembly, Vec<LinkId>) {
         self.sources.sort_by_key(|source| std::cmp::Reverse(source.heard));
         let sources = self.sources();
         (self.assembly, sources)
     }
 
-    /// Returns a cancellation for every source that was asked for chunks.
+    /// Returns the requests that cancel this download: an empty chunk request for each neighbor that was
+    /// asked for chunks.
     pub(super) fn cancellations(&self) -> Vec<ChunkRequest> {
         let idle = |source: &&Source| matches!(source.state, SourceState::Known | SourceState::TimedOut);
         let asked = self.sources.iter().filter(|source| !idle(source));
@@ -178,8 +184,10 @@ impl Reassembly {
         self.sources.iter().any(|source| source.link == link && source.sent_manifest)
     }
 
-    /// Adds a source of chunks: a neighbor that has advertised the message. If that neighbor had queued an
-    /// earlier request of this node, the advertisement means that the neighbor is now ready to upload.
+    /// Records that a neighbor has advertised the message, and so can send its chunks.
+    ///
+    /// A busy neighbor may have queued an earlier request from this node. In that case, the advertisement
+    /// signals that the neighbor is now ready to upload.
     pub(super) fn add_source(&mut self, link: LinkId, whole: bool, now: Time) {
         match self.sources.iter_mut().find(|source| source.link == link) {
             Some(source) => {
@@ -195,7 +203,8 @@ impl Reassembly {
         }
     }
 
-    /// Records that a neighbor sent the same manifest, and how it supplies the chunks.
+    /// Records that a further neighbor has sent this message's manifest. `supply` states whether that
+    /// neighbor sends the chunks unrequested.
     pub(super) fn record_manifest(&mut self, link: LinkId, supply: Supply, now: Time) {
         self.add_source(link, false, now);
         let all = || self.assembly.missing().clone();
@@ -226,7 +235,8 @@ impl Reassembly {
         self.sources.retain(|source| source.link != link);
     }
 
-    /// Stores a chunk. Returns the outcome, and cancellations for the sources that would send duplicates.
+    /// Stores a received chunk, and returns the result of storing it. Also returns requests that cancel the
+    /// download from any other neighbor that would now send duplicate chunks.
     pub(super) fn put(
         &mut self,
         from: LinkId,
@@ -265,8 +275,8 @@ impl Reassembly {
         (put, cancellations)
     }
 
-    /// Assigns unrequested chunks to sources, and returns the requests. `nearest` lists the available
-    /// neighbors by ascending RTT.
+    /// Divides the missing chunks that have not been requested yet among the neighbors that have the message.
+    /// Returns the requests to send. `nearest` lists the available neighbors by ascending RTT.
     pub(super) fn assign_shares(&mut self, now: Time, nearest: &[LinkId]) -> Vec<ChunkRequest> {
         let asked = self.sources.iter().filter(|source| source.state == SourceState::Asked);
         let open = asked.fold(self.missing().clone(), |open, source| open.without(&source.share));
@@ -290,11 +300,11 @@ impl Reassembly {
         eligible.iter().zip(shares).map(|((_, index), share)| self.ask(*index, share, now)).collect()
     }
 
-    /// Reassigns half of the outstanding chunks of the source that has the most left to send. They go to a
-    /// source that has already sent all of its chunks.
+    /// Speeds up a download by splitting the largest outstanding chunk request in two. Half of its chunks are
+    /// requested from another neighbor, which has already sent all chunks that it was asked for.
     ///
-    /// Once the transfer counts as slow, they may go to any source that has the complete message. In a slow
-    /// transfer, the bottleneck may be the current sender, or that sender's path from the publisher.
+    /// If the download has lasted longer than `SLOW_TRANSFER`, any neighbor with the complete message may be
+    /// chosen. The bottleneck may then be the current sender, or that sender's path from the publisher.
     fn rebalance(&mut self, now: Time, eligible: &[(usize, usize)]) -> Vec<ChunkRequest> {
         let long = self.began.is_some_and(|began| now.since(began) >= SLOW_TRANSFER);
         let helps = |source: &Source| source.state == SourceState::Done || long && source.whole;
@@ -318,8 +328,9 @@ impl Reassembly {
         (source.link, share)
     }
 
-    /// Returns cancellations for the sources that have exceeded their timeout. Once every source has timed
-    /// out, all sources may be asked again.
+    /// Gives up on the neighbors that have not sent a requested chunk in time, and returns the requests that
+    /// cancel their uploads. If all neighbors that have the message have timed out, all of them may be asked
+    /// again.
     pub(super) fn time_out_sources(
         &mut self,
         now: Time,

@@ -24,16 +24,18 @@ use crate::links::Level;
 use crate::output::Output;
 use crate::time::Time;
 
-/// Maximum size in bytes of a message that is sent whole, and to all neighbors at once (a guess).
+/// Maximum size in bytes of a message that is sent unchunked, and to all neighbors at once (a guess).
 ///
-/// Larger messages go to a few neighbors at a time, so that the others can ask another source. At 100 Mbit/s,
-/// sending one copy of this size takes 20 ms. Asking another source takes about as long, so it would gain
-/// nothing for smaller messages.
+/// A larger message is uploaded to only a few neighbors at a time, so that the waiting neighbors can fetch it
+/// from another node. This gains nothing for smaller messages: at 100 Mbit/s, one copy of this size takes 20
+/// ms to send, which is about as long as asking another node.
 const UNCHUNKED_MAX: usize = 256 * 1024;
 
-/// Number of neighbors to which a chunked message is uploaded at a time. This is a tradeoff: with two, each
-/// neighbor could start forwarding sooner, and with four, more neighbors would start at once (protocol.md
-/// section 4: out-degree 2 to 3).
+/// Maximum number of neighbors to which this node uploads one chunked message at a time.
+///
+/// The value is a tradeoff. With two uploads, each neighbor would get the message sooner and could forward it
+/// sooner. With four, more neighbors would start to receive it at once (protocol.md section 4: out-degree 2
+/// to 3).
 const UPLOAD_SLOTS: usize = 3;
 
 /// Time after which an unfinished upload no longer counts against the limit on concurrent uploads of a
@@ -62,7 +64,8 @@ struct Upload {
     link: LinkId,
     /// The chunks still to send. Empty once all are in flight.
     wanted: ChunkSet,
-    /// When the upload was allowed to start, or `None` while it waits for one of the message's upload slots.
+    /// When this upload was allowed to start. `None` while it is waiting because the same message is already
+    /// being uploaded to the maximum number of neighbors.
     since: Option<Time>,
 }
 
@@ -150,13 +153,14 @@ impl UploadQueue {
         self.by_link.contains_key(&link)
     }
 
-    /// Returns whether another upload of a message could start at once.
+    /// Returns whether a message is being uploaded to so few neighbors that another upload of it could start
+    /// at once.
     pub(super) fn has_free_slot(&self, key: &MessageId, now: Time) -> bool {
         self.by_message.get(key).is_none_or(|uploads| may_begin(uploads, UNCHUNKED_MAX + 1, now))
     }
 
-    /// Assigns a message's free upload slots to waiting neighbors, and returns those neighbors. Each of them
-    /// must repeat its request before it is sent chunks.
+    /// Lets waiting uploads of a message start, as far as the limit on its concurrent uploads allows. Returns
+    /// the neighbors whose uploads may start. Each of them must repeat its request before it is sent chunks.
     fn begin_next(&mut self, key: &MessageId, size: usize, now: Time) -> Vec<LinkId> {
         let Some(uploads) = self.by_message.get_mut(key) else { return Vec::new() };
         let mut begun = Vec::new();
@@ -255,8 +259,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Returns the manifest frame that answers a pull. Returns `None` if the message is unavailable, or if it
-    /// is sent to this neighbor in one frame instead of in chunks.
+    /// Returns the manifest frame with which this node answers a neighbor's pull of a large message. Returns
+    /// `None` if the message is unavailable, or if this neighbor gets it in one frame instead of in chunks.
     pub(crate) fn manifest_frame(&self, env: &Env<'_>, to: LinkId, key: &MessageId) -> Option<Large> {
         if !env.links.supports(to, Features::LARGE_MESSAGES) {
             return None;
@@ -282,7 +286,8 @@ impl ChunkTransfers {
         env.store.find(&key.0, key.1)?.batch.manifest().cloned()
     }
 
-    /// Forwards a chunk that has just arrived to the neighbors with an active upload.
+    /// Forwards a chunk that has just arrived to each neighbor to which this node is currently uploading the
+    /// chunk's message.
     pub(super) fn forward_chunk(
         &mut self,
         env: &mut Env<'_>,
@@ -310,8 +315,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Ends an upload after its last chunk was sent. For a chunked message, the upload slot stays occupied
-    /// until the neighbor confirms that it has the complete message.
+    /// Ends an upload after its last chunk was sent. The upload of a chunked message still counts against the
+    /// limit on concurrent uploads until the neighbor confirms that it has the complete message.
     fn finish_upload(&mut self, env: &Env<'_>, key: &MessageId, link: LinkId) {
         let size = self.manifest_of(env, key).map_or(0, |manifest| manifest.size());
         if is_sent_in_chunks(size) {
@@ -386,8 +391,9 @@ impl ChunkTransfers {
         }
     }
 
-    /// Gives a large message's free upload slots to waiting neighbors, and announces the message to them.
-    /// Each neighbor must request the chunks again, because it may have found another source meanwhile.
+    /// Lets waiting uploads of a large message start, as far as the limit on concurrent uploads allows, and
+    /// announces the message to those neighbors. Each neighbor must request the chunks again, because it may
+    /// have got them elsewhere while it waited.
     fn serve_next(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
         let Some(size) = self.manifest_of(env, key).map(|manifest| manifest.size()) else { return };
         for link in self.uploads.begin_next(key, size, now) {
@@ -396,7 +402,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Removes the uploads that have finished or can no longer be served, and assigns the freed slots.
+    /// Removes the uploads that have finished or can no longer be served, and lets waiting uploads start in
+    /// their place.
     pub(crate) fn poll_uploads(&mut self, env: &mut Env<'_>, now: Time) {
         let keys: Vec<MessageId> = self.uploads.by_message.keys().cloned().collect();
         for key in keys {

@@ -29,7 +29,8 @@ impl Broadcast {
         self.tree.on_tree_probes(env, now, from, probes);
     }
 
-    /// Adds a neighbor as a child in `trees`, and sends it the recent messages that it may have missed.
+    /// Handles a graft: makes the neighbor `from` a child of this node in the broadcast trees `trees`. Also
+    /// sends the neighbor recent messages of those trees, which it may have missed.
     pub(crate) fn on_graft(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, trees: &[Tree]) {
         let Some(Grafted { grafts, to_send, to_announce }) = self.tree.on_graft(env, now, from, trees) else {
             return;

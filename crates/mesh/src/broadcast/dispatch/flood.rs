@@ -1,7 +1,8 @@
-//! The receive path of a batch. In order, its steps deduplicate, verify, filter, retain, forward and deliver
-//! the batch.
+//! The receive path of a batch: deduplication, signature verification, filtering, retention, forwarding and
+//! delivery, in that order.
 //!
-//! Each node accepts the first copy whose signature verifies (docs/protocol.md section 4).
+//! A node may receive several copies of a batch. It accepts the first copy whose signature is valid
+//! (docs/protocol.md section 4).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -233,8 +234,8 @@ impl Broadcast {
         self.recovery.count_duplicates(env, now, from, flood.batch.count());
     }
 
-    /// Returns `true` unless this node has accepted a publisher's certificate. If the certificate is not
-    /// known yet, also requests the publisher's member record.
+    /// Returns whether this node lacks an accepted certificate for the publisher `origin`. If it has not seen
+    /// the publisher's certificate at all, also requests the publisher's member record, which contains it.
     pub(super) fn lacks_certificate(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
         let certification = env.membership.certification(env.cx, origin);
         if certification == Certification::Unknown {

@@ -204,7 +204,8 @@ impl Broadcast {
         self.chunks.has_capacity(env.cx, &self.streams, large, is_next)
     }
 
-    /// Declines the chunks of an unwanted manifest, and counts it as a duplicate.
+    /// Rejects the manifest of a large message that this node does not need. Asks the sender not to send the
+    /// chunks, and counts the manifest as a duplicate.
     fn reject_manifest(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, large: &Large) {
         let key = (large.stream.clone(), large.manifest.sequence());
         decline_chunks(env.cx, from, &key, large.supply);

@@ -57,8 +57,9 @@ impl Broadcast {
         self.tree.advertise_trees(env, now, id);
     }
 
-    /// Opts back in to the streams that this node must receive for the sake of a new neighbor. These are the
-    /// streams that the neighbor publishes, or all streams if the neighbor does not support broadcast trees.
+    /// Cancels this node's opt-outs from the streams that a new neighbor relies on it to receive. These are
+    /// the streams that the neighbor publishes. If the neighbor does not support broadcast trees, all
+    /// opt-outs are canceled.
     pub(crate) fn resume_for_neighbor(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(peer) = env.links.get(id).map(|link| link.peer) else { return };
         let all = !env.links.supports(id, Features::TREES);

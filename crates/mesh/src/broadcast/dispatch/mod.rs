@@ -1,7 +1,7 @@
 //! The [`Broadcast`] type, which owns the broadcast subcomponents and routes every input to them.
 //!
-//! The modules `flood` and `large` are the receive path. The other modules hold entry points, which only call
-//! the subcomponents in the right order.
+//! The submodules `flood` and `large` implement the receive path of messages. The other submodules hold the
+//! remaining methods of `Broadcast`, which only call the subcomponents in the right order.
 
 mod control;
 mod flood;

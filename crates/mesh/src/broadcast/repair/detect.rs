@@ -30,7 +30,7 @@ pub(super) const REPAIR_MAX: Duration = Duration::from_secs(1);
 /// then arrive by push.
 const FALLBACK_DELAY_MAX: Duration = Duration::from_millis(40);
 
-/// The messages of a stream that a neighbor claims to have.
+/// A range of one stream's messages that a neighbor has advertised to this node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Advertised {
     first: Sequence,
@@ -80,7 +80,8 @@ impl LossRecovery {
         }
     }
 
-    /// Records that a neighbor has advertised messages of a stream, and repairs those that are missing.
+    /// Records that a neighbor has advertised messages of a stream, and starts to recover any of them that
+    /// this node lacks.
     pub(crate) fn note_source(
         &mut self,
         env: &mut Env<'_>,
@@ -133,7 +134,8 @@ impl LossRecovery {
         }
     }
 
-    /// Starts, updates or ends the repair of a stream, according to its first missing message.
+    /// Checks whether this node lacks a message of a stream that is known to exist. Starts or updates the
+    /// stream's repair if so, and ends the repair otherwise.
     pub(crate) fn detect_loss(
         &mut self,
         env: &mut Env<'_>,
@@ -236,14 +238,15 @@ impl LossRecovery {
         }
     }
 
-    /// Requests a stream's timeline (the ages of its messages) if a batch's timestamp precedes this node's
-    /// join. Returns whether the caller must drop the batch, because the timeline has not arrived yet.
+    /// Defers a batch that may predate this node's join. If the batch's timestamp is earlier than the join,
+    /// requests the stream's timeline, which shows whether the batch is history. Returns `true` if the caller
+    /// must drop the batch because that timeline has not arrived yet.
     ///
-    /// The batch may be history. If this node accepted it at once, this node would record it as new, and so
-    /// would every neighbor that it forwards the batch to.
+    /// Accepting the batch at once would be wrong if it is history. This node would record it as new, and so
+    /// would every neighbor to which this node forwards it.
     ///
-    /// Unless the timeline shows the batch to be history, this node pulls the batch again. So a wrong wall
-    /// clock only causes a delay.
+    /// If the timeline shows that the batch is new, this node pulls the batch again. A wrong timestamp
+    /// therefore only delays the batch.
     pub(crate) fn defer_until_dated(
         &mut self,
         env: &mut Env<'_>,
@@ -283,8 +286,8 @@ impl LossRecovery {
         }
     }
 
-    /// Fetches the messages from `first` on of a stream that this node had opted out of. This is needed when
-    /// a neighbor requests a message that this node skipped.
+    /// Fetches messages that this node skipped because it had opted out of their stream, starting at the
+    /// sequence `first`. Called when a neighbor requests one of those messages from this node.
     pub(crate) fn fetch_skipped(
         &mut self,
         env: &mut Env<'_>,

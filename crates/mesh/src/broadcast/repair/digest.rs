@@ -24,11 +24,11 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Interval between two digests that this node sends while messages flow. Each digest goes to the next
-/// neighbor in round-robin order (docs/protocol.md section 4).
+/// Interval between the periodic digests that this node sends while the mesh carries messages. Each digest
+/// goes to the next neighbor in round-robin order (docs/protocol.md section 4).
 ///
-/// Periodic digests only have to find unnoticed losses. Losses from a failed link are found as soon as the
-/// next link is up.
+/// The interval can be long, because periodic digests are only needed for losses that nothing else reveals.
+/// Messages lost on a failed link are found sooner, as soon as the next link is up.
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum interval between two digests on a link, reached in an idle mesh.
@@ -54,24 +54,25 @@ const MANY_STREAMS: usize = 256;
 /// share of time spent on comparisons about constant.
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(500);
 
-/// Cap on the minimum interval between digests on a link, which grows with the number of streams.
+/// Upper bound on the pause that this node enforces between two digests on a link. The pause grows with the
+/// number of streams until it reaches this bound.
 ///
-/// A repair waits longer than this cap before it reports a gap, so that a digest exchange can take place
-/// first.
+/// The grace period before a gap is reported is longer than this bound, so that digests can be exchanged once
+/// more before the report.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Maximum number of streams that this node compares per [`COMPARED_WINDOW`] in answer to one neighbor's
-/// digests. It limits the work that the neighbor can cause.
+/// Rate limit on the work that one neighbor's digests can cause: the maximum number of streams that this node
+/// compares for that neighbor per [`COMPARED_WINDOW`].
 ///
-/// The value is eight times the size of the stream table in a busy mesh, and takes about 50 ms of CPU time.
-/// One digest exchange visits each stream at most four times.
+/// The value is eight times the number of streams in a busy mesh. Comparing that many streams takes about 50
+/// ms of CPU time. One digest exchange compares each stream at most four times.
 const COMPARED_MAX: usize = 1 << 17;
 
-/// Amount by which each stream beyond the first 8192 raises `COMPARED_MAX`, the limit on the streams compared
-/// in answer to one neighbor's digests.
+/// Number of extra stream comparisons that one neighbor's digests may cause for each stream that this node
+/// has beyond the first 8192. They are added to the rate limit `COMPARED_MAX`.
 ///
-/// With a large stream table, the limit then allows five passes over the table in each [`PAUSE_MAX`], plus a
-/// reserve.
+/// With many streams, the raised limit lets a neighbor have all streams compared five times in each
+/// [`PAUSE_MAX`], and leaves a reserve.
 const COMPARED_PER_STREAM: usize = 32;
 
 /// The window of the rate limit [`COMPARED_MAX`].
@@ -80,8 +81,9 @@ const COMPARED_WINDOW: Duration = Duration::from_secs(10);
 /// Maximum number of streams per origin and epoch that this node lists in digests to a neighbor that runs
 /// release 0.1.0.
 ///
-/// The value exceeds the number of streams that release 0.1.0 follows by default. If the neighbor follows the
-/// extra streams, its limit must have been raised. This node then lists all streams to it.
+/// By default, that release follows a limited number of streams per origin. This value is deliberately higher
+/// than that limit. If the neighbor follows the additional streams, it must be configured with a higher
+/// limit, and this node then lists all streams to it.
 const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED_MAX;
 
 /// Minimum interval at which this node recounts the streams that a neighbor of release 0.1.0 follows. Each
@@ -89,8 +91,8 @@ const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED_MAX;
 const RECOUNT_PAUSE: Duration = Duration::from_secs(1);
 
 impl LossRecovery {
-    /// Records that a stream's position has changed. If the mesh was idle until now, brings the next digests
-    /// forward to random times.
+    /// Records that a stream's position has changed. If the mesh was idle until now, reschedules each
+    /// neighbor's next digest for an earlier, random time.
     pub(crate) fn note_activity(&mut self, env: &mut Env<'_>, now: Time) {
         let was_quiet = now.since(self.active) > ACTIVE_WINDOW;
         self.active = now;
@@ -192,8 +194,9 @@ impl LossRecovery {
         }
     }
 
-    /// Postpones this node's next digest after a neighbor's fingerprint matched. In an idle mesh one
-    /// comparison serves both ends of a link, so the two ends take turns at random.
+    /// Postpones this node's next digest to a neighbor, after a digest from that neighbor matched this node's
+    /// positions. Applies only in an idle mesh, where one comparison is enough for both nodes. The delay is
+    /// random, so either node may send the next digest.
     fn postpone_digest(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let quiet = now.since(self.active) > ACTIVE_WINDOW;
         // Do not postpone if the member tables differ, since those are compared again soon.
@@ -295,8 +298,9 @@ impl LossRecovery {
         !self.peers.of(link).follows_many
     }
 
-    /// Returns whether a neighbor's rate limit allows comparing the streams in `from..until` for one of its
-    /// digests. If so, charges those streams to the limit.
+    /// Returns whether this node may compare the streams in `from..until` in answer to a neighbor's digest.
+    /// Such comparisons are rate limited per neighbor. If the result is `true`, the streams are counted
+    /// against that limit.
     fn may_compare(
         &mut self,
         env: &mut Env<'_>,
@@ -350,10 +354,11 @@ fn digest_round(links: &Links) -> Duration {
     DIGEST_INTERVAL * u32::try_from(links.flooding().count()).unwrap_or(1).max(1)
 }
 
-/// Removes from `mine` the positions that exceed the stream limit of a neighbor of release 0.1.0. The
-/// neighbor cannot follow those streams, so every comparison would resend them.
+/// Removes from this node's positions (`mine`) the streams that a neighbor of release 0.1.0 cannot follow
+/// because of its stream limit. Otherwise every digest exchange would list those streams again.
 ///
-/// Keeps the streams that the neighbor listed in `theirs`, and the first streams of each origin and epoch.
+/// The first streams of each origin and epoch stay in `mine`, and so do the streams that the neighbor listed
+/// in `theirs`.
 fn omit_beyond_legacy_limit(cx: &Context, streams: &StreamTable, mine: &mut Positions, theirs: &[Position]) {
     let own_limit = streams.local().channels().nth(LEGACY_LISTED);
     let listed: BTreeSet<&StreamId> = theirs.iter().map(|position| &position.stream).collect();

@@ -58,8 +58,8 @@ struct Neighbor {
     /// When this node sent the neighbor a test pull that is still unanswered. A test pull requests a message
     /// that this node already has, to check whether the neighbor withholds messages.
     test_pull_sent: Option<Time>,
-    /// Number of duplicate batches that this node still expects from the neighbor. They answer test pulls,
-    /// which request messages that this node already has.
+    /// Number of duplicate batches that this node expects from the neighbor. To test whether a neighbor
+    /// withholds messages, this node pulls messages that it already has, so the answers are duplicates.
     duplicates_expected: u8,
     /// The ranges that the neighbor has pulled and that are still to be served.
     serving: VecDeque<StreamRange>,
@@ -73,7 +73,8 @@ struct Neighbor {
     /// Whether the neighbor runs release 0.1.0 and has raised that release's default limit on streams per
     /// origin.
     follows_many: bool,
-    /// The rate limit on recounting the streams that the neighbor follows, which updates `follows_many`.
+    /// Rate limit on counting the streams that the neighbor follows. This node counts them to learn whether a
+    /// neighbor of release 0.1.0 has a raised stream limit (`follows_many`).
     recounts: TokenBucket,
     /// The rate limit on the work that the neighbor's digests cause, counted in compared streams.
     compared: TokenBucket,

@@ -22,11 +22,11 @@ use crate::input::LinkId;
 use crate::output::GapReason;
 use crate::time::Time;
 
-/// Grace period before a gap is reported, once all known sources have refused a pull. It gives the other
-/// neighbors time to answer a digest.
+/// Time that this node waits before it reports missing messages as a gap, after every neighbor known to have
+/// them has refused to send them. The wait gives the other neighbors time to advertise the messages.
 ///
-/// Like other failure timeouts, it is multiplied by the local health factor, which grows when this node is
-/// overloaded.
+/// Like other failure timeouts, the time is multiplied by the local health factor, which grows when this node
+/// is overloaded.
 const GAP_GRACE: Duration = Duration::from_millis(2500);
 
 /// Interval at which a repair is retried while no neighbor can be asked.
@@ -39,7 +39,8 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first and the last message of each hole in a stream, in order.
 type Holes = Vec<(Sequence, Sequence)>;
 
-/// The messages to pull now, and the conditions that affect the choice of a source.
+/// A decision to pull missing messages of a stream: which messages to pull, and the facts needed to choose
+/// the neighbor to ask.
 struct PullPlan {
     holes: Holes,
     /// Whether other messages of the stream are still arriving.
@@ -52,7 +53,8 @@ struct PullPlan {
 }
 
 impl LossRecovery {
-    /// Waits for the missing messages of a stream, or pulls them. Returns the loss if they are unrecoverable.
+    /// Advances the repair of a stream: either pulls its missing messages, or keeps waiting for them. If they
+    /// cannot be recovered, returns the range that is lost.
     pub(crate) fn poll_repair(
         &mut self,
         env: &mut Env<'_>,
@@ -125,8 +127,8 @@ impl LossRecovery {
         }
     }
 
-    /// Returns the messages to pull now. Returns `None` and sets the repair timer if they are in flight, or
-    /// if the asked neighbor is still sending them.
+    /// Decides which of a stream's missing messages to pull now. If the messages are probably in flight, or a
+    /// neighbor is still answering an earlier pull for them, sets the repair timer and returns `None`.
     fn plan_pull(
         &mut self,
         env: &mut Env<'_>,
@@ -220,12 +222,14 @@ impl LossRecovery {
         }
     }
 
-    /// Selects the neighbor from which to pull a stream's first missing message: the nearest source that has
-    /// not been asked yet. Once all sources have been asked, starts over with the nearest one. The returned
-    /// flag is `true` only when the selection starts over for the first time.
+    /// Selects the neighbor from which to pull a stream's first missing message. The candidates are the
+    /// neighbors that probably have the message, and the nearest one that has not been asked yet is chosen.
     ///
-    /// Returns `None` if no source is left. Either all sources have refused, or some have refused and the
-    /// rest lack the message too.
+    /// Once all candidates have been asked, a new round starts with the nearest one. The returned flag is
+    /// `true` only at the start of the second round.
+    ///
+    /// Returns `None` if no candidate is left. Either all have refused, or some have refused and the rest
+    /// lack the message too.
     fn select_source(
         &mut self,
         env: &Env<'_>,
@@ -318,8 +322,9 @@ impl LossRecovery {
         env.cx.timers.set(Timer::Repair(stream.clone()), next_poll);
     }
 
-    /// Handles a repair whose known sources have all refused or disconnected. Returns the lost range once a
-    /// grace period has passed.
+    /// Handles a stream whose missing messages no neighbor can be asked for, because all neighbors that had
+    /// them have refused or disconnected. After a refusal, waits for a grace period and then returns the
+    /// range that is lost.
     fn on_sources_exhausted(
         &mut self,
         env: &mut Env<'_>,

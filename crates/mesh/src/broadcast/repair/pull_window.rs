@@ -1,12 +1,12 @@
-//! The limit on the number of streams that this node pulls from one neighbor at a time.
+//! Flow control for pulls: a limit on the number of streams that this node pulls from one neighbor at a time.
 //!
-//! A node that was partitioned may miss messages of thousands of streams. A neighbor queues only
+//! A node that was partitioned may lack messages of thousands of streams, but a neighbor queues only
 //! [`SERVING_MAX`] pulled ranges. If the node kept repeating its pulls for every stream, duplicates would
 //! fill a slow link.
 //!
-//! So the node pulls at most that many streams from a neighbor, and further streams wait for a free slot. The
-//! timeout after which a stream reports a gap (`Config::repair_limit`) starts only with the stream's first
-//! pull. A pull is not repeated while the neighbor is still answering earlier pulls.
+//! So the node pulls at most `SERVING_MAX` streams from one neighbor, and the other streams wait their turn.
+//! Waiting cannot cause a gap, because a stream's repair timeout (`Config::repair_limit`) starts only with
+//! its first pull. The node also does not repeat a pull while the neighbor is still answering earlier pulls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,11 +31,12 @@ const STALLED: Duration = Duration::from_secs(2);
 /// limit, a neighbor could stall one stream indefinitely by serving others.
 const QUEUED_MAX: Duration = Duration::from_secs(10);
 
-/// Minimum interval between two scans of a neighbor's outstanding pulls for completed ones.
+/// Minimum interval at which this node scans its outstanding pulls to one neighbor, to remove those that have
+/// been answered.
 const SWEEP_PAUSE: Duration = Duration::from_millis(5);
 
-/// Interval between the retry timers of streams that wait for their turn to pull from a neighbor. It allows
-/// at most 10,000 pulls a second.
+/// Time by which the retries of different streams are staggered while the streams wait for their turn to pull
+/// from a busy neighbor. The spacing limits the retries to 10,000 a second.
 const RETRY_SPACING: Duration = Duration::from_micros(100);
 
 /// Threshold for the number of outstanding pulls to one neighbor (a guess). At or above it, this node assumes
@@ -54,7 +55,8 @@ pub(crate) struct PullWindow {
     /// The send time of the newest pull that the neighbor has fully answered.
     answered: Time,
     swept: Time,
-    /// The latest retry time scheduled for any stream that waits for a free pull slot.
+    /// The time of the last scheduled retry among the streams that are waiting because too many pulls to this
+    /// neighbor are outstanding.
     next_retry: Time,
 }
 
@@ -87,8 +89,8 @@ impl PullWindow {
         pulled >= self.answered && now.since(self.progress) < STALLED && now.since(pulled) < QUEUED_MAX
     }
 
-    /// Frees the pull slots of streams that no longer miss messages, and of streams whose pull the neighbor
-    /// has left unanswered for too long.
+    /// Removes the outstanding pulls that are no longer needed, so that waiting streams can be pulled. A pull
+    /// is removed if its stream is now complete, or if the neighbor has left it unanswered for too long.
     fn sweep(&mut self, now: Time, streams: &StreamTable) {
         if now.since(self.swept) < SWEEP_PAUSE {
             return;
@@ -107,10 +109,11 @@ impl PullWindow {
 }
 
 impl LossRecovery {
-    /// Returns whether the next pull of a stream must wait, and sets the repair timer if so.
+    /// Returns whether this node must wait before it pulls a stream's missing messages, and sets the repair
+    /// timer if so.
     ///
-    /// A first pull waits while every source has too many outstanding pulls. A repeated pull waits while the
-    /// earlier one is probably still in the neighbor's queue.
+    /// The stream's first pull waits if this node has too many pulls outstanding at every neighbor that has
+    /// the messages. A repeated pull waits if the previous pull is probably still queued at the neighbor.
     pub(super) fn waits_to_pull(
         &mut self,
         env: &mut Env<'_>,
@@ -150,9 +153,9 @@ impl LossRecovery {
         true
     }
 
-    /// Returns whether this neighbor is busy answering many pulls while further streams wait for a pull slot.
-    /// A digest exchange with the neighbor is pointless then, since it would only list the same streams
-    /// again.
+    /// Returns whether this node has so many pulls outstanding at a neighbor that further streams are waiting
+    /// to be pulled. A digest exchange with that neighbor is then pointless, since it would only reveal the
+    /// same missing messages again.
     pub(super) fn is_catching_up_from(&self, now: Time, id: LinkId) -> bool {
         let window = &self.peers.by_id(id).pulls;
         let is_busy = window.is_catching_up() && now.since(window.progress) < STALLED;

@@ -18,8 +18,9 @@ use crate::time::Time;
 /// range, which the neighbor then requests again.
 pub(super) const SERVING_MAX: usize = 256;
 
-/// Maximum bytes that are sent back to back in answer to pulls. With [`SERVE_PAUSE`] between bursts, this
-/// allows at most 128 MB/s while the link's queue is below its low watermark.
+/// Maximum bytes that this node sends to a neighbor in one burst when it answers pulls. Bursts are
+/// [`SERVE_PAUSE`] apart, so the rate is at most 128 MB/s. They are sent only while the link's queue is below
+/// its low watermark.
 const SERVE_BURST: usize = 256 * 1024;
 
 /// Interval between two bursts of messages that answer a neighbor's pulls.
@@ -175,7 +176,8 @@ impl LossRecovery {
     }
 }
 
-/// Extends `range` with `by` if `by` directly follows it. Returns whether it did.
+/// Appends the range `by` to `range` if `by` starts directly after the end of `range`. Returns whether
+/// `range` was extended.
 fn extend(range: &mut StreamRange, by: &StreamRange) -> bool {
     let follows = range.last() == by.first().previous() && range.stream() == by.stream();
     if follows && let Some(both) = StreamRange::new(by.stream().clone(), range.first(), by.last()) {

@@ -110,11 +110,12 @@ pub(crate) fn compare_with_parent(
     }
 }
 
-/// Handles a pull that the neighbor `from` refused. Returns whether that pull was meant to test whether
-/// `from` is faster than this node's congested parent.
+/// Handles a neighbor's refusal of a pull, if that pull was a speed test. A speed test checks whether the
+/// neighbor `from` is faster than this node's congested tree parent. Returns `false` if the pull was no such
+/// test.
 ///
-/// If it was such a test and the parent has stalled, pulls all missing messages from `from` to learn which of
-/// them are gone.
+/// If the parent has stalled, this node also pulls all missing messages from `from`. The answer shows which
+/// of them are no longer available.
 pub(super) fn on_trial_refused(
     cx: &mut Context,
     streams: &mut StreamTable,

@@ -1,12 +1,14 @@
 //! Detection of neighbors that announce messages but never send them.
 //!
-//! Each such neighbor delays a message until another neighbor is asked. If an attacker runs four nodes
-//! (Sybils) for each honest member, asking the neighbors in turn takes too long. So this module reports
-//! unanswered pulls to `policy::scores`. After several of them, `policy::scores` evicts the neighbor and puts
-//! it in backoff, which lets a node recover even if attackers surround it.
+//! Each such neighbor delays a message until this node asks another neighbor. If an attacker runs four nodes
+//! (Sybils) for each honest member, asking the neighbors in turn takes too long.
 //!
-//! This module also acts on the scores. It requests the disconnect, changes the tree parent, or starts the
-//! digests that test all neighbors.
+//! So this module reports unanswered pulls to `policy::scores`. After several unanswered pulls,
+//! `policy::scores` evicts the neighbor and puts it in backoff. A node can therefore recover even if
+//! attackers surround it.
+//!
+//! This module also executes those decisions. It requests that a neighbor be disconnected, changes the tree
+//! parent, or sends digests in order to test all neighbors.
 
 use peerchannel_wire::{Batch, ControlFrame, Sequence, StreamId, StreamRange};
 
@@ -28,9 +30,10 @@ const TEST_STREAMS_MAX: usize = 8;
 const TEST_LOCAL_STREAMS_MAX: usize = 256;
 
 impl LossRecovery {
-    /// Checks for withholding neighbors when a pulled message arrives. A neighbor is withholding if it
-    /// announced the message, ignored the pull, and has never sent any message. The check waits for the
-    /// arrival, because only that proves that the announced message exists.
+    /// Checks whether any neighbor withheld a pulled message that has now arrived. A neighbor withheld the
+    /// message if it announced it, ignored this node's pull for it, and has never sent any message.
+    ///
+    /// The check cannot run earlier, because only the message's arrival proves that the message exists.
     pub(crate) fn detect_withholding(
         &mut self,
         env: &mut Env<'_>,
@@ -58,11 +61,14 @@ impl LossRecovery {
         }
     }
 
-    /// Tests whether a silent neighbor withholds messages, by pulling a message that it advertised and that
-    /// this node already has. A neighbor that answers is trusted, and one that does not is soon evicted.
-    /// Tests run only while neighbors are selected by score, or while few of them deliver messages.
+    /// Tests whether a silent neighbor withholds messages. To do so, pulls a message that the neighbor
+    /// advertised and that this node already has. A neighbor that answers is trusted, and one that does not
+    /// is soon evicted.
     ///
-    /// Returns `false` if the caller should try another message.
+    /// This node runs such tests only if it has reason to suspect withholding: while it selects its neighbors
+    /// by score, or while few of them deliver messages.
+    ///
+    /// Returns `false` if the caller should try the test with another message.
     pub(super) fn send_test_pull(
         &mut self,
         env: &mut Env<'_>,
@@ -213,8 +219,9 @@ impl LossRecovery {
         }
     }
 
-    /// Reports to the policy component that a neighbor was proven to withhold messages. If this makes the
-    /// node begin to select its neighbors by score, sends each neighbor a digest in order to test it.
+    /// Reports to the policy component that a neighbor was proven to withhold messages. The policy may react
+    /// by starting to select neighbors by their scores. In that case, this node sends a digest to each
+    /// neighbor, as the first step in testing whether that neighbor withholds messages too.
     fn report_withholding(&mut self, env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time) {
         if env.policy.note_withheld(env.cx, env.links, env.membership, now) {
             self.send_digests(env, parts, now);

@@ -9,8 +9,8 @@ use super::repair::PULL_TIMEOUT_MIN;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Delay before this node first tests whether another neighbor is faster than its congested parent. It counts
-/// from the start of the congestion, and doubles for later tests.
+/// Time from when this node's tree parent becomes congested until this node first tests whether another
+/// neighbor is faster. The delay doubles for each later test.
 pub(super) const TRIAL_DELAY: Duration = Duration::from_millis(250);
 
 /// Maximum interval between two tests of whether another neighbor is faster than a congested tree parent.
@@ -54,10 +54,11 @@ impl Backlog {
         }
     }
 
-    /// Returns how long the congested parent takes to send a full batch at its recent rate. Returns `None` if
-    /// the result would be short, or if the parent has stalled.
+    /// Returns how long the congested parent needs to send a full batch, estimated from its recent
+    /// throughput. Returns `None` if that time is negligible, or if the parent has stalled.
     ///
-    /// The result is capped at `most`, which is the time that the largest batch takes at the minimum rate.
+    /// The estimate is capped at `most`. The caller passes the time that the largest batch takes at the
+    /// minimum rate.
     pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
         let since = now.since(self.since);
         if self.pushed == 0 {
@@ -88,11 +89,11 @@ impl Backlog {
         self.pushed == 0 || !self.trial.is_some_and(waits)
     }
 
-    /// Returns whether a neighbor that answered a test pull is much faster than the congested parent. That
-    /// neighbor sent `bytes` bytes, which arrived the duration `after` after the pull.
+    /// Returns whether a tested neighbor is much faster than this node's congested parent. The neighbor
+    /// answered a test pull with `bytes` bytes, and `after` is the time that the answer took.
     ///
-    /// One of the parent's batches may be only partly received, and so not counted yet. To allow for that,
-    /// the comparison credits the parent with `bytes` extra bytes.
+    /// A batch from the parent may be partly received and not counted yet. To be fair to the parent, the
+    /// comparison adds `bytes` to the bytes that the parent has sent.
     pub(crate) fn is_outperformed(&mut self, now: Time, bytes: usize, after: Duration) -> bool {
         let parent = (self.pushed + bytes) as u128 * after.as_micros().max(1000);
         let outdone = bytes as u128 * now.since(self.since).as_micros() >= SPEEDUP_MIN * parent;

@@ -58,8 +58,9 @@ impl StreamTable {
         self.table.get(stream).map_or(Sequence::ZERO, |inbound| inbound.timeline.before(moment))
     }
 
-    /// Starts a stream after a position that a neighbor's baseline listed without message ages. The skipped
-    /// messages are recorded as having existed at the time `dated`.
+    /// Sets a stream's starting position from a neighbor's baseline that has no timelines. The messages up to
+    /// `position` are skipped as history. Since their age is unknown, this node records that they already
+    /// existed at the time `dated`.
     pub(crate) fn start_after(
         &mut self,
         now: Time,
@@ -77,7 +78,8 @@ impl StreamTable {
         Ok(())
     }
 
-    /// Marks a stream as predating the join, and skips its messages up to `through`.
+    /// Skips a stream's messages up to `through` as history, and records that the stream began before this
+    /// node joined.
     pub(crate) fn skip_history(&mut self, stream: &StreamId, through: Sequence) {
         if let Some(inbound) = self.table.get_mut(stream) {
             inbound.is_past = true;

@@ -32,10 +32,10 @@ pub(crate) struct BatchArrival<'a> {
 pub(crate) struct Inserted {
     /// Number of new messages.
     pub(crate) fresh: u64,
-    /// The messages that the filter bars from being forwarded.
+    /// The messages of the batch that the propagation filter does not allow this node to forward.
     pub(crate) barred: Vec<Sequence>,
-    /// The deliveries for all messages of the batch. Set only if the batch was next in order and so bypassed
-    /// the hold-back buffer.
+    /// The batch's messages, ready to be delivered to the application. Set only if the batch was next in its
+    /// stream, so that its messages did not have to be held back.
     pub(crate) in_order: Option<Deliveries>,
 }
 

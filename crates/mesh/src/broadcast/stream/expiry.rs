@@ -10,23 +10,23 @@ use crate::context::{Context, Moment, Timer};
 use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::time::Time;
 
-/// Time for which a stream is retained after its last message, once its publisher's epoch has ended.
-/// Retaining the stream lets partitioned nodes catch up (`repair::catch_up`).
+/// Time for which this node retains a stream after its last message, if the publisher has left or rejoined.
+/// During this time, nodes that were partitioned can still fetch the stream's messages (`repair::catch_up`).
 ///
-/// The value is a guess. The mesh reconnects within seconds after a partition that lasted up to 30 minutes,
-/// and the value is twice that long.
+/// The value is a guess. The mesh heals within seconds after partitions of up to 30 minutes, and the value is
+/// twice the length of such a partition.
 pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Time for which a stream is retained after its publisher's epoch has ended, if the stream table is more
 /// than half full.
 pub(crate) const ENDED_STREAM_LIFETIME_CROWDED: Duration = Duration::from_secs(120);
 
-/// Time for which a stream of a failed member is retained. The value is a guess that covers a night in sleep
-/// mode, or a day's partition.
+/// Time for which this node retains a stream whose publisher has been declared failed. The value is a guess.
+/// It is meant to cover a machine that sleeps overnight, or a partition that lasts a day.
 ///
-/// The member may only be partitioned, and may return in the same epoch. If this node no longer had its
-/// position in the stream, it would have to either drop the member's next messages or risk delivering them
-/// twice.
+/// The publisher may only be unreachable, and may return and continue the stream. This node then needs its
+/// position in the stream. Without the position, it would have to either drop the publisher's next messages
+/// or risk delivering duplicates.
 const SILENT_STREAM_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 impl StreamTable {
@@ -77,9 +77,9 @@ impl StreamTable {
         (status != Some(MemberStatus::Alive)).then_some(silent)
     }
 
-    /// Returns whether an ended stream that is missing from the stream table may be one that this node
-    /// followed earlier and then expired. If so, the stream's messages must not be delivered, since they
-    /// could be duplicates.
+    /// Returns whether this node may have followed a stream earlier and then expired it, although the stream
+    /// is now unknown. This is possible only if the stream has ended. If the result is `true`, the stream's
+    /// messages could be duplicates and must not be delivered.
     pub(crate) fn may_be_forgotten(&self, cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
         self.is_below_lost_floor(stream) && has_ended(cx, membership, stream)
     }

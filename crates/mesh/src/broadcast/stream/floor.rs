@@ -1,16 +1,18 @@
-//! The retired epochs of one origin, whose messages must not be delivered again.
+//! Tracking of one origin's *retired* epochs. An epoch is retired when this node expires one of its streams.
+//! Messages in further streams of that epoch are then rejected, since they could be duplicates.
 //!
-//! The highest retired epoch is the floor: it and all lower epochs are rejected. A node restored from a
-//! backup may publish in an epoch below the floor before it detects the restore. For that case, one epoch
-//! that this node never retired can be exempted.
+//! The highest retired epoch is called the *floor*. All lower epochs are rejected too, with one exception. An
+//! origin that was restored from a backup may publish in a lower epoch before it detects the restore. So one
+//! lower epoch can be allowed, provided that this node never retired it.
 
 use peerchannel_wire::Epoch;
 
-/// Maximum number of retired epochs that are stored individually per origin (a guess).
+/// Maximum number of an origin's retired epochs that this node remembers individually (a guess). An epoch is
+/// retired once this node has expired its streams.
 ///
 /// An origin that was restored from a backup may publish in an old epoch. This node accepts that epoch only
-/// if it can check that the epoch was never retired. So if the backup is older than the `EXACT_MAX` stored
-/// epochs, the origin's first messages are rejected.
+/// if it can verify that it never retired it. If the epoch is older than all remembered ones, this node
+/// cannot verify that, and rejects the origin's first messages.
 const EXACT_MAX: usize = 16;
 
 #[derive(Debug, Default)]

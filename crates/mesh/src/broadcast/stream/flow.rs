@@ -1,5 +1,5 @@
-//! An estimate of which messages of a stream are still in flight. Pulling such messages would duplicate them
-//! (docs/protocol.md section 4.5).
+//! Estimation of which missing messages of a stream are still in flight to this node. This node avoids
+//! pulling such messages, because it would then receive them twice (docs/protocol.md section 4.5).
 
 use std::time::Duration;
 
@@ -8,19 +8,19 @@ use peerchannel_wire::{Batch, Sequence};
 use super::backlog::{Backlog, TRIAL_DELAY};
 use crate::time::Time;
 
-/// Threshold for the total size in bytes of the messages that are missing at the end of an active stream.
-/// Above the threshold, this node assumes that the messages are in flight, and waits for them.
+/// Size threshold in bytes for deciding whether to pull the newest missing messages of an active stream.
 ///
-/// Below it, the messages are pulled at once. Duplicates then cost little, and infrequent messages should not
-/// be delayed.
+/// If their estimated total size exceeds the threshold, this node assumes that they are still in flight, and
+/// waits for them. Otherwise it pulls them at once: duplicates of that size cost little, and waiting would
+/// delay infrequent messages.
 const QUEUED_MIN: u64 = 16 << 10;
 
-/// Threshold for the number of messages that are missing at the end of a stream. At or above the threshold,
-/// this node may assume that the messages are in flight, and wait for them.
+/// Count threshold for deciding whether to pull the newest missing messages of a stream. If at least this
+/// number of messages is missing, this node may assume that they are still in flight, and wait for them.
 ///
-/// Below it, the messages are pulled at once, since they may be the lost end of a burst. QUIC is slow to
-/// detect such a loss, and the publisher may be waiting for this node's acknowledgement (measured:
-/// `cargo xtask bench flood-64k`).
+/// If fewer are missing, this node pulls them at once, because the last packets of a burst may have been
+/// lost. QUIC is slow to detect such a loss, and the publisher may be waiting for this node's acknowledgement
+/// (measured: `cargo xtask bench flood-64k`).
 const QUEUED_MESSAGES: u64 = 3;
 
 /// Time after which an advertised message is no longer assumed to be in flight, even if earlier ones keep
@@ -34,18 +34,19 @@ pub(crate) struct Flow {
     last_arrival: Time,
     /// Average payload bytes per message in the last batch.
     message_bytes: u64,
-    /// The latest contiguous range that the parent announced instead of pushing.
+    /// The latest range of consecutive messages that this node's tree parent only announced, instead of
+    /// pushing them.
     announced: Option<(Sequence, Sequence)>,
     /// The throughput of the parent, while it is congested.
     backlog: Option<Box<Backlog>>,
-    /// The sequence of a missing message that this node is waiting for, and when the wait began. The message
-    /// is the newest one that was known to exist when the wait began.
+    /// The message that this node is waiting to receive, and when the wait began. At the start of a wait,
+    /// this node chooses the newest message that it knows to exist.
     awaited: Option<(Sequence, Time)>,
     /// The last message of the stream that the publisher striped. A striped batch is sent to only one
     /// neighbor, which forwards it to the others.
     striped: Sequence,
-    /// The highest sequence that has arrived. Once the stream has used the bulk lane, only messages on that
-    /// lane count, because small messages on another lane can overtake them.
+    /// The highest sequence number that has arrived in this stream. Once the stream has used the bulk lane,
+    /// messages on other lanes no longer update this field, because they can overtake those on the bulk lane.
     arrived_through: Sequence,
     has_bulk: bool,
 }
@@ -57,13 +58,15 @@ impl Flow {
         self.message_bytes = (batch.payload_bytes() / batch.count().max(1)) as u64;
     }
 
-    /// Records a striped batch, and returns the last sequence of the previous striped batch. Returns `None`
-    /// and records nothing if the batch is not newer.
+    /// Records that the publisher striped the batch `first..=last`, and returns the last sequence number of
+    /// the previously recorded striped batch. Returns `None` and records nothing if the new batch does not
+    /// come after that one.
     pub(crate) fn note_striped(&mut self, first: Sequence, last: Sequence) -> Option<Sequence> {
         (first > self.striped).then(|| std::mem::replace(&mut self.striped, last))
     }
 
-    /// Records that a batch arrived, whether or not there is capacity for it.
+    /// Records that a batch ending at the sequence `last` has arrived, even if this node has to drop the
+    /// batch for lack of memory.
     pub(crate) fn note_arrived(&mut self, last: Sequence, is_bulk: bool) {
         self.has_bulk |= is_bulk;
         // Small messages overtake those on the bulk lane.
@@ -72,8 +75,8 @@ impl Flow {
         }
     }
 
-    /// Returns whether a later message has arrived, which shows that `missing` is not just waiting in the
-    /// parent's queue.
+    /// Returns whether a message later than `missing` has already arrived. The tree parent pushes messages in
+    /// order, so `missing` then cannot still be waiting in the parent's send queue.
     pub(crate) fn is_hole(&self, missing: Sequence) -> bool {
         missing < self.arrived_through && !self.is_striped(missing)
     }
@@ -98,8 +101,8 @@ impl Flow {
         news.then_some(from)
     }
 
-    /// Starts the wait for the missing messages that follow the position `contiguous`, up to `through`. Has
-    /// no effect while this node is still waiting for an earlier message.
+    /// Records that this node starts to wait for the messages after its position `contiguous`, up to and
+    /// including `through`. Has no effect if this node is still waiting for an earlier message.
     pub(crate) fn wait(&mut self, now: Time, contiguous: Sequence, through: Sequence) {
         // Stop waiting for a message that no neighbor advertises any more.
         if self.awaited.is_none_or(|(last, _)| last <= contiguous || last > through) {
@@ -112,24 +115,28 @@ impl Flow {
         (self.awaited, self.announced, self.backlog) = (None, None, None);
     }
 
-    /// Records that no message is in flight any more.
+    /// Discards the estimate of which messages are in flight. Called when this node replaces its tree parent,
+    /// since the estimate describes the old parent.
     pub(crate) fn reset(&mut self) {
         (self.last_arrival, self.announced, self.backlog) = (Time::ZERO, None, None);
     }
 
-    /// Returns the expected time for the next batch, while the parent is congested.
+    /// Returns how long this node's tree parent is expected to need to send the stream's next batch. Returns
+    /// `None` unless the parent is congested.
     pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
         self.backlog.as_ref().and_then(|backlog| backlog.batch_time(now, most))
     }
 
-    /// Returns when to poll the stream's repair next. This is `time`, unless the next test for a neighbor
-    /// that is faster than the congested parent is due earlier.
+    /// Returns the time at which the stream's repair timer should fire next. This is normally `time`. If the
+    /// tree parent is congested and a speed test of another neighbor is due sooner, the time of that test is
+    /// returned.
     pub(crate) fn next_poll(&self, time: Time) -> Time {
         self.backlog.as_ref().map_or(time, |backlog| backlog.try_at().min(time))
     }
 
-    /// Starts treating the tree parent as congested if several messages are missing. A long queue at the
-    /// parent is then more likely than a loss. Returns `true` if the parent newly counts as congested.
+    /// Marks this node's tree parent as congested if several messages are missing. That many messages are
+    /// more likely to be in the parent's send queue than to be lost. Returns `true` only if the parent was
+    /// not marked as congested before.
     pub(crate) fn expect_backlog(&mut self, now: Time, missing: &[(Sequence, Sequence)]) -> bool {
         let count = missing.iter().map(|(first, last)| last.get() - first.get() + 1).sum::<u64>();
         let new = self.backlog.is_none() && count >= QUEUED_MESSAGES;
@@ -152,15 +159,16 @@ impl Flow {
         self.awaited.map_or(self.last_arrival, |(_, since)| since.max(self.last_arrival))
     }
 
-    /// Returns the time until which this node assumes that more messages are in flight. A new arrival can
-    /// extend that time. `late` is the expected delay of a message.
+    /// Returns the time until which this node assumes that more messages of the stream are in flight. The
+    /// time is normally the arrival of the last new message plus `late`, the expected delay of a message.
     pub(crate) fn in_flight_until(&self, late: Duration, health: u32) -> Time {
         let until = self.last_arrival + late;
         self.due(health).map_or(until, |due| due.min(until))
     }
 
-    /// Removes the last range from `missing` if it ends at `through` and its messages are probably in flight.
-    /// `is_congested` is set if the parent is known to have a queue.
+    /// Removes from the ranges in `missing` the newest messages of the stream, if they are probably still in
+    /// flight. `through` is the last message that is known to exist. `is_congested` is set if this node's
+    /// tree parent is known to have a backlog.
     pub(crate) fn exclude_in_flight(
         &self,
         missing: &mut Vec<(Sequence, Sequence)>,

@@ -15,8 +15,9 @@ use crate::input::LinkId;
 use crate::output::GapReason;
 use crate::time::Time;
 
-/// Maximum number of ranges per stream that are remembered as barred by the propagation filter. Beyond this
-/// limit the oldest range is dropped, and pulls for it are answered with `Gone`.
+/// Maximum number of ranges per stream for which this node remembers that the propagation filter forbade
+/// forwarding them. Beyond this limit, the oldest range is forgotten, and this node answers pulls for it with
+/// `Gone`.
 const BARRED_MAX: usize = 64;
 
 /// Maximum number of ranges in one pull.
@@ -68,8 +69,8 @@ pub(crate) struct Inbound {
     /// The stream's position. Every message up to this sequence was delivered, is history, or was reported as
     /// a gap.
     pub(super) contiguous: Sequence,
-    /// The exclusive start of the latest run of messages that arrived without a gap. The run ends at the
-    /// stream's position (`contiguous`).
+    /// The sequence number after which every message has arrived, up to the stream's position (`contiguous`).
+    /// Earlier messages may have been skipped or lost.
     pub(super) gapless_after: Sequence,
     // Invariant: every key is above `contiguous`, once the baseline is known.
     held: BTreeMap<Sequence, Held>,
@@ -86,7 +87,8 @@ pub(crate) struct Inbound {
     pub(super) progress: Time,
     /// When any message or chunk last arrived, including duplicates.
     pub(super) heard: Time,
-    /// Whether an authentic message has arrived, as opposed to a neighbor only advertising the stream.
+    /// Whether a message of this stream has arrived with a valid signature. If not, this node knows of the
+    /// stream only because neighbors advertised it.
     pub(super) proven: bool,
     /// Whether the first messages that this node saw of the stream were published before this node joined.
     pub(super) is_past: bool,
@@ -99,9 +101,9 @@ pub(crate) struct Inbound {
     pub(super) over: bool,
     /// The route of the last message.
     pub(super) route: Route,
-    /// The highest position that neighbors advertised for the stream before this node had received any of its
-    /// messages. Positions from baselines do not count. Messages up to this position may predate this node's
-    /// join.
+    /// The highest position that neighbors advertised for this stream before any of its messages had arrived,
+    /// not counting baselines. The messages up to this position may have been published before this node
+    /// joined.
     pub(super) hearsay: Sequence,
     /// Number of consecutive batches that neither this node nor a neighbor needed.
     pub(super) unused_batches: u8,
@@ -109,8 +111,8 @@ pub(crate) struct Inbound {
     /// has never opted out.
     pub(super) suppression: Option<Box<Suppression>>,
     pub(super) timeline: Timeline,
-    /// The highest position up to which a neighbor has reported the ages of the stream's messages in a
-    /// timeline.
+    /// The highest stream position in any timeline that a neighbor has sent for this stream. This node has
+    /// been given the age of the messages up to this position.
     pub(super) dated_through: Sequence,
     /// Whether this node skipped messages as history without learning their age from a neighbor. If so, this
     /// node's timeline of the stream understates how old those messages are.
@@ -165,8 +167,9 @@ impl Inbound {
 
     /// Records that a neighbor can serve the stream up to `through`.
     ///
-    /// If no message has arrived yet and all earlier sources are gone, restarts the repair. This gives the
-    /// new source time to report the ages of the messages, which may show them to be history.
+    /// Also restarts the stream's repair if no message has arrived yet and the neighbors that advertised it
+    /// earlier are gone. The restart gives the new neighbor time to send the stream's timeline, which may
+    /// show that the messages are history.
     pub(super) fn note_source(&mut self, from: LinkId, through: Sequence) {
         if !self.proven && through > self.contiguous && self.first_missing().is_none() {
             self.repair = None;
@@ -193,9 +196,9 @@ impl Inbound {
         self.heard = now;
     }
 
-    /// Records a neighbor's timeline, which states how old the stream's messages are. This node adopts the
-    /// neighbor's ages in two cases: if `may_skip` is set, or if it earlier skipped messages without knowing
-    /// their age.
+    /// Records that a neighbor sent its timeline of this stream. Merges that timeline into this node's own in
+    /// two cases. Either the caller allows skipping messages as history (`may_skip`), or this node has
+    /// earlier skipped messages without knowing their age.
     pub(crate) fn merge_timeline(&mut self, now: Time, received: &StreamTimeline, may_skip: bool) {
         let contiguous = received.position.contiguous;
         self.dated_through = self.dated_through.max(contiguous);
@@ -205,8 +208,8 @@ impl Inbound {
         }
     }
 
-    /// Starts waiting for the messages that are known to exist. Has no effect while this node is still
-    /// waiting for an earlier message.
+    /// Records that this node starts to wait for the stream's messages that are known to exist but have not
+    /// arrived. Has no effect if this node is still waiting for an earlier message.
     pub(crate) fn begin_waiting(&mut self, now: Time) {
         self.flow.wait(now, self.contiguous, self.known_through());
     }
@@ -263,8 +266,9 @@ impl Inbound {
         Some(sources)
     }
 
-    /// Advances past a batch if it is complete and next in order, and no message is held back. Returns
-    /// whether it did.
+    /// Moves the stream's position to the end of a batch if the batch can be delivered at once. That requires
+    /// the batch to be complete and next in order, and no message to be held back. Returns whether the
+    /// position moved.
     pub(super) fn accept_in_order(&mut self, batch: &Batch) -> bool {
         let is_next = self.held.is_empty()
             && self.processed() == self.contiguous
@@ -288,8 +292,9 @@ impl Inbound {
     /// Returns whether the stream may hold back one more message. `room` is the free capacity in bytes of the
     /// hold-back buffer, which all streams share.
     ///
-    /// A stream may use at most four times the capacity that remains free. So a stalled stream does not block
-    /// the others (dynamic thresholds: Choudhury and Hahne 1998).
+    /// One stream may occupy at most four times the buffer's remaining free capacity. Some capacity therefore
+    /// always stays free, so a stalled stream cannot block the others (dynamic thresholds: Choudhury and
+    /// Hahne 1998).
     pub(crate) const fn may_hold(&self, payload: usize, room: usize) -> bool {
         let bytes = payload + HELD_OVERHEAD;
         bytes <= room && (self.held_bytes == 0 || self.held_bytes + bytes <= SHARE * (room - bytes))
@@ -382,8 +387,8 @@ impl Inbound {
         }
     }
 
-    /// Returns the last sequence of the range around `sequence` that the propagation filter barred from being
-    /// forwarded. Returns `None` if `sequence` is in no such range.
+    /// Checks whether the propagation filter forbade forwarding the message `sequence`. If so, returns the
+    /// last of the consecutive messages that it forbade.
     pub(crate) fn barred_through(&self, sequence: Sequence) -> Option<Sequence> {
         self.barred
             .iter()

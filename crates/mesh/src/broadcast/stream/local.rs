@@ -12,7 +12,7 @@ use crate::input::LinkId;
 use crate::links::{Links, PerLink};
 use crate::time::Time;
 
-/// The positions of one local stream.
+/// The progress of one stream that this node publishes: how far it was sent and committed.
 #[derive(Debug, Default)]
 struct LocalStream {
     /// The last message that was retained and sent.
@@ -120,7 +120,8 @@ impl LocalStreams {
         self.streams.iter().map(position).collect()
     }
 
-    /// Returns the sent positions of the streams in `from..until`, in order.
+    /// Returns the last sent message of each stream that this node publishes, in stream order. Only streams
+    /// with ids in `from..until` are included.
     pub(crate) fn sent_between(
         &self,
         cx: &Context,

@@ -19,10 +19,11 @@ use crate::time::Time;
 /// returning neighbor.
 pub(crate) const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
 
-/// Time for which the fingerprint of all stream positions stays cached if no position changes.
+/// Maximum time for which this node caches the fingerprint of all its stream positions. A change of any
+/// position invalidates the cache sooner.
 ///
-/// Digests are sent and received about once per second, so most of them use the cached value. The cost is
-/// that an ended stream may stay in the fingerprint for up to this time longer.
+/// Digests are sent and received about once per second, so most of them can use the cached value. The
+/// drawback is that an ended stream may be removed from the fingerprint up to this much later.
 const FINGERPRINT_LIFETIME: Duration = Duration::from_secs(2);
 
 pub(crate) type Positions = Vec<(StreamId, Sequence)>;
@@ -49,8 +50,8 @@ impl StreamTable {
         self.fingerprint = None;
     }
 
-    /// Returns this node's position in a stream, and the sequence after which every message up to that
-    /// position has arrived without a gap.
+    /// Returns two sequence numbers for a stream. The first is this node's position. The second marks the
+    /// last hole: every message after it, up to the position, has arrived.
     pub(crate) fn position_and_gap(&self, cx: &Context, stream: &StreamId) -> (Sequence, Sequence) {
         if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
             return (self.local.sent(&stream.channel), Sequence::ZERO);
@@ -73,8 +74,8 @@ impl StreamTable {
         own || self.get(stream).is_some()
     }
 
-    /// Returns whether a neighbor runs release 0.1.0, and the number of streams of `origin` in `epoch`
-    /// exceeds that release's limit.
+    /// Returns whether a neighbor may be ignoring some streams of `origin` in `epoch`. That is the case if
+    /// the neighbor runs release 0.1.0, and the origin has more streams than that release follows by default.
     pub(crate) fn exceeds_legacy_limit(
         &self,
         cx: &Context,
@@ -121,7 +122,8 @@ impl StreamTable {
         fingerprint
     }
 
-    /// Returns the positions of the streams in `from..until` in order, merged with the local positions `own`.
+    /// Returns this node's positions in all streams with ids in `from..until`, in stream order. The caller
+    /// passes the positions of this node's own streams in `own`.
     pub(crate) fn positions<'a>(
         &'a self,
         env: &Env<'_>,

@@ -45,8 +45,9 @@ pub(crate) struct Repair {
     refused: BTreeMap<LinkId, (GapReason, Sequence)>,
     /// When this node first found that every source had refused the missing message.
     refused_by_all: Option<Time>,
-    /// Whether this node has sent digests to all neighbors to find more sources of the missing message. It
-    /// sends them once, after every known source has been asked without success.
+    /// Whether this node has already sent digests to all neighbors to find out which of them have the missing
+    /// message. It does so only once for that message, after it has asked every neighbor that was known to
+    /// have it.
     compared: bool,
     /// The neighbor that was asked for the ages of the stream's messages (the stream's timeline), and when.
     /// This node waits for that timeline before it first pulls the missing messages.
@@ -87,8 +88,8 @@ impl Repair {
         self.asked_to = through;
     }
 
-    /// Moves the repair on to a later missing message, and clears the recorded refusals. An outstanding pull
-    /// that covers the new message stays valid.
+    /// Moves the repair on to the later missing message `missing`, and clears the neighbors' refusals. An
+    /// outstanding pull stays valid if it covers the new message.
     pub(crate) fn advance(&mut self, missing: Sequence, now: Time) {
         let asked = self.asked.filter(|_| missing <= self.asked_to);
         *self = Self { asked, asked_to: self.asked_to, ..Self::new(missing, now) };
@@ -99,8 +100,8 @@ impl Repair {
         self.since = now;
     }
 
-    /// Marks a neighbor as already asked for the missing message, so that the first pull goes to another
-    /// neighbor. Has no effect if any neighbor is already marked as asked.
+    /// Makes the first pull for the missing message avoid the neighbor `link`, by marking that neighbor as
+    /// already asked. Has no effect if any neighbor has been asked already.
     pub(crate) fn skip_as_first_choice(&mut self, link: LinkId) {
         if self.tried.is_empty() {
             self.tried.insert(link);
@@ -136,9 +137,12 @@ impl Repair {
         self.refused_by_all = None;
     }
 
-    /// Returns the range to report as lost, after neighbors have refused to send the stream's first missing
-    /// messages. The range ends with the shortest range that a neighbor refused. It never extends beyond
-    /// `gap_end`, the last of the consecutive missing messages.
+    /// Returns the range to report as lost after neighbors have refused to send a stream's first missing
+    /// messages.
+    ///
+    /// Neighbors may have refused ranges of different lengths. Only the messages that all of them refused are
+    /// lost, so the shortest range is used. The range never extends beyond `gap_end`, the last of the
+    /// consecutive missing messages.
     pub(crate) fn refused_loss(&self, gap_end: Sequence) -> Loss {
         let is_filtered = self.refused.values().any(|(reason, _)| *reason == GapReason::Filtered);
         let last = self.refused.values().map(|(_, last)| *last).fold(gap_end, Sequence::min);

@@ -50,7 +50,8 @@ impl StreamTable {
         }
     }
 
-    /// Reports that a stream's messages are dropped because the stream table is full.
+    /// Reports a possible loss to the application, because this node has reached its limit on streams and
+    /// must drop the messages of a new stream.
     pub(crate) fn refuse_stream(&mut self, cx: &mut Context, now: Time, stream: &StreamId) {
         cx.overloaded("streams");
         self.report_incomplete(cx, now, Some(&stream.channel), IncompleteReason::StreamLimit);

@@ -1,9 +1,11 @@
 //! Rollback of a stream's position after a neighbor's false claim made this node skip messages.
 //!
 //! A node skips messages when a neighbor reports a later position, or claims that the messages are gone. The
-//! publisher does not sign these claims, so they may be false. A claim is disproved if a message with a
-//! skipped sequence is published after the skip. The node then rolls back and accepts that message, so no
-//! neighbor can silence a publisher (docs/protocol.md section 4.5).
+//! publisher does not sign these claims, so they may be false.
+//!
+//! A false claim is exposed when the publisher later publishes a message with one of the skipped sequence
+//! numbers. The node then moves its position back and accepts that message. So no neighbor can silence a
+//! publisher (docs/protocol.md section 4.5).
 
 use peerchannel_wire::{Sequence, StreamId};
 

@@ -1,7 +1,8 @@
-//! A table of how far each neighbor can probably serve one stream.
+//! Tracking of the position that each neighbor probably has in one stream, which shows where missing messages
+//! can be pulled from.
 //!
-//! Every received copy of a batch updates the table. It is a sorted vector, which is faster than a tree for
-//! about ten neighbors.
+//! The positions are updated for every received copy of a batch. They are stored in a sorted vector, which is
+//! faster than a tree for about ten neighbors.
 
 use peerchannel_wire::Sequence;
 
@@ -33,7 +34,8 @@ impl Sources {
         }
     }
 
-    /// Returns whether a neighbor's position has reached a message.
+    /// Returns whether a neighbor probably has the message `sequence`, because its position is at least that
+    /// high.
     pub(crate) fn has(&self, link: LinkId, sequence: Sequence) -> bool {
         let place = self.list.binary_search_by_key(&link, |(link, _)| *link);
         place.is_ok_and(|place| self.list[place].1 >= sequence)

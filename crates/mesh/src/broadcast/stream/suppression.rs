@@ -11,20 +11,22 @@ use crate::input::LinkId;
 use crate::store::Store;
 use crate::time::Time;
 
-/// Number of consecutive unneeded batches after which this node opts out of a stream (a guess). The opt-out
-/// is worth its cost once it has saved two further batches.
+/// Number of consecutive batches of a stream that must arrive unneeded before this node opts out of the
+/// stream (a guess). A batch is unneeded if neither this node nor a neighbor wants it. Opting out costs about
+/// as much traffic as two batches.
 const UNUSED_BATCHES_MAX: u8 = 8;
 
 /// The suppression state of one stream: what this node skips, or has skipped.
 #[derive(Debug, Default)]
 pub(crate) struct Suppression {
-    /// The neighbors that were sent `Unwanted`, and now announce only positions.
+    /// The neighbors that this node has asked to stop pushing the stream, with an `Unwanted` frame. They now
+    /// send only their positions in the stream.
     by: Vec<LinkId>,
     /// The range of messages that may have been skipped, exclusive at the start and inclusive at the end.
     skipped: (Sequence, Sequence),
-    /// The position that the stream had before this node rewound it. A stream is rewound to fetch skipped
-    /// messages that a neighbor has requested. Messages up to this position are not delivered to the
-    /// application.
+    /// The position that the stream had before this node moved it back. This node does so to fetch skipped
+    /// messages that a neighbor has requested. The messages up to this position are fetched only for that
+    /// neighbor, and are not delivered to the application.
     done: Sequence,
 }
 
@@ -60,8 +62,8 @@ impl StreamTable {
         }
     }
 
-    /// Advances a suppressed stream to the position that a neighbor announced. Returns the stream's route if
-    /// the position moved.
+    /// Advances a stream that this node has opted out of to the position that a neighbor announced, skipping
+    /// the messages in between. Returns the stream's route if the position moved.
     pub(crate) fn skip_suppressed(
         &mut self,
         now: Time,
@@ -82,7 +84,8 @@ impl StreamTable {
         Some(inbound.route)
     }
 
-    /// Rewinds a stream to fetch skipped messages after `position`. Returns `false` if the stream is unknown.
+    /// Moves a stream's position back to `position`, so that this node can fetch the messages that it skipped
+    /// while it had opted out of the stream. Returns `false` if the stream is unknown.
     pub(crate) fn rewind_skipped(&mut self, stream: &StreamId, position: Sequence) -> bool {
         let Some(inbound) = self.table.get_mut(stream) else { return false };
         inbound.rewind_to(position);
@@ -118,7 +121,8 @@ impl Inbound {
         self.suppression.as_ref().is_some_and(|suppression| !suppression.by.is_empty())
     }
 
-    /// Returns whether enough consecutive batches were unneeded to opt out of the stream.
+    /// Returns whether this node should opt out of the stream, because neither it nor a neighbor needed the
+    /// last several batches.
     pub(crate) const fn is_unsubscribed(&self) -> bool {
         self.unused_batches == UNUSED_BATCHES_MAX
     }
@@ -139,13 +143,14 @@ impl Inbound {
         self.suppression.as_ref().map_or(self.contiguous, |suppression| suppression.done.max(self.contiguous))
     }
 
-    /// Returns whether a message may be missing because the stream was suppressed.
+    /// Returns whether this node may have skipped a message because it had opted out of the stream.
     pub(crate) fn was_skipped(&self, sequence: Sequence) -> bool {
         let skipped = self.suppression.as_ref().map(|suppression| suppression.skipped);
         skipped.is_some_and(|(after, through)| after < sequence && sequence <= through)
     }
 
-    /// Advances past unwanted messages. Returns the hold-back bytes that this freed.
+    /// Skips the messages up to `through` because this node has opted out of the stream. Returns the number
+    /// of bytes that this freed in the hold-back buffer.
     fn skip_unwanted(&mut self, through: Sequence) -> usize {
         if through <= self.contiguous {
             return 0;

@@ -1,12 +1,12 @@
-//! The table of other publishers' streams, which may be active, idle or retired.
+//! The stream table, which holds the state of other publishers' streams.
 //!
 //! Neighbors could announce any number of streams, so the table is bounded. Streams that were only announced
 //! are evicted in favor of those with verified messages (docs/protocol.md section 7).
 //!
-//! An origin that has reached `channels_per_origin_max` gets another stream only if one of its streams is
-//! idle. The idle stream is then *released*: it no longer counts against `channels_per_origin_max`. A
-//! released stream stays in the table, since digests, baselines and acknowledgements need its position. It
-//! still counts against `streams_max` and against the origin's share of `streams_max`.
+//! An origin that has reached `channels_per_origin_max` may start another stream only if one of its streams
+//! is idle. The idle stream then stops counting against `channels_per_origin_max`. It stays in the table,
+//! because digests, baselines and acknowledgements need its position. It therefore still counts against
+//! `streams_max`, and against the origin's share of `streams_max`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -26,13 +26,15 @@ use crate::links::Links;
 use crate::membership::TOMBSTONE_LIFETIME;
 use crate::time::Time;
 
-/// Number of streams that may be examined in the search for an origin's idle stream before the rate limit on
-/// that search applies (a guess).
+/// Number of streams that each search for an idle stream may examine before its rate limit applies (a guess).
+/// This node runs such a search when an origin at its channel limit starts another stream.
 const EXAMINED_MIN: usize = 16;
 
-/// Rate limit on the search for an idle stream, in full scans of one origin's streams per second (a guess).
-/// The search runs whenever an origin at its channel limit starts another stream. The limit bounds the work
-/// spent on streams that are then refused.
+/// Maximum number of times per second that this node scans all streams of one origin for an idle stream (a
+/// guess).
+///
+/// This node searches for an idle stream whenever an origin at its channel limit starts another stream. The
+/// rate limit bounds the work that an origin can cause by starting streams that are then refused.
 const PASSES_PER_SECOND: usize = 4;
 
 /// The evidence that a stream exists.
@@ -48,7 +50,8 @@ pub(crate) enum Evidence {
 /// The reason why a stream cannot be followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FollowError {
-    /// The stream's epoch is retired.
+    /// The stream belongs to an old epoch of its publisher whose streams this node has already expired, or to
+    /// an even earlier epoch.
     Stale,
     /// A limit on the number of streams is reached.
     Full,
@@ -67,10 +70,12 @@ pub(crate) struct StreamTable {
     /// Whether this node has skipped a message of any stream because it had opted out of that stream.
     pub(super) skipped: bool,
     pub(super) reports: RecentReports,
-    /// The retired epochs of each origin, whose streams have expired.
+    /// For each origin, the *retired* epochs: those whose streams this node has expired and no longer
+    /// accepts.
     floors: BTreeMap<NodeId, Floor>,
-    /// The highest retired epoch of any origin whose entry was evicted from `floors`, the map of each
-    /// origin's retired epochs.
+    /// The highest epoch in any entry that was evicted from `floors`. That map records, for each origin, the
+    /// epochs whose streams this node has expired. An unknown stream at or below this epoch may therefore
+    /// have been delivered already.
     floor_lost: Option<Epoch>,
     /// The dormant streams, which have been idle so long that only their position is stored. Each stream maps
     /// to its key in `dormant_order` and its position.
@@ -83,24 +88,24 @@ pub(crate) struct StreamTable {
     /// For each origin, the highest epoch of a stream that was evicted from `dormant`. Further messages of
     /// that epoch could be duplicates, so this node refuses them and reports a possible loss.
     evicted_epochs: BTreeMap<NodeId, Epoch>,
-    /// For each origin and epoch, the channels that count against the limit `per_origin_max`, and a token
-    /// bucket. An entry exists only once the origin has reached that limit.
+    /// The state for origins that have reached their channel limit, `per_origin_max`, keyed by origin and
+    /// epoch. Each entry lists the channels that count against the limit.
     ///
-    /// When such an origin starts another stream, this node searches the listed channels in order for an idle
-    /// one. The token bucket rate-limits that search.
+    /// When such an origin starts another stream, this node searches the list for an idle channel to replace.
+    /// The entry's token bucket limits the rate of those searches.
     counted: BTreeMap<(NodeId, Epoch), (VecDeque<ChannelName>, TokenBucket)>,
-    /// A range of indices in the stream table in which no stream can be evicted, because a verified message
-    /// of each has arrived.
+    /// A cached range of indices in `table` that contains no evictable stream. A stream cannot be evicted
+    /// once one of its messages has been verified.
     ///
-    /// Caching this range saves a search for an evictable stream whenever a message is refused. The range is
+    /// Without this cache, a full table would be searched again for every refused message. The range is
     /// cleared when the table changes.
     all_proven: Range<usize>,
     /// Bytes in all hold-back buffers.
     pub(super) held_bytes: usize,
     streams_max: usize,
     per_origin_max: usize,
-    /// Maximum number of streams per origin and epoch. Unlike `per_origin_max`, this limit counts all idle
-    /// streams too.
+    /// Maximum number of streams per origin and epoch, including idle streams. The lower limit
+    /// `per_origin_max` can be exceeded by idle streams, but this one cannot.
     per_join_max: usize,
 }
 
@@ -280,11 +285,11 @@ impl StreamTable {
         Ok(())
     }
 
-    /// Frees a slot for a new stream of an origin that has reached its channel limit. To do so, stops
-    /// counting one of the origin's idle streams against the limit.
+    /// Makes a new stream fit within the channel limit of its origin, which has reached that limit. To do so,
+    /// stops counting one of the origin's idle streams against the limit.
     ///
-    /// If none of them is idle, evicts a stream that was only advertised, provided that a message of the new
-    /// stream has arrived.
+    /// If the origin has no idle stream, a stream that neighbors only advertised may be evicted instead. That
+    /// happens only if a message of the new stream has arrived.
     fn release_idle(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), FollowError> {
         let (counted, budget) = self.counted.entry((id.origin, id.epoch)).or_insert_with(|| {
             let siblings = self.table.at(self.table.places_of(id.origin, id.epoch));
@@ -370,22 +375,23 @@ impl StreamTable {
         }
     }
 
-    /// Allows streams of an origin's `epoch` even if a higher epoch is retired. Called when the origin is
-    /// known to have joined in `epoch`. See [`Floor::exempt`].
+    /// Allows new streams of an origin's `epoch`, even if this node has already expired the streams of a
+    /// later epoch. Called when the origin is known to have joined in `epoch`. See [`Floor::exempt`].
     pub(crate) fn readmit(&mut self, origin: NodeId, epoch: Epoch) {
         if let Some(floor) = self.floors.get_mut(&origin) {
             floor.exempt(epoch);
         }
     }
 
-    /// Returns whether new streams of an epoch are dropped because it is retired.
+    /// Returns whether this node rejects new streams of an origin's `epoch`, because it has already expired
+    /// streams of that epoch or a later one.
     pub(crate) fn is_retired(&self, origin: NodeId, epoch: Epoch) -> bool {
         self.floors.get(&origin).is_some_and(|floor| floor.bars(epoch))
     }
 
-    /// Returns the highest known epoch of an origin, from its retired, dormant and followed streams. A
-    /// followed stream is included only if `counts` returns `true` for the time at which the stream last
-    /// advanced.
+    /// Returns the highest epoch of an origin among all streams that this node follows or has followed. The
+    /// callback `counts` filters the streams that it still follows: it gets the time at which a stream last
+    /// advanced, and returns whether to include the stream.
     pub(crate) fn highest_epoch(&self, origin: NodeId, counts: impl Fn(Time) -> bool) -> Option<Epoch> {
         let followed =
             self.table.of_origin(origin).filter(|(_, inbound)| inbound.proven && counts(inbound.progress));
@@ -397,9 +403,9 @@ impl StreamTable {
             .max(self.evicted_epochs.get(&origin).copied())
     }
 
-    /// Returns whether an unknown stream may belong to a retired epoch that this node has lost track of. This
-    /// can happen after the origin's entry was evicted from `floors`, the map of each origin's retired
-    /// epochs.
+    /// Returns whether this node may have expired an unknown stream earlier and then forgotten that it did.
+    /// This node records the epochs of expired streams per origin in `floors`, but evicts entries when that
+    /// map is full.
     pub(super) fn is_below_lost_floor(&self, id: &StreamId) -> bool {
         self.floor_lost.is_some_and(|lost| id.epoch <= lost) && self.table.get(id).is_none()
     }
@@ -421,8 +427,8 @@ impl JoinRanks {
     }
 }
 
-/// Raises the epoch that the map `last` holds for a stream's origin to the stream's epoch. If the map then
-/// holds more than `max` origins, evicts the origin with the lowest epoch and returns the evicted epoch.
+/// Records a stream's epoch in `last`, a map from each origin to its highest epoch. If the map then has more
+/// than `max` entries, evicts the entry with the lowest epoch and returns that epoch.
 fn raise_epoch(last: &mut BTreeMap<NodeId, Epoch>, id: &StreamId, max: usize) -> Option<Epoch> {
     let epoch = last.entry(id.origin).or_insert(id.epoch);
     *epoch = (*epoch).max(id.epoch);

@@ -1,8 +1,8 @@
-//! The eager push of Plumtree, which sends a batch to this node's neighbors in the batch's tree, except those
-//! that it came from.
+//! Eager push, the part of Plumtree that forwards whole batches. This node sends a batch to each of its
+//! neighbors in the batch's broadcast tree, except the neighbors from which it received the batch.
 //!
-//! If a neighbor's send queue is above its low watermark, the neighbor gets an announcement instead, and
-//! pulls the batch.
+//! If the send queue to a neighbor is above its low watermark, this node only announces the batch, and the
+//! neighbor pulls it.
 
 use std::time::Duration;
 
@@ -19,11 +19,10 @@ use crate::links::{Level, Link, Links};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Time for which a new neighbor counts as a newcomer in a full mesh, where every member is a neighbor of
-/// every other.
+/// Time for which this node forwards other publishers' messages to a new neighbor in a fully connected mesh.
 ///
-/// A joining node needs a few dials before it is connected to every publisher. So this node forwards other
-/// publishers' messages to a newcomer.
+/// In such a mesh, each publisher normally sends its messages directly to every member. But a joining node
+/// needs a few dials to connect to every publisher, and would miss messages until then.
 const NEWCOMER: Duration = Duration::from_secs(10);
 
 impl Plumtree {
@@ -91,8 +90,9 @@ impl Plumtree {
         chunks.record_forwarded(key, eager);
     }
 
-    /// Records that a route's tree is in use, and returns the tree's eager and lazy peers. Omits the
-    /// neighbors in `have`, which already have the messages.
+    /// Divides the neighbors into two lists for some messages: those to push them to (eager peers), and the
+    /// rest (lazy peers). Omits the neighbors in `have`, which already have the messages. Also records that
+    /// the broadcast tree of `route` has carried the messages.
     fn partition_peers(
         &mut self,
         env: &mut Env<'_>,

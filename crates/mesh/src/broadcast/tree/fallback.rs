@@ -1,15 +1,16 @@
 //! The eager-push fallback, a mode in which a node sends extra copies of messages because neighbors withhold
 //! them.
 //!
-//! Trees follow the fastest probes, but a peer may forward probes and drop messages. Repair recovers those
-//! messages, at the cost of a delay at every hop. So when `policy::scores` reports such peers, a node changes
-//! its behavior. It also pushes small messages to every neighbor that has ever delivered a message, announces
-//! them to the other neighbors at once, and pulls sooner. It tests silent neighbors by pulling a message that
-//! it already has.
+//! A node chooses as its tree parent the neighbor that first forwards the root's probe. But a peer may
+//! forward probes and drop messages. Pulls recover those messages, at the cost of a delay at every hop.
+//!
+//! So when `policy::scores` reports such peers, a node also pushes small messages to every neighbor that has
+//! ever delivered a message. It announces them to the other neighbors at once, and pulls missing messages
+//! sooner. It also tests silent neighbors by pulling a message that it already has.
 //!
 //! At worst, the fallback costs as much as flooding every link. It does not apply to large messages. Nor does
-//! it apply to busy trees, where honest peers are late too. It adds no tree edges, so it leaves no state
-//! behind.
+//! it apply to trees with much traffic, where honest peers are late too. It adds no tree edges, so it leaves
+//! no state behind.
 
 use peerchannel_wire::{Flood, NodeId, Route};
 
@@ -24,11 +25,11 @@ use crate::time::Time;
 pub(crate) const FALLBACK_PAYLOAD_MAX: usize = 4096;
 
 impl Plumtree {
-    /// Returns whether this node must push a publisher's messages outside their tree, because neighbors
-    /// withhold messages.
+    /// Returns whether this node must also push a publisher's messages to neighbors outside their broadcast
+    /// tree, because some neighbors withhold messages.
     ///
-    /// Returns `false` for a busy tree. Honest neighbors are late on such a tree too, and duplicates would
-    /// delay them further.
+    /// Returns `false` if the tree carries many messages. On such a tree, even honest neighbors deliver late,
+    /// and extra copies would slow them down further.
     pub(crate) fn needs_fallback_for(&self, env: &Env<'_>, now: Time, origin: NodeId, route: Route) -> bool {
         env.policy.needs_fallback(env.cx, env.links, now) && !self.is_busy(origin, route)
     }
@@ -45,9 +46,9 @@ impl Plumtree {
             && self.needs_fallback_for(env, now, flood.stream.origin, flood.route)
     }
 
-    /// Selects the neighbors outside the tree (lazy peers) to which a batch is pushed instead of announced,
-    /// while other neighbors withhold messages. Removes the selected neighbors from the list of lazy peers,
-    /// and returns them.
+    /// Selects the neighbors outside a batch's tree (lazy peers) that get the whole batch instead of an
+    /// announcement. This applies only while some neighbors withhold messages. Removes the selected neighbors
+    /// from the list of lazy peers, and returns them.
     pub(super) fn take_fallback_peers(
         &self,
         env: &Env<'_>,

@@ -1,8 +1,8 @@
-//! Repair of broadcast trees with grafts and prunes.
+//! Maintenance of broadcast trees. A *graft* adds a link to a tree, and a *prune* removes one.
 //!
-//! A lost or slow parent is replaced by another neighbor that delivered the root's latest probe. A duplicate
-//! message prunes the link on which it arrived. The wire format calls a prune `Cut` (docs/protocol.md section
-//! 4.4).
+//! A node replaces a lost or slow parent with another neighbor that forwarded the root's latest tree probe.
+//! When a node receives a duplicate message, it prunes the link on which the duplicate arrived. The wire
+//! format calls a prune `Cut` (docs/protocol.md section 4.4).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,8 +23,10 @@ use crate::time::Time;
 /// arriving after a prune, and must not trigger another.
 const PRUNE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Maximum age of the batches that this node resends, unrequested, to a new child in a broadcast tree. If two
-/// RTTs are longer, they are used instead. Resending may cause duplicates, but saves a round trip.
+/// Maximum age of the batches that this node sends, unrequested, to a neighbor that has just become its child
+/// in a broadcast tree. The limit is raised to twice the link's RTT if that is longer.
+///
+/// The child may have those batches already. If it does not, sending them saves a round trip.
 const CATCH_UP: Duration = Duration::from_millis(200);
 
 /// Maximum bytes of recent batches that this node resends, unrequested, to a new child in a broadcast tree.
@@ -45,8 +47,8 @@ pub(crate) type Grafts = BTreeMap<LinkId, Vec<Tree>>;
 /// The frames and messages that the caller must send after this node has accepted a graft.
 #[derive(Debug)]
 pub(crate) struct Grafted {
-    /// The grafts that this node must send to find a new parent. A graft is needed in each tree in which this
-    /// node's former parent has just become its child.
+    /// The grafts that this node must send in turn. If the new child was this node's parent in a tree, this
+    /// node needs a new parent in that tree.
     pub(crate) grafts: Grafts,
     /// Recent messages to send to the new child.
     pub(crate) to_send: Vec<StreamRange>,
@@ -101,8 +103,8 @@ impl Plumtree {
         Some(Grafted { grafts, to_send, to_announce })
     }
 
-    /// Removes a neighbor from `trees`. Returns the grafts to send for a new parent, in each tree in which
-    /// that neighbor was the parent.
+    /// Handles a prune by removing the neighbor `from` from `trees`. If that neighbor was this node's parent
+    /// in any of them, returns the grafts that request a new parent.
     pub(crate) fn on_prune(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, trees: &[Tree]) -> Grafts {
         if !env.links.supports(from, Features::TREES) {
             env.cx.report_violation(from, "a cut on a link without the feature");
@@ -122,8 +124,8 @@ impl Plumtree {
         grafts
     }
 
-    /// Removes a link from all trees. Returns the grafts to send for a new parent, in each tree in which that
-    /// neighbor was the parent.
+    /// Removes a disconnected neighbor from all broadcast trees. If that neighbor was this node's parent in
+    /// any of them, returns the grafts that request a new parent.
     pub(crate) fn on_neighbor_down(&mut self, links: &Links, id: LinkId) -> Grafts {
         let neighbors = tree_peers_except(links, id);
         let mut grafts = Grafts::new();
@@ -135,7 +137,8 @@ impl Plumtree {
         grafts
     }
 
-    /// Replaces a neighbor as the parent in every tree that has an alternative, and returns the grafts.
+    /// Replaces the neighbor `from` as this node's parent in every broadcast tree in which another parent is
+    /// available. Returns the grafts to send to the new parents.
     pub(crate) fn demote_parent(&mut self, from: LinkId) -> Grafts {
         let mut grafts = Grafts::new();
         for (tree, state) in self.trees.iter_mut().filter(|(_, state)| state.parent == Some(from)) {
@@ -233,7 +236,8 @@ impl Plumtree {
         }
     }
 
-    /// Makes `to` the parent on a publisher's own tree, and prunes the previous parent.
+    /// Makes the neighbor `to` this node's parent in the broadcast tree rooted at a publisher, and prunes the
+    /// link to the previous parent.
     pub(crate) fn switch_parent(
         &mut self,
         env: &mut Env<'_>,
@@ -285,11 +289,12 @@ fn tree_peers_except(links: &Links, except: LinkId) -> Vec<LinkId> {
     others.filter(|link| link.features.contains(Features::TREES)).map(|link| link.id).collect()
 }
 
-/// Adds a graft to the next best neighbor, for a tree in which this node has lost its parent.
+/// Chooses a new parent for a tree in which this node has lost its parent, and adds the graft for that
+/// neighbor to `grafts`.
 ///
-/// If every neighbor could be a descendant of this node, none is a safe choice, so a graft is added for each
-/// of them. This node's children then look for another parent. The first neighbor to deliver a message
-/// becomes the parent, and the others are pruned when they deliver duplicates.
+/// A descendant of this node must not become its parent. If every neighbor could be a descendant, this node
+/// grafts onto all of them, which makes its children look for another parent. The first neighbor to deliver a
+/// message then becomes the parent. The others are pruned when they deliver duplicates.
 fn regraft(grafts: &mut Grafts, tree: Tree, state: &mut TreeState, neighbors: &[LinkId]) {
     if let Some(next) = state.change_parent() {
         return grafts.entry(next).or_default().push(tree);

@@ -63,11 +63,11 @@ impl Plumtree {
         self.interest.includes(channel) || self.patterns.iter().any(|pattern| pattern.matches(channel))
     }
 
-    /// Decides whether to opt out of a stream or back in, after a new batch arrived from `sources`. Opts out
-    /// after several consecutive batches that were not needed. `relayed` is set if a neighbor depends on this
-    /// node for the batch.
+    /// Decides, after a new batch arrived from the neighbors in `sources`, whether this node still needs the
+    /// batch's stream. If several consecutive batches were not needed, asks those neighbors to stop pushing
+    /// the stream (an opt-out). `relayed` is set if a neighbor depends on this node for the batch.
     ///
-    /// Returns whether this node must opt back in.
+    /// Returns `true` if the stream is needed again, in which case the caller must cancel any opt-out.
     pub(crate) fn update_suppression(
         &self,
         env: &mut Env<'_>,
@@ -117,11 +117,11 @@ impl Plumtree {
         true
     }
 
-    /// Prunes the link to a former tree parent that still sends the positions of a stream that this node
+    /// Prunes the link to a former tree parent that still sends its positions in a stream that this node has
     /// opted out of.
     ///
-    /// A former parent is normally pruned when it sends a duplicate message. Because of the opt-out, this one
-    /// sends no messages, so that would never happen.
+    /// Normally, this node prunes a former parent when it receives a duplicate message from it. After an
+    /// opt-out, the former parent sends positions instead of messages, so no duplicate would ever arrive.
     fn prune_former_parent(
         &mut self,
         env: &mut Env<'_>,

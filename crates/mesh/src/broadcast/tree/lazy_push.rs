@@ -1,5 +1,5 @@
-//! The lazy push of Plumtree, which announces a batch to the neighbors that it was not pushed to. Those
-//! neighbors can then pull the batch.
+//! Lazy push, the part of Plumtree that only announces batches. This node announces a batch to neighbors to
+//! which it did not push the batch, so that they can pull it if necessary.
 //!
 //! Announcements (IHAVE) are delayed by a few milliseconds, so that one frame covers many batches and
 //! streams.
@@ -26,7 +26,7 @@ const ANNOUNCE_MIN: Duration = Duration::from_millis(5);
 /// get the batch from their own parent.
 const LAZY_DELAY: Duration = Duration::from_millis(100);
 
-/// Number of lazy peers to which a batch is announced.
+/// Number of neighbors outside a batch's broadcast tree (lazy peers) to which this node announces the batch.
 const LAZY_FANOUT: usize = 2;
 
 /// Maximum number of streams in a link's pending announcement. The neighbor learns of messages in further
@@ -61,11 +61,12 @@ impl Announcements {
 }
 
 impl Plumtree {
-    /// Announces a batch to a few lazy peers, so that they detect a dead tree link long before its connection
-    /// times out.
+    /// Announces a batch to a few neighbors outside its broadcast tree (lazy peers). If such a neighbor's
+    /// link to its own parent has died, the announcement reveals the loss long before that link times out.
     ///
-    /// On a shared tree, the publisher announces a small batch to all of its lazy peers. Otherwise its few
-    /// eager peers could withhold the batch from the whole mesh.
+    /// The publisher of a small batch announces it to all lazy peers if it uses a tree shared with other
+    /// publishers. Otherwise the few neighbors to which it pushes the batch could withhold it from the whole
+    /// mesh.
     pub(super) fn lazy_push(
         &mut self,
         env: &mut Env<'_>,

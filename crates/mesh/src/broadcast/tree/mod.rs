@@ -45,9 +45,10 @@ struct Neighbor {
     announce: Announcements,
     /// The streams that the neighbor has opted out of. It is sent only their positions.
     unwanted: BTreeSet<StreamId>,
-    /// The rate limit on the neighbor's probes.
+    /// Rate limit on the tree probes that this node accepts from the neighbor.
     probes: TokenBucket,
-    /// The rate limit on the neighbor's probes of idle trees.
+    /// Rate limit on the tree probes that this node accepts from the neighbor for trees that carry no
+    /// messages.
     idle_probes: TokenBucket,
     /// The rate limit on the neighbor's grafts.
     grafts: TokenBucket,

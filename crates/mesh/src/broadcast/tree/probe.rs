@@ -1,7 +1,8 @@
-//! Construction of broadcast trees by flooding probes.
+//! Construction of broadcast trees.
 //!
-//! The root of a tree floods a small frame, the probe. Each node grafts to the neighbor that delivered the
-//! probe first. This builds a lowest-latency tree without duplicate payloads (docs/protocol.md section 4.4).
+//! The root of a tree floods a small frame, called a *tree probe*. Each node chooses as its parent the
+//! neighbor from which it first received the probe. The result is a lowest-latency tree, built without
+//! sending any payload twice (docs/protocol.md section 4.4).
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::input::LinkId;
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Time that a tree's root waits before it sends a new probe, after a message has made that probe due.
+/// Delay between the message that triggers a rebuild of a broadcast tree and the probe with which the tree's
+/// root starts that rebuild.
 ///
 /// The delay lets the message reach all nodes first. A probe can make a node change its parent. If the
 /// message were still in flight, that node could miss it or receive it twice.
@@ -30,21 +32,26 @@ const TREE_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Maximum number of tree probes that this node accepts from one neighbor per [`ROUND`].
 ///
-/// Half of the limit allows one probe for each tree. The other half is for new links and for busy trees,
-/// which are probed up to six times as often. The limit is enough for about 300 busy trees with 2000 messages
-/// a second in total. Excess probes are dropped, and a later round updates their trees.
+/// The value is twice the maximum number of trees. One half allows the regular probe of each tree. The other
+/// half allows for the probes sent on new links, and for trees with much traffic, which are probed up to six
+/// times as often.
+///
+/// The limit is enough for about 300 such trees that carry 2000 messages a second in total. This node drops
+/// excess probes, and the affected trees are updated by their next probe.
 const PROBES_MAX: usize = 2 * TREES_MAX;
 
-/// Maximum burst of probes for idle trees from one neighbor. It equals the maximum number of trees, since a
-/// new neighbor sends a probe for each. The budget refills within [`IDLE_PROBES_WINDOW`], to allow for new
-/// trees.
+/// Maximum number of probes that this node accepts from one neighbor in a burst for broadcast trees that
+/// carry no messages.
+///
+/// The value equals the maximum number of trees, because a neighbor sends one probe for each tree when its
+/// link comes up. The allowance refills within [`IDLE_PROBES_WINDOW`], so that new trees can be built later.
 const IDLE_PROBES_MAX: usize = TREES_MAX;
 
 const IDLE_PROBES_WINDOW: Duration = Duration::from_secs(600);
 
 impl Plumtree {
-    /// Starts a probe round as the root of a tree. Has no effect if this node has no neighbor to send the
-    /// probe to.
+    /// Floods a new probe from this node as the root of a broadcast tree, which builds or rebuilds the tree.
+    /// Has no effect if this node has no neighbor to send the probe to.
     pub(super) fn probe_tree(&mut self, env: &mut Env<'_>, now: Time, tree: Tree) {
         if env.links.flooding().next().is_none() {
             return;
@@ -195,8 +202,9 @@ pub(super) fn is_gone(env: &Env<'_>, node: NodeId) -> bool {
         && env.membership.members().get(node).is_some_and(|member| member.status != MemberStatus::Alive)
 }
 
-/// Returns whether a probe is for a per-publisher tree whose publisher is not a member. Shared trees are not
-/// checked, since the member record of their root may still be in flight.
+/// Returns whether a tree probe is for the broadcast tree of a publisher that is not a known member. Always
+/// returns `false` for a tree that several publishers share, because the member record of its root may still
+/// be in flight.
 fn has_unknown_origin(membership: &Membership, probe: &TreeProbe) -> bool {
     let informed = membership.is_synced() && membership.members().is_complete();
     informed && matches!(probe.tree, Tree::Own(origin) if membership.members().get(origin).is_none())

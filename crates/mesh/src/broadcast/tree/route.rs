@@ -97,7 +97,7 @@ impl Plumtree {
         self.trees.get(&tree).is_some_and(|state| state.round > 0 && state.is_established(now))
     }
 
-    /// Becomes the root of a shared tree that has none.
+    /// Makes this node the root of the shared broadcast tree `number`, if that tree has no root.
     fn claim_shared_tree(&mut self, env: &mut Env<'_>, now: Time, number: u8) {
         let tree = Tree::Shared(number);
         if self.trees.get(&tree).is_none_or(|state| !is_rooted(env, state, now)) {

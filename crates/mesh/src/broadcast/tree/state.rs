@@ -1,7 +1,7 @@
-//! This node's state in each broadcast tree: its parent, its children and its backup parents.
+//! The state that this node has in each broadcast tree: its parent, its children and its backup parents.
 //!
-//! This file only holds state and classifies probes. `probe` and `graft` decide what is sent
-//! (docs/protocol.md section 4.4).
+//! This module only holds that state and classifies received tree probes. The modules `probe` and `graft`
+//! decide which frames to send (docs/protocol.md section 4.4).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,9 +11,10 @@ use peerchannel_wire::{NodeId, StreamRange, Tree, TreeProbe};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum number of broadcast trees for which this node stores state. Beyond this limit, the tree of the
-/// longest-idle publisher is evicted. This node's children in the evicted tree then learn of that publisher's
-/// messages from other neighbors.
+/// Maximum number of broadcast trees for which this node stores state.
+///
+/// Beyond this limit, this node evicts the tree of the publisher that has been idle the longest. Its children
+/// in that tree must then get the publisher's messages from their other neighbors.
 pub(super) const TREES_MAX: usize = 1024;
 
 /// Interval at which the root of a broadcast tree floods a new probe to rebuild the tree, while the tree is
@@ -27,14 +28,15 @@ pub(super) const ROUND: Duration = Duration::from_secs(60);
 /// with `cargo xtask sim hot-origin`, paths grow from 1.06 to 1.3 times the shortest path within 20 s.
 const BUSY_ROUND: Duration = Duration::from_secs(10);
 
-/// Number of batches that a broadcast tree must carry between two probes to count as busy. A busy tree is
-/// probed more often.
+/// Number of batches that a broadcast tree must carry between two of its root's probes to count as busy. The
+/// root of a busy tree rebuilds it with a new probe more often.
 ///
-/// A probe costs each node about eight small frames, plus one duplicate batch if the node's parent changes.
-/// This cost is a few percent of the traffic of `BUSY_MESSAGES` batches.
+/// One probe costs each node about eight small frames, plus one duplicate batch if the node's parent changes.
+/// The value keeps that cost to a few percent of the tree's traffic.
 const BUSY_MESSAGES: u32 = 64;
 
-/// How long a root's next probe may be overdue before the root is assumed to be gone or partitioned.
+/// Time by which the next probe from a broadcast tree's root may be late. After that, this node assumes that
+/// the root is gone or partitioned.
 const OVERDUE: Duration = Duration::from_secs(10);
 
 /// Time that this node waits after a tree's first probe before it publishes on the tree (a guess). It lets
@@ -59,21 +61,23 @@ struct ProbePath {
 /// Maximum number of recent batches that are remembered per tree, so that they can be resent to a new child.
 const LATEST_MAX: usize = 16;
 
-/// Maximum number of messages per probe round that the parent may fail to push (a guess). Beyond that, this
-/// node assumes that the parent drops messages.
+/// Maximum number of messages that this node's tree parent may fail to push between two rebuilds of the tree
+/// (a guess). Beyond that, this node assumes that the parent drops messages.
 const HOLES_MAX: u8 = 16;
 
-/// The classification of a received probe.
+/// How a received tree probe relates to the latest probe that this node has accepted for the same broadcast
+/// tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProbeOutcome {
-    /// The probe starts a new round or names a better root. This node adopts and forwards it.
+    /// The probe is newer than the last one from the tree's root, or comes from a root that takes precedence.
+    /// This node adopts the probe and forwards it.
     New,
-    /// The probe belongs to the current round, and has arrived again through another neighbor.
+    /// The probe is a copy of the root's latest probe, and has arrived through another neighbor.
     Copy,
     /// The probe names a different root for the tree, but the root that this node already follows takes
     /// precedence.
     Worse,
-    /// The probe belongs to an earlier round.
+    /// The probe is older than the latest one that this node has received from the tree's root.
     Old,
 }
 
@@ -86,23 +90,28 @@ pub(crate) struct TreeState {
     pub(super) round: u64,
     /// The latency from the root to this node, in microseconds.
     pub(super) distance_us: u32,
-    /// The id of the subtree that contains this node. Each child of the root heads one such subtree.
+    /// The id of the branch of the tree that contains this node. A branch consists of one child of the root
+    /// and all descendants of that child.
     limb: u32,
     /// The neighbor that pushes the root's messages to this node.
     pub(super) parent: Option<LinkId>,
     /// The neighbors to which this node pushes the root's messages.
     pub(super) children: Vec<LinkId>,
-    /// The neighbors that pruned their link to this node before the tree's first probe.
+    /// The neighbors that asked this node to stop pushing the tree's messages (a prune) before any probe from
+    /// the root had built the tree.
     pub(super) declined: Vec<LinkId>,
     /// The paths from the root on which the latest probe arrived, one per neighbor.
     paths: Vec<ProbePath>,
-    /// The neighbor that delivered the tree's last message before this node's parent did, if any.
+    /// The neighbor that delivered the tree's last message sooner than this node's parent, if any. That
+    /// neighbor is a candidate to replace the parent.
     pub(super) faster: Option<LinkId>,
     /// The link that was pruned last, and when.
     pub(super) last_pruned: Option<(LinkId, Time)>,
-    /// When this node started or received the latest probe round.
+    /// When this node received the latest probe from the tree's root, or sent that probe if it is the root
+    /// itself.
     pub(super) heard: Time,
-    /// When the next probe round became due, or `None` if it is not due yet.
+    /// The time since which the root's next probe, which rebuilds the tree, has been due. `None` if that
+    /// probe is not due yet.
     due: Option<Time>,
     /// When the tree last carried a message, or `Time::ZERO` if it never has.
     pub(super) used: Time,
@@ -142,7 +151,8 @@ impl TreeState {
         }
     }
 
-    /// Classifies a probe. `gone` is set if the current root is no longer alive.
+    /// Compares a received tree probe with the latest probe that this node accepted for this tree. `gone` is
+    /// set if the tree's current root is no longer alive.
     pub(super) fn classify(&self, probe: &TreeProbe, now: Time, gone: bool) -> ProbeOutcome {
         let Some(root) = self.root.filter(|_| self.round > 0 && !gone && !self.is_overdue(now)) else {
             return ProbeOutcome::New;
@@ -188,7 +198,7 @@ impl TreeState {
         self.parent = Some(from);
     }
 
-    /// Starts a new probe round, with this node as the tree's root.
+    /// Makes this node the tree's root, and records that it is about to flood a new probe to build the tree.
     pub(super) fn begin(&mut self, me: NodeId, round: u64, now: Time) {
         let again = self.root == Some(me) && self.round > 0;
         if !again {
@@ -238,8 +248,8 @@ impl TreeState {
         was_parent
     }
 
-    /// Switches to the next best parent that the last probe round found, and returns it. Returns `None` if
-    /// there is none.
+    /// Replaces this node's parent with the best other neighbor that forwarded the root's latest probe.
+    /// Returns the new parent, or `None` if there is no suitable neighbor.
     pub(super) fn change_parent(&mut self) -> Option<LinkId> {
         self.parent = self.next_parent();
         self.parent
@@ -285,7 +295,8 @@ impl TreeState {
         self.busy || self.carried >= BUSY_MESSAGES
     }
 
-    /// Returns whether another node is the root and this node has no parent.
+    /// Returns whether this node is disconnected from the tree: it has no parent, although another node is
+    /// the root.
     pub(super) fn is_lost(&self, me: NodeId) -> bool {
         self.round > 0 && self.parent.is_none() && self.root != Some(me)
     }

@@ -1,8 +1,9 @@
-//! Backfill: fetches old messages from a leaving custodian, so that this node can take custody of them. It
-//! covers the messages that this node skipped earlier, such as those from before its join.
+//! Fetching of old messages from a leaving custodian, so that this node can take custody of them. Such a
+//! fetch is called a *backfill*. It covers messages that this node skipped earlier, such as those from before
+//! its join.
 //!
-//! Like history, the messages go straight into retention. They are neither delivered nor forwarded, and do
-//! not delay the stream's live messages.
+//! The fetched messages go straight into retention. They are neither delivered nor forwarded, and do not
+//! delay the stream's live messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,14 +14,17 @@ use crate::input::LinkId;
 use crate::store::Store;
 use crate::time::Time;
 
-/// The nonce that identifies a history pull as a backfill. It cannot collide with the nonces of
-/// subscriptions' pulls, which count up from zero.
+/// The nonce of every pull that fetches old messages from a leaving custodian (a backfill). Subscriptions
+/// pull history with the same kind of request, but their nonces count up from zero and so never reach this
+/// value.
 pub(crate) const BACKFILL_NONCE: u64 = u64::MAX;
 
-/// Time without progress after which a pull is repeated. Repairs use the same timeout.
+/// Time without progress after which this node repeats a pull for old messages from a leaving custodian. The
+/// value equals the minimum timeout of a pull for lost messages.
 const STALLED: Duration = Duration::from_millis(250);
 
-/// Maximum number of retained batches scanned per step, which bounds the work per frame.
+/// Maximum number of retained batches that are scanned at a time to find how far a backfill (a fetch of
+/// skipped messages) has progressed. It bounds the work per received frame.
 const STEP_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -48,7 +52,9 @@ impl Backfills {
         retained_through(retention, range.stream(), known)
     }
 
-    /// Starts a backfill from a neighbor. Returns the range to pull, or `None` if a pull is in progress.
+    /// Starts to fetch the skipped messages in `range` from a neighbor. This node already has them up to
+    /// `through`. Returns the range to pull, or `None` if an earlier pull for the stream has not timed out
+    /// yet.
     pub(super) fn want(
         &mut self,
         now: Time,
@@ -67,8 +73,8 @@ impl Backfills {
         StreamRange::new(range.stream().clone(), pulled_from, last)
     }
 
-    /// Records that the neighbor deferred the remainder `rest` of a pull. Returns `true` if the pull made
-    /// progress, in which case the caller should request `rest` again.
+    /// Records that a neighbor answered only the first part of a pull, and left the range `rest` unsent.
+    /// Returns `true` if the answer contained any messages, in which case the caller should pull `rest` next.
     pub(super) fn continues(&mut self, link: LinkId, rest: &StreamRange) -> bool {
         let fill = self.0.get_mut(rest.stream());
         let Some(fill) = fill
@@ -94,7 +100,8 @@ impl Backfills {
         self.0.get(stream).is_some_and(|fill| fill.through < fill.last)
     }
 
-    /// Advances a stream's backfill over newly retained messages.
+    /// Updates the progress of a stream's backfill (a fetch of skipped messages) after new messages have
+    /// entered retention.
     pub(crate) fn advance(&mut self, now: Time, stream: &StreamId, retention: &Store) {
         let Some(fill) = self.0.get_mut(stream) else { return };
         let through = retained_through(retention, stream, fill.through);

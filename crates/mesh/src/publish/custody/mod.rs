@@ -1,4 +1,4 @@
-//! Custody: which members are responsible for a message once its publisher is gone.
+//! Custody, the responsibility that members take for a message so that it outlives its publisher.
 //!
 //! A message is committed when a *custodian* other than its publisher has it. Before a custodian leaves, it
 //! hands its messages off to another custodian, or reports that the handoff failed. Transient nodes forward
@@ -10,8 +10,9 @@
 //!                      ◄─ CustodyReply ─────           ◄──
 //! ```
 //!
-//! Replies are never cached, because the custodian that replied may be the next to leave. The idea is the
-//! custody transfer of delay-tolerant networks; docs/protocol.md section 4.15 has the rules.
+//! A transient node never answers a `CustodyRequest` from a cached reply, because the custodian that sent
+//! that reply may be the next to leave. The design follows the custody transfer of delay-tolerant networks.
+//! See docs/protocol.md section 4.15 for the rules.
 
 pub(super) mod backfill;
 pub(super) mod role;

@@ -1,4 +1,5 @@
-//! Whether this node is a custodian.
+//! The role of this node, custodian or transient, and the rules by which a node becomes a custodian
+//! automatically.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,14 +8,15 @@ use peerchannel_wire::ChannelName;
 
 use crate::time::Time;
 
-/// Idle time after which a node with `Role::Auto` becomes a custodian. A node is idle while it has a neighbor
-/// and no uncommitted messages.
+/// Time for which a node with `Role::Auto` must be idle before it becomes a custodian. A node is idle while
+/// it has a neighbor and no uncommitted messages.
 ///
-/// A one-shot publisher is assumed never to be idle for this long (a guess): it publishes soon after its
-/// first link is up, and leaves soon after its last commit.
+/// A program that publishes once and exits should not become a custodian. Such a program is assumed never to
+/// be idle for this long (a guess): it publishes soon after its first link is up, and leaves soon after its
+/// last commit.
 ///
-/// The value is half of the default `leave_timeout`. An idle node therefore becomes a custodian in time to
-/// commit a leaving publisher's messages.
+/// The value is half of the default `leave_timeout`. An idle node therefore becomes a custodian before a
+/// leaving publisher gives up waiting for one.
 const IDLE: Duration = Duration::from_millis(500);
 
 /// Uptime after which a node with `Role::Auto` becomes a custodian even if it was never idle. The value is
@@ -30,8 +32,9 @@ pub enum Role {
     Custodian,
     /// The node is short-lived. It forwards messages, but its acknowledgement commits nothing.
     Transient,
-    /// The node starts as transient, in case it is a one-shot publisher. It becomes a custodian after one
-    /// minute, or as soon as it has had a neighbor and no uncommitted messages for 500 ms.
+    /// The node starts as transient, in case its program only publishes a message and exits. It becomes a
+    /// custodian after running for one minute. It becomes one sooner if it is idle for 500 ms, that is, it
+    /// has a neighbor and no uncommitted messages of its own.
     Auto,
 }
 
@@ -70,7 +73,8 @@ impl RoleState {
         self.custodian || self.channels.contains(channel)
     }
 
-    /// Re-evaluates whether this node is a custodian. If it is not one yet but will become one, returns when.
+    /// Re-evaluates whether this node is a custodian. If the node is due to become one later, returns the
+    /// time at which it will.
     pub(super) fn update(&mut self, now: Time, started: Time, linked: bool, committed: bool) -> Option<Time> {
         self.idle_since = self.idle_since.or(linked.then_some(now)).filter(|_| committed);
         let established = started + ESTABLISHED;

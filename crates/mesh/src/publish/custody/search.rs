@@ -1,4 +1,5 @@
-//! The search for a custodian: retry backoff, pagination and reply routing.
+//! State for finding a custodian that takes responsibility for messages. It covers the backoff between
+//! attempts, the pacing of custody requests, and the routing of replies back to the requester.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,8 +11,9 @@ use crate::context::TokenBucket;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Minimum interval between attempts to find a custodian. An attempt can fail because the custody request
-/// overtakes the messages themselves, by about this much time.
+/// Minimum interval between attempts to find a custodian. A custody request can reach a custodian before the
+/// messages that it names, in which case the attempt fails. The messages usually arrive about this much
+/// later.
 const RETRY_MIN: Duration = Duration::from_millis(25);
 
 /// Maximum interval between attempts to find a custodian. An isolated node queries its resolvers at the same
@@ -36,9 +38,9 @@ const PAGE_STREAMS: usize = 512;
 /// Minimum interval between two groups (pages) of custody requests.
 const PAGE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Maximum number of custody requests that this node sends in a burst, and per [`REQUESTS_WINDOW`]. The
-/// average rate is 400 per second. Both figures stay below a neighbor's limit of 512 per burst and per
-/// second.
+/// Maximum number of custody requests that this node sends in one burst, and also per [`REQUESTS_WINDOW`].
+/// The resulting average rate is 400 per second. A neighbor accepts 512 requests per burst and per second, so
+/// this node stays below both limits.
 const REQUESTS_MAX: usize = 480;
 
 /// The period over which [`REQUESTS_MAX`] applies.
@@ -54,8 +56,8 @@ pub(super) struct Retry {
     /// The message ranges still to be sent in custody requests during the current attempt. There is at most
     /// one range per local channel or tracked stream.
     unasked: VecDeque<StreamRange>,
-    /// When the next group (page) of custody requests may be sent. After the last page of an attempt, this
-    /// holds the deadline for the replies instead.
+    /// The earliest time at which this node may send the next group of custody requests. Once all requests of
+    /// an attempt are sent, this field holds the deadline for their replies instead.
     page_due: Time,
     /// Time to wait for replies after an attempt's last custody request. Zero if all requests of the attempt
     /// are sent at once.

@@ -1,4 +1,5 @@
-//! The custody protocol: announcing the role, asking for a custodian, and answering as one.
+//! The custody protocol, by which a node announces its role, asks for a custodian to take over messages, and
+//! answers such requests from other nodes.
 
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
 use peerchannel_wire::{
@@ -152,11 +153,12 @@ impl Publisher {
         }
     }
 
-    /// Sends a custody request to all neighbors but `except`.
+    /// Sends a custody request to all neighbors other than `except`.
     ///
-    /// A neighbor without `Features::CUSTODY` is asked for its stream positions instead, and the next attempt
-    /// uses its reply. If such a neighbor is already known to have a requested range, the end of that range
-    /// is included in the result.
+    /// A neighbor without `Features::CUSTODY` does not understand the request, so this node asks for its
+    /// stream positions instead. The reply is used in the next attempt to find a custodian.
+    ///
+    /// Returns the end position of each requested range that such a neighbor is already known to have.
     fn ask_neighbors(
         &mut self,
         env: &mut Env<'_>,
@@ -251,8 +253,9 @@ impl Publisher {
         range.last().min(if fetched >= whole_after { position } else { fetched })
     }
 
-    /// Pulls a range from a leaving neighbor, including messages from before this node's join. Returns the
-    /// last sequence number up to which this node already has the range without a hole.
+    /// Pulls the messages in `range` from a leaving neighbor, so that this node can take custody of them.
+    /// Messages from before this node's join are pulled too. Returns the last sequence number up to which
+    /// this node already has every message of the range.
     fn take_over(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, range: &StreamRange) -> Sequence {
         let (stream, received) = (range.stream(), self.received(env, range));
         if received == range.last()
@@ -320,7 +323,8 @@ impl Publisher {
         });
     }
 
-    /// Advances a stream's backfill after pulled messages entered retention.
+    /// Records the progress of fetching a stream's skipped messages from a leaving custodian. Called after
+    /// fetched messages have entered retention.
     pub(crate) fn on_backfilled(&mut self, store: &Store, now: Time, stream: &StreamId) {
         self.custody.backfills.advance(now, stream, store);
     }

@@ -21,18 +21,19 @@ pub(in crate::publish) const CALLS_MAX: usize = 1024;
 #[derive(Debug)]
 pub(crate) struct Downstream {
     pub(in crate::publish) link: LinkId,
-    /// The neighbor's own position, once it has reported one.
+    /// The neighbor's own position in the roll call's stream, or `None` until the neighbor has reported one.
     position: Option<Sequence>,
     /// Number of members in the neighbor's subtree that have the messages, according to the neighbor. The
     /// count includes the neighbor itself.
     members: u32,
-    /// Whether the neighbor has sent its final receipt or its link was lost.
+    /// Whether the neighbor has sent its final answer to the roll call, or its link was lost.
     complete: bool,
     /// The start of the current measurement of the neighbor's receive rate. `from` is the neighbor's stream
     /// position at the start.
     since: Time,
     from: Option<Sequence>,
-    /// When this node first learned that the neighbor had reached position `from`.
+    /// When the neighbor first reported its stream position (`from`) in the current measurement of its
+    /// receive rate.
     heard: Time,
     /// The stream position at which the neighbor counts as caught up. It is this node's own position at the
     /// start of the rate measurement.
@@ -42,7 +43,7 @@ pub(crate) struct Downstream {
 /// The result of measuring a neighbor's progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// The neighbor has caught up, or the measurement period is not over.
+    /// The neighbor has caught up with this node, or still has time to do so.
     Fine,
     /// The neighbor did not catch up within the measurement period. Holds the neighbor's stream positions at
     /// the start and end of the period.
@@ -59,8 +60,11 @@ impl Downstream {
         self.position.unwrap_or_default()
     }
 
-    /// Checks whether the neighbor has caught up within the time `span`. If so, starts a new measurement,
-    /// whose goal is this node's current stream position `here`.
+    /// Checks whether the neighbor has caught up with the stream position that this node had when the current
+    /// rate measurement began. `span` is the time that the neighbor is allowed for that.
+    ///
+    /// If the neighbor has caught up, starts a new measurement. The neighbor must then reach `here`, this
+    /// node's current position.
     pub(super) fn pace(&mut self, now: Time, span: Duration, here: Sequence) -> Pace {
         if self.complete || self.position.unwrap_or_default() >= self.goal {
             self.restart(now, here);
@@ -78,7 +82,8 @@ impl Downstream {
         self.from.filter(|_| measured).map(|from| (from, self.position()))
     }
 
-    /// Restarts the rate measurement.
+    /// Starts a new measurement of the neighbor's receive rate. To count as caught up, the neighbor must
+    /// reach `here`, this node's current stream position.
     pub(in crate::publish) fn restart(&mut self, now: Time, here: Sequence) {
         (self.since, self.from, self.heard, self.goal) = (now, self.position, now, here);
     }
@@ -95,7 +100,7 @@ impl Downstream {
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(in crate::publish) nonce: u64,
-    /// The upstream link, or `None` if this node is the origin.
+    /// The link on which this node received the roll call, or `None` if this node started the call.
     pub(super) upstream: Option<LinkId>,
     pub(in crate::publish) messages: StreamRange,
     /// This node's position in the stream when the call began.
@@ -107,7 +112,8 @@ pub(crate) struct Call {
     /// The stream's byte offset that counts as acknowledged once the call completes. Used only if this node
     /// started the call.
     pub(in crate::publish) bytes: u64,
-    /// The running total of bytes added to retention, as of the start of the call.
+    /// The total number of bytes that this node had ever added to its retention when the roll call began. The
+    /// difference between two calls shows how much data a neighbor missed between them.
     pub(super) kept: u64,
     /// The position and member count last reported upstream.
     pub(super) reported: (Sequence, u32),
@@ -121,7 +127,7 @@ impl Call {
         asked.fold(0, |sum, asked| sum.saturating_add(asked.members))
     }
 
-    /// Returns the neighbors whose final receipt is outstanding.
+    /// Returns the neighbors that have not sent their final answer to this roll call yet.
     pub(super) fn pending_links(&self) -> impl Iterator<Item = LinkId> {
         self.asked.iter().filter(|asked| !asked.complete).map(|asked| asked.link)
     }
@@ -225,7 +231,8 @@ impl AckAggregation {
         self.open.iter().find(|call| call.upstream == most).map(|call| call.nonce)
     }
 
-    /// Records a neighbor's receipt. Returns the call's start time and last sequence.
+    /// Records a neighbor's answer to the roll call `nonce`. Returns when that call began and the last
+    /// sequence number that it asks about, or `None` if the call or the answer is not expected.
     pub(in crate::publish) fn note(
         &mut self,
         from: LinkId,
@@ -256,8 +263,8 @@ impl AckAggregation {
         }
     }
 
-    /// Stops waiting for receipts on a lost link. Returns the nonces of the roll calls received on that link,
-    /// which no longer need an answer.
+    /// Stops waiting for roll call answers from a neighbor whose link was lost. Returns the nonces of the
+    /// roll calls that the neighbor had sent to this node, which no longer need an answer.
     pub(super) fn lose(&mut self, link: LinkId) -> Vec<u64> {
         for asked in self.open.iter_mut().flat_map(|call| &mut call.asked) {
             // Keep the link's count: those members do not answer through any other node.

@@ -1,13 +1,13 @@
-//! Detects unresponsive neighbors. Publishers do not wait for them as long as retention holds the messages
-//! that they miss.
+//! Detection of neighbors that have stopped responding to roll calls. Publishers do not wait for such a
+//! *lagging* neighbor, as long as retention holds the messages that it misses.
 //! ```text
 //!             owes a roll call,        no frame within         a frame, and back within
 //!             and is quiet             the timeout             half a publish window
 //!  Current ──────────────► Pinged ───────────────► Lagging ──────────────────────► Current
 //! ```
-//! A neighbor that is merely slow answers the ping, and still applies backpressure to the publisher. Roll
-//! calls end without the answer of a lagging neighbor, until retention is about to evict messages that it
-//! misses (docs/protocol.md section 4.6).
+//! A neighbor that is merely slow answers the ping, and still applies backpressure to the publisher. This
+//! node ends roll calls without a lagging neighbor's answer. It waits for the neighbor again once retention
+//! is about to evict messages that the neighbor lacks (docs/protocol.md section 4.6).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -34,8 +34,9 @@ const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum ping timeout (a guess). The timeout is four round-trip times if that is longer.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// Determines the share of retention reserved for accepted but unsent messages. The reserve is the retention
-/// capacity divided by this value.
+/// Divisor that gives the part of retention reserved for messages that were accepted but not sent yet. This
+/// node subtracts the reserve when it checks whether retention can hold the messages that an unresponsive
+/// neighbor lacks.
 const RESERVE_DIVISOR: u64 = 32;
 
 /// Minimum bytes of retention reserved for unsent messages. This covers one batch being signed and one being
@@ -57,14 +58,15 @@ impl Lag {
         self.silent || !self.excused.is_empty()
     }
 
-    /// Returns how many bytes were added to retention since the neighbor's oldest unanswered roll call. The
-    /// neighbor may be missing all of them. `kept` is the running total of retained bytes to measure up to.
+    /// Returns how many bytes of messages the neighbor may be missing. These are the bytes that were added to
+    /// retention after the neighbor's oldest unanswered roll call began. `kept` is the total of bytes ever
+    /// added to retention, at the moment of interest.
     fn bytes_at(&self, kept: u64) -> u64 {
         self.excused.front().map_or(0, |(_, oldest)| kept.saturating_sub(*oldest))
     }
 
-    /// Records the neighbor's final answer to a roll call. The neighbor stops counting as lagging once its
-    /// unanswered calls span at most `tolerated` bytes.
+    /// Records the neighbor's final answer to a roll call. The neighbor stops counting as lagging if at most
+    /// `tolerated` bytes were added to retention between its oldest and its newest unanswered call.
     pub(super) fn note_answer(&mut self, nonce: u64, tolerated: u64) {
         self.silent = false;
         self.excused.retain(|(excused, _)| *excused != nonce);

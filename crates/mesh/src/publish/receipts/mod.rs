@@ -1,4 +1,4 @@
-//! Aggregated acknowledgements, which report the progress of all members to a publisher.
+//! Roll calls, by which a publisher collects aggregated acknowledgements from all members.
 
 pub(super) mod aggregation;
 pub(super) mod lag;

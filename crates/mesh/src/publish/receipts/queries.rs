@@ -1,4 +1,4 @@
-//! How a publisher uses roll calls: for flow control and for delivery queries.
+//! The publisher's side of roll calls, which it uses for flow control and for delivery queries.
 //!
 //! Flow control limits the publisher to the speed of the members, not counting slow ones. A delivery query
 //! counts the members that have a message (docs/protocol.md section 4.6).
@@ -39,8 +39,9 @@ const BACKOFF_MIN: Duration = Duration::from_millis(250);
 /// The value is also the timeout for a query's roll call, which may be stuck waiting for a departed member.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Maximum roll calls per second, indexed by `Purpose`. The first limit is for delivery queries, and the
-/// second for reopening a full flow control window.
+/// Maximum number of roll calls that this node starts per second, for each `Purpose`. The first limit is for
+/// calls that count the members that have a message. The second is for calls that free space in a full flow
+/// control window.
 ///
 /// The limits apply only when this node publishes in many channels. Their sum stays below the 1024 calls per
 /// second that a neighbor forwards.
@@ -54,7 +55,8 @@ const MANY_QUERIES: usize = 64;
 /// and many queries. A rate-limited roll call is also retried after this interval.
 const SCAN_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The limit of pending delivery queries was reached. Holds the limit.
+/// The error returned when too many delivery queries are pending. A delivery query counts the members that
+/// have a message. The field holds the maximum number of pending queries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{0} delivery queries are pending, which is the limit: query only the last message")]
 pub struct TooManyCounts(pub usize);
@@ -68,12 +70,13 @@ struct DeliveryQuery {
     until: Time,
     /// Number of members expected to receive the message, once the membership is known.
     of: Option<usize>,
-    /// Highest number of other members seen during the query.
+    /// The highest number of other members that the mesh has had while this query was pending. It caps the
+    /// reported count.
     most: usize,
     /// The highest number of members that had the message, according to any one roll call.
     have: usize,
-    /// The highest number of members that had the message, counting only roll calls since the mesh size last
-    /// changed.
+    /// The highest number of members that had the queried message, according to the roll calls made since the
+    /// number of members last changed.
     confirmed: usize,
     /// The number of other members when the query was last checked. `churned` records whether that number has
     /// changed during the query.
@@ -83,7 +86,8 @@ struct DeliveryQuery {
     call: Option<u64>,
     /// Whether a roll call for the query has completed.
     answered: bool,
-    /// When the query's next roll call is due. `pause` is the backoff that follows that call.
+    /// When this query's next roll call is due. The field `pause` holds the delay between that call and the
+    /// following one.
     again: Time,
     pause: Duration,
 }
@@ -347,14 +351,16 @@ impl Publisher {
         }
     }
 
-    /// Returns the mesh-wide flow control window: the maximum bytes that this node may send ahead of the
-    /// slowest member. Members marked as slow are ignored.
+    /// Returns the size of the mesh-wide flow control window: the maximum bytes that this node may send ahead
+    /// of the slowest member. Members marked as slow are ignored.
     ///
-    /// The window is twice the publish window for neighbors, because mesh-wide acknowledgements take longer.
+    /// The size is normally twice that of the publish window, which waits only for neighbors.
+    /// Acknowledgements from the whole mesh take longer to arrive.
     ///
-    /// The window is capped so that the bytes in flight fit in retention. The active publishers share three
-    /// quarters of retention equally. Each uses only half of its share, because publishers that started
-    /// earlier had larger shares. The window always fits two messages of the maximum size.
+    /// The size is capped so that all bytes in flight fit in retention. Three quarters of retention are
+    /// divided equally among the active publishers. Each publisher uses only half of its share. The other
+    /// half allows for publishers that computed a larger share when fewer were active. The window always fits
+    /// two messages of the maximum size.
     pub(in crate::publish) fn mesh_window(&self, cx: &Context) -> u64 {
         self.mesh_window_for(cx, self.publishing.active_publishers.count())
     }

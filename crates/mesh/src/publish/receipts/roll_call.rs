@@ -1,11 +1,12 @@
-//! Roll calls: a publisher learns the progress of all members from aggregated acknowledgements.
+//! The roll call protocol, by which a publisher learns the progress of all members from aggregated
+//! acknowledgements.
 //!
-//! A call follows the same route as the messages. A node may receive the call from several neighbors. It
-//! answers the first one for itself and its subtree, and sends the others an empty answer. So no member is
-//! counted twice, in any topology.
+//! A call follows the same route as the publisher's messages. A node may receive the same call from several
+//! neighbors. To the first of them, it reports for itself and its subtree. To the others, it sends an empty
+//! answer. So no member is counted twice, in any topology.
 //!
-//! If a member is too slow, its upstream neighbor stops waiting for it. That neighbor is best placed to
-//! measure the member's rate (docs/protocol.md section 4.6).
+//! If a member is too slow, the neighbor that sent it the call stops waiting for it. That neighbor decides
+//! because it is best placed to measure the member's receive rate (docs/protocol.md section 4.6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,20 +22,24 @@ use crate::publish::{Env, Publisher};
 use crate::store::Store;
 use crate::time::Time;
 
-/// Interval between progress reports and rate checks while a call is open.
+/// Interval at which this node reports the progress of its open roll calls upstream, and checks the receive
+/// rates of the neighbors that it is waiting for.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Time for which a delivery query's roll call also waits for neighbors marked as slow. Such neighbors may
 /// have caught up in the meantime.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Time within which a lagging neighbor must show progress after it makes this node its upstream (a guess).
+/// Time within which a neighbor that is already far behind must show progress, once it starts to get its roll
+/// calls from this node (a guess).
 ///
-/// A neighbor is on probation if two conditions hold. It lacks messages that this node already had
-/// [`slow_after`](crate::Config::slow_after) ago, and this node did not send it roll calls at that time. The
-/// neighbor is then marked as slow unless it receives at a quarter of `min_rate` or faster.
+/// The rule applies to a neighbor that lacks messages that this node already had
+/// [`slow_after`](crate::Config::slow_after) ago, if this node was not sending it roll calls then. The
+/// neighbor is marked as slow unless it receives messages at a quarter of `min_rate` or faster during this
+/// time.
 ///
-/// Without probation, the neighbor could stall the publisher for a full `slow_after` at every new upstream.
+/// Without the rule, a slow neighbor could stall the publisher for a full `slow_after` each time that it
+/// changed its tree parent.
 const PROBATION: Duration = Duration::from_secs(2);
 
 /// Maximum lifetime of a roll call. It must cover a slow transfer: 8 MiB at 64 KiB/s take 128 s.
@@ -118,10 +123,11 @@ impl Publisher {
         self.end_if_done(env, now, nonce);
     }
 
-    /// Returns this node's position in a roll call's stream.
+    /// Returns the position in a roll call's stream that this node reports as its own.
     ///
-    /// If this node has opted out of the stream at its upstream neighbor, the call's messages count as
-    /// received. The upstream neighbor then counts this node only once the neighbor itself has the messages.
+    /// If this node has asked the neighbor that sent the call to stop pushing the stream, it reports the
+    /// call's messages as received. That neighbor counts this node only once the neighbor has those messages
+    /// itself.
     fn effective_position(
         &self,
         env: &Env<'_>,
@@ -300,8 +306,8 @@ impl Publisher {
         self.roll_calls = calls;
     }
 
-    /// Returns whether the messages in `(after, through]` total at least `least` bytes. Evicted messages are
-    /// assumed to have the average size.
+    /// Returns whether a stream's messages in `(after, through]` have a total size of at least `least` bytes.
+    /// Messages that are no longer in retention are assumed to have the average size of the retained ones.
     fn totals_at_least(
         &self,
         store: &Store,
@@ -325,8 +331,8 @@ impl Publisher {
         bytes * all >= least * found.min(all)
     }
 
-    /// Sends a partial receipt upstream for each roll call that has progressed. If several calls concern the
-    /// same stream, a new position alone triggers only one receipt.
+    /// Sends an interim answer upstream for each open roll call that has progressed. If only this node's
+    /// stream position has changed, one answer is sent for all calls about that stream.
     fn report_progress(&mut self, env: &mut Env<'_>) {
         let mut calls = std::mem::take(&mut self.roll_calls);
         let mut said: BTreeSet<(LinkId, StreamId)> = BTreeSet::new();
