@@ -1,4 +1,5 @@
-//! Node outputs in which a whole batch of messages is one item, for drivers that need high throughput.
+//! A batched form of a node's outputs, for drivers that need high throughput. In this form, a whole batch of
+//! messages is a single output item.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ pub enum Batched {
     Deliver(Deliveries),
 }
 
-/// Consecutive reliable messages of one stream. Each [`Delivery`] is built when it is taken.
+/// An iterator over consecutive reliable messages of one stream. It builds each [`Delivery`] only when it
+/// yields it.
 #[derive(Debug, Clone)]
 pub struct Deliveries {
     stream: StreamId,

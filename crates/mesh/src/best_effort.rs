@@ -75,9 +75,10 @@ pub(crate) struct SeenMessages {
 enum Novelty {
     /// The message has not been seen before.
     New,
-    /// The message was seen before, but this copy has more hops left.
+    /// The message was seen before, but the newly received copy has more hops left than any earlier copy.
     Further,
-    /// The message was seen before, with at least as many hops left as this copy.
+    /// The message was seen before, and the newly received copy has no more hops left than an earlier copy
+    /// had.
     Old,
 }
 
@@ -354,8 +355,8 @@ impl BestEffort {
         verdict.propagates()
     }
 
-    /// Returns whether the publisher's certificate is rejected or not yet accepted. Requests the record of an
-    /// unknown publisher.
+    /// Returns whether the certificate of the publisher `origin` is rejected or not yet accepted. If the
+    /// publisher is unknown, also requests its member record from the neighbor on `link`.
     fn lacks_certificate(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
         let certification = env.membership.certification(env.cx, origin);
         if certification == Certification::Unknown {

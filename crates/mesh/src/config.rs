@@ -11,8 +11,8 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Config {
-    /// Number of neighbors below which the node looks for more immediately. Default 6 (HyParView, protocol.md
-    /// section 3).
+    /// Minimum number of neighbors. A node with fewer neighbors immediately looks for more. Default 6
+    /// (HyParView, protocol.md section 3).
     pub neighbors_low: usize,
     /// Number of neighbors that the node aims for. Default 8: a random graph of degree 8 stays connected
     /// after losing 30 % of its nodes (measured, 10^4 nodes).
@@ -22,10 +22,10 @@ pub struct Config {
     pub neighbors_high: usize,
     /// The neighbor limit of a node that accepts inbound connections. Default 32.
     ///
-    /// This limit replaces `neighbors_high` once the node has been dialed, in meshes of ten or more members.
-    /// It is higher because nodes that cannot be dialed must find their neighbors among those that can
-    /// (protocol.md section 3.4). Links in excess of `neighbors_target` are closed as soon as neither end
-    /// needs them.
+    /// In a mesh of ten or more members, this limit replaces `neighbors_high` once a peer has dialed the
+    /// node. Nodes that cannot be dialed must find all their neighbors among the dialable nodes, so dialable
+    /// nodes need the higher limit (protocol.md section 3.4). Links in excess of `neighbors_target` are
+    /// closed as soon as neither end needs them.
     pub dialable_high: usize,
     /// Maximum number of members that form a full mesh, with a link between every pair. Default 9: most
     /// meshes are small, and one hop is the best route. The effective value is at most `neighbors_high + 1`.
@@ -54,8 +54,9 @@ pub struct Config {
     pub referrals: bool,
     /// Bytes of messages retained to serve other members, shared fairly among the origins. Default 64 MiB.
     pub retention_bytes: usize,
-    /// Bytes of out-of-order messages that may be buffered. Default 16 MiB, at least `max_message`. When the
-    /// buffer is full, the latest messages are dropped and pulled again.
+    /// Maximum bytes of out-of-order messages that the node buffers. Default 16 MiB. The value must be at
+    /// least `max_message`. When the buffer is full, the node drops the latest messages and later requests
+    /// them again.
     pub hold_back_bytes: usize,
     /// Maximum bytes of this node's messages that a neighbor may leave unacknowledged before `publish` waits.
     /// Members that are not neighbors may lag by twice as much. Default 8 MiB (a guess: 80 MB/s at 100 ms).
@@ -71,21 +72,24 @@ pub struct Config {
     /// channels. An origin may use `streams_max / 2` or `channels_per_origin_max` channels, whichever is
     /// higher.
     pub streams_max: usize,
-    /// Maximum number of channels in which one origin may have messages in flight; idle channels do not
-    /// count. Default 0, which means half of `streams_max`, at most 16 384. The value is capped at
-    /// `streams_max`.
+    /// Maximum number of channels in which one publisher may have messages in flight. Idle channels do not
+    /// count. Default 0, which stands for half of `streams_max` or 16 384, whichever is lower. The value is
+    /// capped at `streams_max`.
     ///
-    /// Neighbors that run release 0.1.0 track fewer channels. A stricter rule therefore applies when they are
-    /// the only neighbors that can commit this node's messages. Idle channels then count against the limit
-    /// too, and the default is 256.
+    /// Nodes that run release 0.1.0 track fewer channels. A stricter limit therefore applies if all neighbors
+    /// that can commit this node's messages run that release. In that case idle channels count too, and the
+    /// default is 256.
     pub channels_per_origin_max: usize,
-    /// Maximum number of member records that a node stores. Default 10 000 (protocol.md section 5). In a
-    /// larger mesh, the node stores a uniform sample of about this size and estimates the total. All members
-    /// should agree, because a node forwards only the records that it stores.
+    /// Maximum number of member records that a node stores. Default 10 000 (protocol.md section 5).
+    ///
+    /// In a mesh with more members, the node stores a uniform sample of about `members_max` records, and
+    /// estimates the mesh size from it. All members should use the same value, because a node forwards only
+    /// the records that it stores.
     pub members_max: usize,
     /// Capacity of the passive view, the list of potential neighbors learned from other members. Default 64.
-    /// If 90 % of the nodes fail at once, a view of 64 leaves only one node in a thousand (0.9^64) without a
-    /// live peer to dial.
+    ///
+    /// The default is chosen to survive the simultaneous failure of 90 % of the nodes. The chance that all 64
+    /// entries of a node's view have then failed is 0.9^64, or about one in a thousand.
     pub passive_max: usize,
     /// Maximum number of stored candidates from resolvers. Default 256 (a guess).
     pub candidates_max: usize,
@@ -96,8 +100,8 @@ pub struct Config {
     /// then has to pull messages and may see gaps. Default 10 s (protocol.md section 4, flow control).
     pub slow_after: Duration,
     /// Minimum rate, in bytes per second, at which a member must accept messages. Publishers do not wait for
-    /// a slower member, which may then see gaps. This node checks the rate of its own neighbors. Default 64
-    /// KiB/s (a guess); with 0, any progress is enough.
+    /// a slower member, which may then see gaps. Each node applies its setting to its own neighbors. Default
+    /// 64 KiB/s (a guess). With 0, a neighbor only has to make some progress.
     pub min_rate: usize,
     /// Interval between resolver queries while the node has enough neighbors, with 25 % jitter. Default 5 min
     /// (Peer Channel's maintainer interval).
@@ -195,8 +199,8 @@ pub enum ConfigError {
         value: usize,
         /// The maximum allowed value of `field`, given the value of the field named by `of`.
         max: usize,
-        /// The fraction of the field `of` that `field` may reach, as text for the error message, such as
-        /// `half of `. Empty if `field` may equal `of`.
+        /// The fraction of the limiting field (`of`) that the invalid field may reach, as text for the error
+        /// message, such as `half of `. Empty if the two fields may be equal.
         share: &'static str,
         /// The name of the configuration field that sets the maximum.
         of: &'static str,
@@ -223,16 +227,16 @@ pub const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Minimum configurable interval or timeout, so that periodic work cannot saturate a node.
 const TIME_MIN: Duration = Duration::from_millis(100);
 
-/// Default limit on the channels in which one origin has messages in flight (a guess). Half of `streams_max`
-/// applies instead if that is lower.
+/// Default limit on the number of channels in which one publisher has messages in flight (a guess). If half
+/// of `Config::streams_max` is less than this constant, that half is the default instead.
 const ACTIVE_CHANNELS_DEFAULT: usize = 16_384;
 
 /// Upper limit of `retention_bytes` and of `hold_back_bytes`. It is 16 GiB, or 1 GiB on a 32-bit target so
 /// that both buffers fit into the address space.
 const BUFFER_BYTES_MAX: usize = 1 << if usize::BITS >= 64 { 34 } else { 30 };
 
-/// Default number of streams per origin that release 0.1.0 tracks. A member that runs release 0.1.0 is
-/// recognized by its lack of the custody feature.
+/// Number of channels per publisher that a node running release 0.1.0 tracks by default. Such a node can be
+/// recognized because it does not advertise the custody feature.
 pub(crate) const LEGACY_CHANNELS_MAX: usize = 256;
 
 /// Maximum configurable number of neighbors. Further connections cost more than they are worth (29 to 36 KB
@@ -297,8 +301,8 @@ impl Config {
         }
     }
 
-    /// Returns the time needed to transfer `bytes` at `min_rate`. A member that is receiving those bytes may
-    /// be silent for that time without counting as slow.
+    /// Returns the time needed to transfer `bytes` at `min_rate`. A member that is receiving that much data
+    /// may stay silent for the returned time before it counts as slow.
     pub(crate) fn transfer_time_at_min_rate(&self, bytes: usize) -> Duration {
         // `min_rate` may be zero, but the time must be finite.
         let rate = self.min_rate.max(1024) as u64;

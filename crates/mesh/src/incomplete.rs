@@ -6,16 +6,18 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum IncompleteReason {
-    /// A stream was refused because of `streams_max` or `channels_per_origin_max`.
+    /// This node refused to track a new stream, because it had reached the limit `streams_max` or
+    /// `channels_per_origin_max`.
     StreamLimit,
     /// A neighbor announced messages and then disappeared, and no other neighbor has offered them.
     SourceLost,
-    /// This node was unreachable for longer than its neighbors retain stream state.
+    /// This node was unreachable for so long that its neighbors may have discarded the state of streams that
+    /// it missed.
     LongAbsence,
     /// A history request was not answered.
     HistoryUnanswered,
-    /// The history is truncated. Either it has more streams or keys than a member retains or lists, or an
-    /// archive has lost records to corruption.
+    /// The history is truncated, for one of two reasons. Either the channel has more streams or keys than a
+    /// member can retain or list, or an archive has lost records to corruption.
     HistoryTruncated,
     /// The channel name is invalid, so nothing can be received.
     InvalidChannel,

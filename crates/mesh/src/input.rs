@@ -54,7 +54,8 @@ pub enum Lane {
     Control,
     /// Messages of ordinary size: the interactive lane.
     Data,
-    /// Large messages and history: the bulk lane. It applies no backpressure to publishers.
+    /// The bulk lane, which carries large messages and history. A full queue on this lane does not slow down
+    /// publishers.
     Bulk,
 }
 
@@ -88,7 +89,7 @@ pub enum DialFailure {
 pub enum LinkLoss {
     /// The idle timeout expired.
     TimedOut,
-    /// The peer reset the connection because it has no state for it: it has restarted.
+    /// The peer reset the connection. This means that the peer has restarted and lost its connection state.
     Reset,
     /// The peer closed the stream or the connection.
     ClosedByPeer(String),
@@ -101,7 +102,7 @@ pub enum LinkLoss {
 /// An event that the driver reports to the core, one per call of `Node::handle`.
 #[derive(Debug)]
 pub enum Input {
-    /// A control stream was admitted.
+    /// A link was opened, and both ends passed admission on its control stream.
     LinkOpened(LinkOpened),
     /// A dial failed.
     DialFailed {
@@ -182,8 +183,8 @@ pub enum Input {
         /// Whether the signature is valid.
         valid: bool,
     },
-    /// The result of verifying a member record whose signature is valid, but whose certificate does not admit
-    /// the member to the mesh. The peer that forwarded the record is not at fault.
+    /// The result of a member record verification: the signature is valid, but the certificate does not admit
+    /// the member to the mesh. This is not a protocol violation by the peer that forwarded the record.
     Unwelcome {
         /// The verification job.
         job: JobId,

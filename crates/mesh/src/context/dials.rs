@@ -1,4 +1,4 @@
-//! The dials that this node has requested and that are still pending, each with its purpose.
+//! Bookkeeping for this node's pending dials, including the purpose of each dial.
 
 use std::net::SocketAddr;
 

@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// Timer delay that raises the local health score, and so lengthens failure detection timeouts. The usual
-/// delays of a busy machine are far shorter.
+/// Minimum delay at which a timer counts as late. A late timer raises the local health score, which lengthens
+/// failure detection timeouts. Timers on a machine that is merely busy are usually delayed far less.
 pub(crate) const LATE: Duration = Duration::from_millis(500);
 
-/// Minimum length of a pause that counts as a stopped process. If a timer fires this late, the node assumes
-/// that its neighbors may have dropped it. A driver reports pauses of at least this length
-/// ([`Input::Resumed`](crate::Input::Resumed), docs/protocol.md section 3.10).
+/// Minimum length of a pause at which a node concludes that its process was stopped.
+///
+/// If a timer fires late by at least this duration, the node assumes that its neighbors may have dropped it.
+/// A driver reports pauses of at least this duration with [`Input::Resumed`](crate::Input::Resumed)
+/// (docs/protocol.md section 3.10).
 pub const STOPPED: Duration = Duration::from_secs(2);
 
 /// Maximum local health score. At this score, failure detection timeouts are 8 times their normal length
@@ -44,8 +46,8 @@ impl Health {
         self.add(now, points.saturating_sub(reported))
     }
 
-    /// Records an unanswered ping. It counts against local health, because the fault may be this node's.
-    /// Returns whether the score rose.
+    /// Records that a neighbor did not answer a ping. This raises the local health score, because this node
+    /// may be the one at fault. Returns whether the score rose.
     pub(crate) fn unanswered(&mut self, now: Time) -> bool {
         self.add(now, 1)
     }

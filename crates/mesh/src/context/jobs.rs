@@ -10,8 +10,8 @@ use peerchannel_wire::{
 use super::stream_list::MessageId;
 use crate::input::{JobId, LinkId};
 
-/// Maximum number of pending signature verifications. A neighbor therefore cannot queue more than about 0.2 s
-/// of work. Further messages are dropped, and fetched again later.
+/// Maximum number of pending signature verifications. The limit keeps a neighbor from queuing more than about
+/// 0.2 s of work. Messages that arrive at the limit are dropped, and fetched again later.
 const VERIFY_JOBS_MAX: usize = 4096;
 
 /// A pending job, with the data needed to handle its result.
@@ -44,8 +44,8 @@ impl Job {
         )
     }
 
-    /// Returns the publisher of the message that this job verifies, if the job counts against that
-    /// publisher's share of the verification capacity.
+    /// Returns the publisher of the message that this job verifies. Each publisher may use only a share of
+    /// the verification capacity. Returns `None` if the job counts against no publisher's share.
     fn origin(&self) -> Option<NodeId> {
         match self {
             Self::VerifyBatch(flood) => Some(flood.stream.origin),
@@ -115,10 +115,10 @@ impl Jobs {
         latest.is_some_and(|job| matches!(&**job, Job::VerifyMember { member: other, .. } if other == member))
     }
 
-    /// Returns whether there is capacity to verify a message from `origin`.
+    /// Returns whether there is capacity to verify a message from the publisher `origin`.
     ///
-    /// An origin may use at most half of the verification capacity that other origins leave free. If it
-    /// publishes too fast, only its own messages are therefore delayed.
+    /// A publisher may use at most half of the verification capacity that other publishers leave free. So a
+    /// publisher that sends too fast delays only its own messages.
     pub(crate) fn has_capacity_for_origin(&self, origin: NodeId, bytes: usize) -> bool {
         let (jobs, own) = self.shares.get(&origin).copied().unwrap_or_default();
         let fair = |own: usize, all: usize, max: usize| own * 2 + (all - own) <= max;
@@ -167,8 +167,8 @@ impl Jobs {
         );
     }
 
-    /// Sets the status to `Left` in the records of `node` and `epoch` that are still being verified. Called
-    /// when the member disconnects before the verification finishes.
+    /// Marks as `Left` the member records of `node` in `epoch` that still await signature verification.
+    /// Called when a member disconnects before its record has been verified.
     pub(crate) fn note_left(&mut self, node: NodeId, epoch: Epoch) {
         for job in self.pending.values_mut() {
             if let Job::VerifyMember { member, .. } = &mut **job

@@ -1,4 +1,5 @@
-//! Lifecycle phases of the local node. Components read them, and only `node` advances them.
+//! The lifecycle phases of the local node, such as leaving and being suspended. Any component may read the
+//! current phase, but only the `node` module changes it.
 
 /// The stage that this node has reached in leaving the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,8 +15,8 @@ pub(crate) enum Leaving {
 /// The condition under which a leaving node stops trying to hand over its messages to a custodian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Handoff {
-    /// The leaving node stops handing over its messages at the leave timeout, or earlier if it knows of no
-    /// other member in the mesh.
+    /// The leaving node stops trying to hand over its messages when the leave timeout expires. It stops
+    /// earlier if it knows of no other member in the mesh.
     WhileOthersStay,
     UntilTimeout,
 }

@@ -1,9 +1,9 @@
-//! The `Context`, which holds the state and services that all components of a node share. Each call receives
-//! it as `cx`.
+//! The `Context` type, which holds the state and services that all components of a node share. Component
+//! methods receive it as the argument `cx`.
 //!
-//! Owns the configuration, the local identity, the lifecycle phase, local health, the random number
-//! generator, timers, pending signature jobs and dials, counters and the paced output queue. It makes no
-//! protocol decision. This folder also holds the containers that several components share.
+//! The context owns the configuration, the local identity, the lifecycle phase, local health, the random
+//! number generator, timers, pending signature jobs and dials, counters and the paced output queue. It makes
+//! no protocol decision. The submodules also define containers that several components use.
 //!
 //! # Invariants
 //! - All randomness derives from one seed, and all time from the `now` argument.
@@ -61,8 +61,8 @@ pub(crate) struct Context {
     pub(crate) me: Me,
     /// When the node joined.
     pub(crate) started: Time,
-    /// Total time since this node joined that the monotonic clock ([`Time`]) did not count, because the clock
-    /// was stopped.
+    /// Total time for which the monotonic clock ([`Time`]) has stood still since this node joined, for
+    /// example during system sleep.
     pub(crate) slept: Duration,
     pub(crate) leaving: Leaving,
     pub(crate) suspension: Suspension,
@@ -70,8 +70,8 @@ pub(crate) struct Context {
     /// The time until which this node suspects no member of having failed. It is set after this node was
     /// paused or its network changed.
     pub(crate) suspicion_paused_until: Time,
-    /// Whether this node treats link failures before `suspicion_paused_until` as its own fault, not the
-    /// peer's.
+    /// Whether this node attributes lost links to its own recent pause or network change, rather than to a
+    /// failure of the peer. Applies only until `suspicion_paused_until`.
     pub(crate) blames_self: bool,
     /// When the node last resumed after a pause.
     pub(crate) woke: Time,

@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use crate::batched::{Batched, Deliveries};
 use crate::output::Output;
 
-/// A FIFO queue of outputs. As an iterator, it splits batches into single deliveries.
+/// The FIFO queue of a node's outputs. A batch of messages is stored as one item, but iterating over the
+/// queue yields one delivery per message.
 #[derive(Debug, Default)]
 pub(crate) struct Outputs {
     // Invariant: no item is an exhausted batch.

@@ -1,8 +1,9 @@
-//! Pacing of the control frames whose volume grows with the number of streams.
+//! Pacing of acknowledgements, digests and pulls. These are the control frames whose volume grows with the
+//! number of streams.
 //!
-//! A control lane queues 256 KiB, and a link is closed if that queue overflows. Acknowledgements, digests and
-//! pulls for thousands of streams would overflow it, so this module holds them while the lane is busy. The
-//! held frames keep their order on each link, but other control frames overtake them.
+//! A link's control lane queues 256 KiB, and the link is closed if that queue overflows. With thousands of
+//! streams, these frames would overflow it. This module therefore delays them while the lane is busy. The
+//! delayed frames keep their order on each link, but other control frames may overtake them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,10 +14,12 @@ use super::outputs::Outputs;
 use crate::input::LinkId;
 use crate::output::Output;
 
-/// Maximum bytes of paced frames to output on a link before the driver gets a chance to report congestion.
+/// Maximum bytes of paced control frames that the node outputs on a link at once. The node then waits, so
+/// that the driver can report congestion.
 ///
-/// The driver reports congestion when the link's control queue is half full. `BURST` bytes plus one 64 KiB
-/// frame fit into the remaining half, so the queue cannot overflow before the report.
+/// The driver reports congestion when the link's control queue is half full. The other half has space for
+/// `BURST` bytes plus one 64 KiB frame. The queue therefore cannot overflow before the driver's report
+/// arrives.
 const BURST: usize = 32 * 1024;
 
 /// Maximum bytes of paced control frames queued for one link. This is enough for one acknowledgement in each
@@ -26,27 +29,28 @@ const LINK_MAX: usize = 4 << 20;
 /// Maximum bytes of paced control frames queued for all links together (a guess).
 const TOTAL_MAX: usize = 16 << 20;
 
-/// Divisor that lowers the queue limits for `Paced::Repeatable` frames. They may fill only a quarter of
-/// `LINK_MAX` and `TOTAL_MAX`.
+/// Divisor that lowers the pacing queue limits for frames that may be dropped (`Paced::Repeatable`). Such
+/// frames may fill only a quarter of `LINK_MAX` and of `TOTAL_MAX`.
 const REPEATABLE_SHARE: usize = 4;
 
-/// Assumed size in bytes of one per-stream entry in a frame, excluding the channel name. The same figure
-/// serves as the size on the wire and in memory.
+/// Estimated size in bytes of one stream's entry in a control frame, excluding the channel name. Pacing uses
+/// this estimate for both the encoded size and the size in memory.
 const ENTRY_BYTES: usize = 72;
 
 /// The pacing class of a frame, with its size in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Paced {
-    /// A frame that may be dropped, because the sender retries when it has no effect.
+    /// A frame that may be dropped if the pacing queue is full. This node sends it again later if it is still
+    /// needed.
     Repeatable(usize),
     /// A frame that is never dropped. If the pacing queue is full, the frame goes straight to the driver,
     /// which may then close the link.
     Essential(usize),
-    /// One frame of a list that covers all streams and spans several frames.
+    /// One of several frames that together list all streams.
     ///
-    /// Such a frame stays queued as long as necessary and counts against no queue limit. Memory is still
-    /// bounded, because this node queues at most two such lists per link: one baseline and one list of
-    /// acknowledgements.
+    /// Such a frame stays in the pacing queue as long as necessary, and counts against no queue limit. Memory
+    /// is still bounded, because this node queues at most two such lists per link: one baseline and one list
+    /// of acknowledgements.
     Listing(usize),
 }
 
@@ -109,7 +113,8 @@ struct Waiting {
 }
 
 impl Pacing {
-    /// Outputs or queues a frame. Drops a repeatable frame if the queue is full.
+    /// Outputs a paced control frame, or queues it if the link is busy. If the queue is full, a frame of the
+    /// class `Paced::Repeatable` is dropped.
     pub(super) fn send(&mut self, outputs: &mut Outputs, link: LinkId, frame: ControlFrame, paced: Paced) {
         let (bytes, share) = match paced {
             Paced::Repeatable(bytes) => (bytes, REPEATABLE_SHARE),
@@ -163,8 +168,8 @@ impl Pacing {
         self.queues.retain(|_, queue| !queue.frames.is_empty());
     }
 
-    /// Drops the frames of a full list of acknowledgements that are still queued for `link`. Called when a
-    /// new list replaces the queued one.
+    /// Drops the unsent frames of the list of acknowledgements for all streams that is queued for `link`.
+    /// Called when a newer list replaces that list.
     pub(crate) fn cancel_ack_listing(&mut self, link: LinkId) {
         let Some(queue) = self.queues.get_mut(&link) else { return };
         queue.frames.retain(|waiting| !(waiting.is_listing && matches!(waiting.frame, ControlFrame::Ack(_))));

@@ -1,4 +1,4 @@
-//! Set operations (difference and union) on inclusive ranges of sequence numbers.
+//! Difference and union of lists of sequence number ranges. All ranges are inclusive.
 
 use peerchannel_wire::Sequence;
 

@@ -10,8 +10,8 @@ use rand_core::{Rng as _, SeedableRng as _};
 pub(crate) struct Rng(ChaCha8Rng);
 
 impl Rng {
-    /// Creates the generator for one purpose. Each purpose has its own random sequence, so an extra draw for
-    /// one purpose does not affect the others.
+    /// Creates a generator from the node's `seed` for the use that `purpose` identifies. Each purpose has its
+    /// own random sequence, so an extra draw for one purpose does not affect the others.
     pub(crate) fn fork(seed: [u8; 32], purpose: u64) -> Self {
         let mut rng = ChaCha8Rng::from_seed(seed);
         rng.set_stream(purpose);

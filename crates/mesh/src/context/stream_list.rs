@@ -1,8 +1,11 @@
-//! A sorted map keyed by stream id, indexed by the first bytes of the origin.
+//! A sorted map keyed by stream id, optimized for fast lookups.
 //!
-//! Every received copy of a message needs one lookup. The index holds only eight bytes of each id and the
-//! location of the entry, so a search among a few dozen streams touches a few adjacent cache lines. Equal
-//! prefixes fall back to the full id, so deliberate collisions cost no more than a tree lookup.
+//! The node looks up a stream for every message copy that it receives. The map's index holds only the first
+//! eight bytes of each stream's origin, and a pointer to the entry. A search among a few dozen streams
+//! therefore touches only a few adjacent cache lines.
+//!
+//! If two prefixes are equal, the full ids are compared. So even with deliberately colliding prefixes, a
+//! lookup costs no more than in a tree.
 
 use std::ops::Range;
 
@@ -21,8 +24,8 @@ impl<T> Default for StreamList<T> {
     }
 }
 
-/// Returns the first eight bytes of a stream's origin as an integer. Streams with different integers sort in
-/// the same order as those integers.
+/// Returns the first eight bytes of a stream's origin as an integer sort key. If two streams have different
+/// keys, comparing the keys gives the same order as comparing the full stream ids.
 fn head(id: &StreamId) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = *id.origin.as_bytes();
     u64::from_be_bytes([a, b, c, d, e, f, g, h])

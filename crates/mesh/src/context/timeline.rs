@@ -1,10 +1,13 @@
-//! Stream timelines, which record the latest time at which each message of a stream can have been published.
+//! Stream timelines, which give an upper bound on the publish time of each message in a stream.
 //!
-//! A timeline is a list of *checkpoints*, each a sequence number and a time on this node's clock. A joining
-//! node skips a message only if a timeline proves that it was published before the join. Nodes exchange
-//! checkpoints as ages, so their clocks need not agree. Every approximation (transit time, rounding, dropped
-//! checkpoints, clock drift) makes a message look younger. That can cause an extra delivery, but never a
-//! loss. See docs/protocol.md section 4.16.
+//! A timeline is a list of *checkpoints*. Each checkpoint is a sequence number and a time on this node's
+//! clock. A joining node skips a message only if a timeline proves that the message was published before the
+//! join.
+//!
+//! Nodes exchange checkpoints as ages, so their clocks need not agree. Every approximation (transit time,
+//! rounding, dropped checkpoints, clock drift) makes a message look younger than it is. An error can
+//! therefore cause an old message to be delivered, but never a new one to be skipped. See docs/protocol.md
+//! section 4.16.
 
 use std::time::Duration;
 
@@ -17,15 +20,17 @@ use crate::time::Time;
 /// NTP's slew limit of 500 ppm.
 const DRIFT: u32 = 1000;
 
-/// Time resolution of a stream timeline. Checkpoints that are closer together than this are merged, so that
-/// `thin` need not remove a checkpoint for every batch.
+/// Time resolution of a stream timeline. Checkpoints that are less than this duration apart are merged when
+/// they are recorded. Otherwise a busy stream would fill its timeline, and every new batch would force the
+/// removal of a checkpoint.
 const RESOLUTION: Duration = Duration::from_millis(5);
 
-/// Assumed duration of a fast join (a guess).
+/// Assumed duration of a fast join (a guess). It limits the precision that a timeline keeps for recent
+/// messages.
 ///
-/// A joining node looks up a timeline at the time when its join began, which is rarely more recent than this.
-/// Recent checkpoints therefore need no finer precision. `thin` adds this duration to each checkpoint's age
-/// when it chooses a checkpoint to remove.
+/// A joining node uses a timeline to find the messages that were published before its join began. That moment
+/// is nearly always at least this long ago, so more recent checkpoints are of little use. `thin` therefore
+/// adds this duration to each checkpoint's age when it chooses a checkpoint to remove.
 const JOIN_TIME: Duration = Duration::from_millis(100);
 
 /// A point on this node's clock in microseconds. Unlike [`Time`], it can precede the clock's start.
@@ -79,8 +84,9 @@ impl Timeline {
 
     /// Removes the checkpoint that contributes least to the timeline's precision.
     ///
-    /// Removing a checkpoint leaves a time gap between its predecessor and its successor. The checkpoint with
-    /// the smallest gap, relative to the age of its successor, is removed.
+    /// Removing a checkpoint leaves a time gap between the checkpoints before and after it. Each gap is
+    /// divided by the age of the later of those two, because old messages need less precision. The checkpoint
+    /// with the lowest quotient is removed.
     fn thin(&mut self) {
         let Some(&(newest, _)) = self.checkpoints.last() else { return };
         let cost = |index: &usize| {

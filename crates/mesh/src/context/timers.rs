@@ -1,8 +1,9 @@
 //! The table of a node's timers. The driver sees only the earliest of their deadlines.
 //!
-//! The earliest deadline is read for every frame and changes far less often, so it is cached and recomputed
-//! from small arrays. Node timers have a fixed slot, and link timers one slot per link and purpose. The
-//! rest, possibly thousands, are kept sorted. Timers that expire together fire in the order of [`Timer`].
+//! The earliest deadline is read for every frame but changes far less often, so the table caches it. Timers
+//! that exist once per node or once per link have fixed slots in small arrays, which are cheap to scan. All
+//! other timers, of which there can be thousands, are kept sorted. Timers that expire together fire in the
+//! declaration order of [`Timer`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +38,8 @@ pub(crate) enum Timer {
     Baseline,
     /// Times out the current phase of leaving the mesh.
     Leave,
-    /// Times out a link's handshake or shutdown. It also times out the ping that tests an older link after
-    /// the same peer has opened a second one.
+    /// Times out a link's handshake or shutdown. If a peer opens a second link, this node pings the peer on
+    /// the older link, and this timer also times out that ping.
     Link(LinkId),
     /// Compares stream positions with a neighbor.
     Digest(LinkId),
@@ -70,7 +71,8 @@ pub(crate) enum Timer {
     /// Enlarges the sample of members that this node stores, if the mesh has shrunk enough for a larger
     /// fraction to fit into the member table.
     RefineSample,
-    /// Closes the links whose peers did not answer the ping that this node sent after it was paused.
+    /// Ends the link check that follows a pause of this node. The check pings every neighbor, and this timer
+    /// closes the links that have not answered.
     ConfirmLinks,
     /// Dials a former member, to detect a partition.
     Reservoir,

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// A token bucket, stored as the time at which it is full again. It starts full.
+/// A token bucket rate limiter. Instead of a token count, it stores the time at which the bucket will be full
+/// again. A new bucket is full.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct TokenBucket {
     full_at: Time,

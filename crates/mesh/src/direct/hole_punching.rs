@@ -22,17 +22,19 @@ use crate::time::Time;
 /// Lifetime of an introduction request, equal to the timeout of a direct message.
 const LIFETIME: Duration = Duration::from_secs(10);
 
-/// Interval between retries of an unanswered introduction request. A retry helps if the requested member was
-/// briefly without links.
+/// Interval between retries of an unanswered introduction request for hole punching. The first request may
+/// have missed its target because the target briefly had no links.
 const REQUEST_RETRY: Duration = Duration::from_secs(3);
 
 /// Maximum number of introduction requests that this node tracks. At the limit it evicts the oldest request,
 /// and can no longer route replies to that request.
 const OPEN_MAX: usize = 1024;
 
-/// Maximum number of introduction requests that a neighbor may originate within [`WINDOW`]. Each request is
-/// flooded to the whole mesh. Requests that the neighbor only forwards have a separate limit, so that neither
-/// kind can starve the other.
+/// Maximum number of introduction requests that one neighbor may originate within [`WINDOW`]. They are
+/// limited because each request is flooded to the whole mesh.
+///
+/// Requests that the neighbor merely forwards have a separate limit. So its own requests cannot starve the
+/// forwarded ones, or the reverse.
 const OWN_REQUESTS_MAX: usize = 64;
 const FORWARDED_REQUESTS_MAX: usize = 256;
 
@@ -40,9 +42,9 @@ const FORWARDED_REQUESTS_MAX: usize = 256;
 /// reach every member, and keeps the traffic amplification below a factor of eight.
 const FORWARD_FANOUT: usize = 7;
 
-/// Maximum number of addresses stored per introduction request for the node that sent it. These are the
-/// addresses at which that node's neighbors see it. One address is not enough, because the first may belong
-/// to a private network.
+/// Maximum number of the caller's addresses that this node stores for one introduction request. The caller is
+/// the node that sent the request, and each address is the one at which a neighbor of the caller sees it.
+/// Several are stored because the first may be a private address.
 const SEEN_MAX: usize = 3;
 
 /// Maximum number of distinct replies that this node accepts for one introduction request. A lower limit
@@ -128,7 +130,7 @@ impl Introductions {
         self.open.get_mut(&key).filter(|request| now.since(request.since) < LIFETIME)
     }
 
-    /// Returns whether this node has recently requested an introduction to `node`.
+    /// Returns whether this node has recently requested an introduction to `node` for hole punching.
     fn awaits(&self, node: NodeId, now: Time) -> bool {
         let own = |request: &Request| request.from.is_none() && now.since(request.since) < REQUEST_RETRY;
         self.open.iter().any(|((_, wanted), request)| *wanted == node && own(request))

@@ -33,9 +33,9 @@ const ATTEMPTS_MAX: u8 = 3;
 /// Overall timeout for a direct message.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a dial to a member may stay unanswered before this node assumes that the member is behind NAT.
-/// This node then requests an introduction for hole punching. The value is longer than an intercontinental
-/// handshake takes.
+/// Time that this node gives a dial to a member before it tries hole punching. If the dial is still
+/// unanswered then, this node assumes that the member is behind NAT, and requests an introduction. The value
+/// is longer than an intercontinental handshake takes.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -192,8 +192,9 @@ impl Direct {
         Ok(Candidate { node: Some(member), addresses: address.addresses().to_vec() })
     }
 
-    /// Sends the messages queued for `peer` on link `id`, until `WINDOW_BYTES` are unacknowledged. To
-    /// preserve their order, sends nothing while earlier messages are unacknowledged on another link.
+    /// Sends the direct messages queued for `peer` on link `id`, and stops when `WINDOW_BYTES` are
+    /// unacknowledged. If earlier messages to `peer` are still unacknowledged on another link, sends nothing,
+    /// so that the messages stay in order.
     pub(crate) fn send_waiting_directs(&mut self, env: &mut Env<'_>, now: Time, peer: NodeId, id: LinkId) {
         let in_flight =
             || self.pending.values().filter(|pending| pending.to == peer && pending.sent.is_some());
@@ -272,11 +273,11 @@ impl Direct {
         }
     }
 
-    /// Sends the last frame of a closing link.
+    /// Sends `farewell`, the last frame of a closing link.
     ///
-    /// A `Disconnect` that reports no fault is delayed until the peer has acknowledged the direct messages on
-    /// the link. This node stops reading the link after its last frame, so without the delay it would miss
-    /// those acknowledgements.
+    /// A `Disconnect` that reports no fault is delayed until the peer has acknowledged the direct messages
+    /// sent on the link. The delay is needed because this node stops reading a link after sending its last
+    /// frame, and would miss those acknowledgements.
     pub(crate) fn finish_link(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
         let routine = matches!(&farewell, Farewell::Disconnect(disconnect) if is_routine(disconnect.reason));
         if routine && self.awaits_ack(link) {
@@ -286,12 +287,11 @@ impl Direct {
         }
     }
 
-    /// Replaces a delayed routine `Disconnect` with `farewell` and sends it at once, if `farewell` reports a
-    /// fault.
+    /// Sends `farewell` at once if it reports a fault and a routine `Disconnect` is still delayed on the
+    /// link. The routine `Disconnect` is discarded.
     ///
-    /// The fault may have caused this node's acknowledgement of a direct message to be dropped. After a
-    /// routine `Disconnect`, the peer resends its unacknowledged messages. That message would then be
-    /// delivered twice.
+    /// Because of the fault, this node's acknowledgement of a direct message may have been dropped. A routine
+    /// `Disconnect` would make the peer resend that message, and this node would deliver it twice.
     pub(crate) fn override_farewell(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
         let fault = matches!(&farewell, Farewell::Disconnect(disconnect) if !is_routine(disconnect.reason));
         if fault && self.farewells.get_mut(&link).and_then(Option::take).is_some() {
@@ -299,8 +299,9 @@ impl Direct {
         }
     }
 
-    /// Handles the timeout of a closing link whose last frame may have been delayed to await acknowledgements
-    /// of direct messages. Stops waiting, and sends the frame if it is still unsent.
+    /// Ends the wait for acknowledgements of direct messages on a closing link. Called when the link's timer
+    /// expires. If the link's last frame was delayed for those acknowledgements and is still unsent, sends it
+    /// now.
     ///
     /// Returns `true` if the frame had been delayed. The caller must then give the link more time to close.
     pub(crate) fn end_delay(&mut self, cx: &mut Context, link: LinkId) -> bool {
@@ -333,8 +334,9 @@ impl Direct {
         }
     }
 
-    /// Handles the peer's `Disconnect`. If it reports no fault, resends the unacknowledged messages. This
-    /// causes no duplicates, because the peer acknowledges every accepted message before it disconnects.
+    /// Handles a peer's `Disconnect`. If the `Disconnect` reports no fault, resends the direct messages that
+    /// the peer has not acknowledged. No message is delivered twice, because a peer acknowledges every
+    /// message that it accepted before it disconnects.
     pub(crate) fn on_disconnect(
         &mut self,
         env: &mut Env<'_>,
@@ -368,8 +370,8 @@ impl Direct {
         }
     }
 
-    /// Removes a broken link. Its unacknowledged messages fail as lost, since they may or may not have
-    /// arrived.
+    /// Removes the direct messaging state of a broken link. Messages that were sent on the link but not
+    /// acknowledged fail as lost: they may or may not have arrived.
     pub(crate) fn forget_link(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         self.introduction_limits.remove(id);
         self.farewells.remove(&id);

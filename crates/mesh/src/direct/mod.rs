@@ -31,8 +31,8 @@ pub(crate) struct Direct {
     next_token: u64,
     /// Messages that are not acknowledged yet, by token.
     pending: BTreeMap<u64, Pending>,
-    /// The closing links that wait for acknowledgements of direct messages, each with its delayed last frame.
-    /// An entry's value becomes `None` once that frame has been sent.
+    /// The closing links that wait for acknowledgements of direct messages. Each link maps to the last frame
+    /// to send when the wait ends, or to `None` if that frame has been sent.
     farewells: BTreeMap<LinkId, Option<Farewell>>,
     introductions: Introductions,
     /// The rate limits on each neighbor's introduction requests. The first bucket is for requests that the

@@ -1,14 +1,15 @@
-//! Detection of restored and cloned identities, and the move to a higher epoch.
+//! Handling of nodes that were restored from a backup or cloned, and so reuse an identity.
 //!
-//! This component decides whether this process may use its identity. It also routes epoch notices, which
-//! inform a node that its identity has joined the mesh another time. Epochs act as fencing tokens: of two
-//! joins of one identity, members accept only the one with the higher epoch. The module `recovery` has the
-//! state diagram. See docs/protocol.md section 3.12.
+//! This component decides whether this process may use its identity, and moves it to a higher epoch if
+//! necessary. It also routes epoch notices, which inform a node that the mesh knows of another join with the
+//! same identity. Epochs act as fencing tokens: of two joins of one identity, members accept only the one
+//! with the higher epoch. The module `recovery` has the state diagram. See docs/protocol.md section 3.12.
 //!
 //! # Invariants
 //! - An unsigned notice can raise the epoch only at a bounded rate, and to a bounded value.
-//! - If members list another join of this identity as alive, a process moves to a higher epoch than that join
-//!   only at startup, or to break a tie within one epoch. So clones cannot keep outbidding each other.
+//! - While members list another join of this identity as alive, this process moves to a higher epoch in only
+//!   two cases: at startup, and to break a tie between equal epochs. So two clones cannot keep raising their
+//!   epochs in turn.
 //! - No batch is signed while the node moves to the next epoch.
 
 mod notices;
@@ -26,20 +27,21 @@ use crate::links::{Links, PerLink};
 use crate::membership::Membership;
 use crate::store::Store;
 
-/// The component that handles conflicts between processes that use the same identity. It tracks whether this
-/// process may use its identity. It also forwards epoch notices, which inform a node that its identity has
-/// joined the mesh another time.
+/// The component that resolves conflicts between processes that use the same node identity. It tracks whether
+/// this process may use its identity. It also forwards epoch notices, which inform a node that the mesh knows
+/// of another join with the same identity.
 #[derive(Debug)]
 pub(crate) struct Epochs {
     recovery: Recovery,
     notices: NoticeFilter,
-    /// The per-link rate limit on epoch notices. The limit counts both the notices that the neighbor sends,
-    /// and the notices that this node sends in reaction to the neighbor's frames.
+    /// The per-neighbor rate limit on epoch notices, which inform a node of another join with its identity.
+    /// Notices from the neighbor count against the limit. So do notices that this node sends because of a
+    /// frame from the neighbor.
     notice_limits: PerLink<TokenBucket>,
     events: VecDeque<EpochsEvent>,
 }
 
-/// The lower components that [`Epochs`] works with during one call.
+/// References to the other components that a method of [`Epochs`] needs.
 pub(crate) struct Env<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) links: &'a Links,
@@ -48,7 +50,7 @@ pub(crate) struct Env<'a> {
     pub(crate) broadcast: &'a Broadcast,
 }
 
-/// Borrows an [`Env`] from the fields of a value that has them all.
+/// Builds an [`Env`] by borrowing the fields of the same names from a struct.
 macro_rules! epochs_env {
     ($owner:expr) => {
         $crate::epochs::Env {
@@ -86,15 +88,16 @@ impl Epochs {
     }
 }
 
-/// Events that `node` routes from this component to others.
+/// An event of the `epochs` component. The `node` module routes it to the other components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EpochsEvent {
-    /// This node's identity has also joined the mesh in another run or process. This node will move to a
-    /// higher epoch than that join, once its own messages in flight are acknowledged.
+    /// This node has learned of another join with its identity, by an earlier run or another process. It will
+    /// rejoin in a higher epoch than that join, once its messages in flight are acknowledged.
     Overtaking,
-    /// Another process holds this identity from now on.
+    /// Another process has taken over this node's identity, and this node gives way to it.
     Displaced,
-    /// Another process still holds this identity, although some neighbors have accepted this node.
+    /// This node had already given up its identity to another process, and has learned that the other process
+    /// still holds it. Some neighbors have accepted this node nevertheless.
     StillDisplaced,
 }
 

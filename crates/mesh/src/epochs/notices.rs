@@ -1,5 +1,5 @@
-//! Detection of peers that were restored from a backup or cloned, and the epoch notices sent to them. A
-//! notice informs a peer that its identity has joined the mesh another time.
+//! Detection of peers that were restored from a backup or cloned, and sending of *epoch notices* to them. An
+//! epoch notice informs a peer that the mesh knows of another join with the peer's identity.
 //!
 //! A notice goes straight to the affected peer if there is a link to it, and is flooded otherwise. The module
 //! `recovery` decides how that peer reacts (docs/protocol.md section 3.12).
@@ -27,8 +27,8 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// most one member record of 4 KiB.
 const FORWARDED_MAX: usize = 256;
 
-/// Maximum number of epoch notices that one neighbor may send or trigger per [`WINDOW`]. It keeps a single
-/// neighbor from using up `FORWARDED_MAX`, the limit for all neighbors together.
+/// Maximum number of epoch notices per [`WINDOW`] that one neighbor may send, or cause this node to send. The
+/// limit keeps a single neighbor from using up `FORWARDED_MAX`, the limit for all neighbors together.
 const PER_LINK_MAX: usize = 32;
 
 /// The notices that were forwarded recently, oldest first.
@@ -36,8 +36,8 @@ const PER_LINK_MAX: usize = 32;
 pub(crate) struct NoticeFilter(VecDeque<(Time, EpochNotice)>);
 
 impl NoticeFilter {
-    /// Returns whether to forward an epoch notice, and remembers the notice if so. A remembered notice is
-    /// never evicted before it expires, so a flooded notice cannot loop.
+    /// Returns whether to forward an epoch notice, and if so remembers it in order to suppress duplicates.
+    /// Remembered notices are never evicted early, so a flooded notice cannot circulate forever.
     fn admit(&mut self, now: Time, notice: &EpochNotice) -> bool {
         self.0.retain(|(at, _)| now.since(*at) < WINDOW);
         let admitted = self.0.len() < FORWARDED_MAX && self.0.iter().all(|(_, seen)| seen != notice);
@@ -121,9 +121,10 @@ impl Epochs {
         }
     }
 
-    /// Notifies `node`, which is using `epoch`, that its identity has used a higher epoch before. This is for
-    /// the case in which this node still has streams or messages of the higher epoch, but no longer has a
-    /// member record for it.
+    /// Sends `node` a notice that its identity has used a higher epoch than its current `epoch`.
+    ///
+    /// This method covers the case in which this node no longer has a member record from the higher epoch. It
+    /// knows of that epoch only from streams or messages that it still stores.
     pub(crate) fn report_remembered_epoch(
         &mut self,
         env: &mut Env<'_>,
@@ -173,8 +174,9 @@ impl Epochs {
         }
     }
 
-    /// Checks whether gossip about this node describes another join of its identity. Older releases send no
-    /// epoch notices, so gossip is the only signal from them.
+    /// Checks whether a gossiped record with this node's id comes from another join of the same identity.
+    /// Peers on older releases send no epoch notices, so their gossip is the only way to learn of such a join
+    /// from them.
     pub(crate) fn on_own_statement(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, member: &Member) {
         let shared = env.membership.record().is_some_and(|own| share_epoch(own, &member.record));
         if (shared || member.record.facts().epoch > env.cx.me.epoch)
@@ -184,8 +186,8 @@ impl Epochs {
         }
     }
 
-    /// Returns the highest epoch of a node that appears in this node's stream table or retention. Returns
-    /// `None` if that epoch exceeds the maximum that an unsigned epoch notice may claim.
+    /// Returns the highest epoch of `node` that appears in the local stream table or retained messages.
+    /// Returns `None` if that epoch is too high to report in an unsigned epoch notice.
     fn remembered_epoch(&self, env: &Env<'_>, node: NodeId) -> Option<Epoch> {
         let highest =
             env.broadcast.streams().highest_epoch(node, |_| true).max(env.store.highest_epoch(node));

@@ -1,11 +1,11 @@
 //! The procedure by which a restored or cloned node moves to a higher epoch (docs/protocol.md section 3.12).
 //!
-//! To *overtake* another join of the same identity is to rejoin in a higher epoch than that join. A node
-//! always overtakes a join that has ended.
+//! A node may learn of another join with its own identity. To *overtake* that join is to rejoin the mesh in a
+//! higher epoch. A node always overtakes a join that has ended.
 //!
-//! If members list the other join as alive, the node overtakes it only once, just after starting. At that
-//! point, the other process has usually crashed. At any other time the node waits, so that clones cannot
-//! outbid each other indefinitely.
+//! If members list the other join as alive, the node overtakes it only once, just after the node has started.
+//! The other process is then usually an earlier run that crashed. At any other time the node waits instead.
+//! Otherwise two clones could overtake each other indefinitely.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -24,22 +24,23 @@ use crate::time::Time;
 /// when the identity is free again.
 pub(crate) const REDIAL_DISPLACED: Duration = Duration::from_secs(3);
 
-/// The highest epoch that an unsigned epoch notice may claim. Read as a timestamp in ms, the value lies in
-/// the year 10889, so no real epoch reaches it. Even if a forged notice raises a node's epoch this far, 31/32
-/// of all epochs remain available.
+/// The highest epoch that an unsigned epoch notice may claim.
+///
+/// Epochs are normally timestamps in ms, and this value corresponds to the year 10889, so no real epoch
+/// reaches it. The limit keeps a forged notice from exhausting a node's epochs: 31/32 of all epochs lie above
+/// it.
 pub(super) const UNSIGNED_EPOCH_MAX: u64 = 1 << 48;
 
-/// Maximum number of times per [`UNSIGNED_WINDOW`] that unsigned epoch notices may make this node rejoin in a
-/// higher epoch. More than one rejoin may be needed, because members may remember different epochs of this
-/// node.
+/// Maximum number of times per [`UNSIGNED_WINDOW`] that this node rejoins in a higher epoch because of an
+/// unsigned epoch notice. Several rejoins may be needed, because different members may remember different
+/// earlier epochs of this node.
 const UNSIGNED_BURST: usize = 4;
 const UNSIGNED_WINDOW: Duration = Duration::from_secs(240);
 
-/// Length of the startup phase, during which this node may take its identity over from another process that
-/// members list as alive.
+/// Length of a node's startup phase, which begins with its first link. During this phase, the node may take
+/// over its identity from another process, even if members list that process as alive.
 ///
-/// The phase begins with the node's first link. It is long enough for this node and its neighbors to compare
-/// member tables.
+/// The phase is long enough for the node and its neighbors to compare member tables.
 const STARTUP: Duration = Duration::from_secs(30);
 
 /// Maximum wait for messages in flight to be acknowledged before this node moves to a higher epoch. The node
@@ -47,16 +48,17 @@ const STARTUP: Duration = Duration::from_secs(30);
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(10);
 
-/// Maximum wait for messages in flight to be acknowledged before an epoch change, if no neighbor is a
-/// custodian. It allows several rounds of discovery to find a custodian.
+/// Maximum time that this node waits for its messages in flight to be acknowledged before it moves to a
+/// higher epoch. This longer limit applies if no neighbor is a custodian. It leaves time for several rounds
+/// of peer discovery to find one.
 const DRAIN_MAX_TRANSIENT: Duration = Duration::from_secs(5);
 
 /// Maximum time for which publishing is paused while the driver stores a new epoch on disk (a guess: two slow
 /// fsyncs).
 const STORE_MAX: Duration = Duration::from_secs(10);
 
-/// Time after which a node reclaims its identity from another process, counted from the last evidence that
-/// the other process is still running.
+/// Time after which a node takes back its identity from another process that has gone silent. The time is
+/// counted from the last evidence that the other process was running.
 const DISPLACED_MAX: Duration = Duration::from_secs(30);
 
 /// Interval between reports of an ongoing identity conflict.
@@ -81,7 +83,8 @@ enum Phase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reaction {
     Ignore,
-    /// The other process is running, but this node holds the identity.
+    /// Report the conflict to the application. Another process is running with the same identity, but this
+    /// node keeps the identity.
     Report,
     Yield,
     Overtake,
@@ -119,10 +122,10 @@ impl Recovery {
         self.first_link.get_or_insert((now, peer, link));
     }
 
-    /// Records that a peer lists another join of this identity as alive.
+    /// Records that `peer` lists another process with this node's identity as alive.
     ///
-    /// If the same peer accepted this node on an earlier link, the other process must have started later than
-    /// this one. This node then no longer tries to take the identity over.
+    /// If the same peer had accepted this node on an earlier link, the other process must have started after
+    /// this node. It is then not a crashed earlier run, so this node stops trying to take over the identity.
     pub(super) fn note_listed(&mut self, peer: NodeId, link: LinkId) {
         self.may_take_over &= self.first_link.is_none_or(|(_, first, id)| first != peer || id == link);
     }
@@ -220,22 +223,23 @@ impl Epochs {
         }
     }
 
-    /// Returns whether this node must refuse an incoming link from an older release, because another process
-    /// holds this node's identity.
+    /// Returns whether this node must refuse the incoming link `id` because another process holds this node's
+    /// identity. Only links from peers on older releases are refused.
     ///
-    /// Older releases do not check the epoch of a node that they dial. If this node accepted the link, the
-    /// dialer would take that as proof that the other process is still alive.
+    /// Such a peer does not check the epoch of a node that it dials. If this node accepted the link, the peer
+    /// would mistake this node for the other process, and conclude that the other process is still alive.
     pub(crate) fn declines_while_displaced(&self, links: &Links, id: LinkId) -> bool {
         self.recovery.phase == Phase::Displaced
             && !links.has_neighbors()
             && links.get(id).is_some_and(|link| !link.features.contains(Features::EPOCH_RECOVERY))
     }
 
-    /// Handles the rejoin timer while this node waits for its messages in flight to be acknowledged (the
-    /// `Draining` phase). Once the wait is over, asks the driver for a higher epoch.
+    /// Handles the rejoin timer in the `Draining` phase, in which this node waits for its messages in flight
+    /// to be acknowledged. When the wait is over, asks the driver for a higher epoch.
     ///
-    /// Returns `false` if the node is in another phase. The timer then has another meaning: either the
-    /// process that held this identity has gone silent, or the driver has not stored the new epoch in time.
+    /// Returns `false` if the node is in another phase. The timer then means one of two other things. Either
+    /// another process that held this node's identity has gone silent, or the driver has not stored the new
+    /// epoch in time.
     pub(crate) fn drain_epoch(&mut self, env: &mut Env<'_>, now: Time, in_flight: bool) -> bool {
         let Phase::Draining { known, until } = self.recovery.phase else { return false };
         // A message that a neighbor has accepted would be delivered again in the new epoch.

@@ -1,4 +1,4 @@
-//! Tests of the `epochs` component without a `Node`.
+//! Unit tests of the `epochs` component, which run without a `Node`.
 
 use peerchannel_wire::{Epoch, EpochNotice};
 

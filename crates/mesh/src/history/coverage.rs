@@ -1,11 +1,11 @@
-//! Tracks whether the answers to one history request are complete. Each neighbor answers with a list of its
-//! retained messages, but a list may be truncated or may never arrive.
+//! Tracking of whether the neighbors' answers to one history request are complete. Each neighbor answers with
+//! a list of its retained messages, but a list may be truncated or may never arrive.
 
 use std::collections::BTreeSet;
 
 use crate::input::LinkId;
 
-/// Completeness of the answers to one history request.
+/// What is known about the completeness of the neighbors' answers to one history request.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
     custodian_answered: bool,
@@ -18,7 +18,8 @@ pub(crate) struct Coverage {
 }
 
 impl Coverage {
-    /// Records an answer from a custodian, even one that has just joined.
+    /// Records that a custodian answered the history request. The custodian may be one that has only just
+    /// joined the mesh.
     pub(super) const fn note_any_custodian_answer(&mut self) {
         self.any_custodian_answered = true;
     }
@@ -27,26 +28,27 @@ impl Coverage {
         self.any_custodian_answered
     }
 
-    /// Records an answer from an established custodian, meaning one that has not just joined the mesh.
+    /// Records that an established custodian answered the history request. A custodian is established unless
+    /// it has just joined the mesh.
     pub(super) const fn note_custodian_answer(&mut self) {
         self.custodian_answered = true;
     }
 
-    /// Records that the link to a custodian closed before it answered.
+    /// Records that the link to a custodian closed before the custodian answered the history request.
     pub(super) const fn note_custodian_lost(&mut self) {
         self.custodian_lost = true;
     }
 
-    /// Records that a neighbor's list of retained messages (this node's, for `None`) omits its oldest
-    /// entries.
+    /// Records that a node's list of its retained messages was truncated, and omits the oldest entries. `of`
+    /// is the link to that node, or `None` for this node's own list.
     pub(super) fn note_truncated_list(&mut self, of: Option<LinkId>) {
         self.truncated.insert(of);
     }
 
-    /// Stops treating a neighbor's list of retained messages as truncated.
+    /// Records that the truncation of a neighbor's list of retained messages is harmless.
     ///
-    /// Called if the list includes a range that the subscriber has already read. The omitted entries are
-    /// older than that range, so the subscriber has read them too.
+    /// Called if the list includes a range that the subscriber has already read. A truncated list omits only
+    /// older entries, so the subscriber has read the omitted ones too.
     pub(super) fn note_read_stream(&mut self, of: Option<LinkId>) {
         self.truncated.remove(&of);
     }
@@ -55,7 +57,8 @@ impl Coverage {
         self.overflowed |= self.truncated.remove(&Some(link));
     }
 
-    /// Records that a listed stream or value was ignored because the request has reached its size limit.
+    /// Records that the history request ignored a stream or keyed value that a neighbor listed, because the
+    /// request had reached its size limit.
     pub(super) const fn note_overflow(&mut self) {
         self.overflowed = true;
     }

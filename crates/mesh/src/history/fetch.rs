@@ -1,6 +1,6 @@
 //! The state of one history request: the wanted, received and refused ranges of each stream.
 //!
-//! This file only holds state. `gather` decides which neighbor to query and when.
+//! This module only holds state. The `gather` module decides which neighbor to query and when.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,25 +21,29 @@ use crate::output::GapReason;
 use crate::store::Newest;
 use crate::time::Time;
 
-/// Identifies a stream within the requested channel.
+/// Identifies a stream by its publisher and epoch. The channel is implied, because a history request covers
+/// only one.
 pub(crate) type Key = (NodeId, Epoch);
 
-/// Maximum number of streams per history (a guess). Neighbors could otherwise list any number.
+/// Maximum number of streams that one history request tracks (a guess). Without a limit, neighbors could make
+/// the request grow indefinitely by listing more streams.
 const PARTS_MAX: usize = 4096;
 
-/// Maximum number of keyed values that one `Wanted::Latest` request fetches. A neighbor running this release
-/// lists at most half as many.
+/// Maximum number of keyed values that one request for the latest values (`Wanted::Latest`) fetches. This is
+/// twice the number that a neighbor running the current release lists in its answer.
 const VALUES_MAX: u64 = 16_384;
 
 /// Maximum number of ranges per pull.
 const PULL_RANGES_MAX: usize = 32;
 
-/// Maximum number of keyed values per pull. Each value takes one range, and the limit equals the number of
-/// ranges that a neighbor can defer in its answer.
+/// Maximum number of keyed values that one pull requests from a neighbor.
+///
+/// Each value is requested as its own sequence range. A neighbor's answer can list at most 128 ranges as
+/// deferred, so with this limit the neighbor can defer a whole pull.
 const PULL_VALUES_MAX: usize = 128;
 
-/// Maximum number of cursor positions kept for streams that no neighbor knows. Such streams have usually
-/// ended, and must not crowd out active streams.
+/// Maximum number of positions that a resumed cursor keeps for streams that no neighbor knows. Such streams
+/// have usually ended, and must not take the cursor's space from active streams.
 const UNKNOWN_KEPT_MAX: usize = CURSOR_STREAMS_MAX / 4;
 
 /// The requested part of a channel's history.
@@ -53,12 +57,13 @@ pub(crate) enum Wanted {
     Latest,
 }
 
-/// Progress of the query for the neighbors' retained ranges.
+/// The progress of a history request's first step, which asks the neighbors to list the messages that they
+/// retain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Listing {
     Unasked,
     Asked,
-    /// At least one neighbor has answered.
+    /// At least one neighbor has sent its list of retained messages.
     Answered,
 }
 
@@ -67,7 +72,8 @@ pub(crate) enum Listing {
 pub(crate) struct Pulling {
     pub(super) link: LinkId,
     pub(super) until: Time,
-    /// Whether the neighbor has sent its answer, which lists the refused and deferred ranges.
+    /// Whether the neighbor has answered the pull. The answer lists the ranges that the neighbor refuses or
+    /// defers.
     pub(super) answered: bool,
     /// Whether any pulled batch has arrived.
     pub(super) received_any: bool,
@@ -95,7 +101,8 @@ impl Pulling {
 pub(crate) struct Fetch {
     pub(super) channel: ChannelName,
     pub(super) wanted: Wanted,
-    /// When the fetch began, as monotonic time and wall clock ms. `None` until the baseline is known.
+    /// The start time of the fetch, both on the monotonic clock and in wall clock ms. `None` while the fetch
+    /// waits for this node to receive its baseline.
     pub(super) began: Option<(Time, u64)>,
     /// Stream positions at the start of the fetch. Later messages are delivered live.
     cut: BTreeMap<Key, Sequence>,
@@ -120,12 +127,14 @@ pub(crate) struct Fetch {
     /// with echo disabled, because live delivery then omits this node's messages too.
     excluded_origin: Option<NodeId>,
     pub(super) pulling: Option<Pulling>,
-    /// Consecutive fruitless pulls per neighbor. At `IDLE_MAX`, the neighbor is skipped.
+    /// For each neighbor, the number of consecutive pulls that returned no message. A neighbor whose count
+    /// reaches `IDLE_MAX` gets no further pulls.
     idle: BTreeMap<LinkId, u32>,
     pub(super) backoff_until: Time,
 }
 
-/// Number of consecutive empty answers after which a neighbor is no longer pulled from.
+/// Number of consecutive pulls that a neighbor may answer without any message. A history fetch then stops
+/// pulling from that neighbor.
 const IDLE_MAX: u32 = 10;
 
 impl Fetch {
@@ -188,18 +197,23 @@ impl Fetch {
         matches!(self.wanted, Wanted::Latest)
     }
 
-    /// Returns whether the fetch is exhaustive, which means that it must report every missing message as a
-    /// gap. An exhaustive fetch waits for slow neighbors. Other fetches may simply start at a later message.
+    /// Returns whether the fetch is *exhaustive*, which means that it must report every missing message as a
+    /// gap. This is the case when it resumes from a cursor or requests the latest values.
+    ///
+    /// An exhaustive fetch waits for slow neighbors. Any other fetch may instead return a history that starts
+    /// at a later message.
     pub(super) const fn is_exhaustive(&self) -> bool {
         matches!(self.wanted, Wanted::From(_) | Wanted::Latest)
     }
 
-    /// Returns whether the fetch must report every gap, and no neighbor has listed its retained ranges yet.
+    /// Returns whether the fetch must keep waiting for a neighbor's list of retained messages. It must if no
+    /// list has arrived yet and the fetch has to report every missing message as a gap.
     pub(super) fn needs_a_list(&self) -> bool {
         self.is_exhaustive() && self.listing == Listing::Asked
     }
 
-    /// Returns whether no custodian answered, and all other answers were empty lists.
+    /// Returns whether only transient members have answered the history request, and none of them listed any
+    /// message.
     pub(super) fn is_answered_by_transients_only(&self) -> bool {
         self.listing == Listing::Answered
             && !self.enough
@@ -207,7 +221,8 @@ impl Fetch {
             && self.parts.is_empty()
     }
 
-    /// Returns whether the history may silently lack messages because neighbors did not answer.
+    /// Returns whether the history may lack messages, without a gap to report them, because neighbors did not
+    /// answer the request.
     pub(super) fn is_unanswered(&self, others_exist: bool) -> bool {
         let unheard = self.listing == Listing::Asked || (self.listing == Listing::Unasked && others_exist);
         let unlisted = (unheard || !self.asked.is_empty() || self.coverage.lost_all_custodians())
@@ -226,7 +241,8 @@ impl Fetch {
         }
     }
 
-    /// Adds the ranges that a neighbor retains to the wanted ranges. `None` stands for this node's store.
+    /// Adds the message ranges that a node has listed as retained to the ranges that this fetch wants. A
+    /// neighbor argument of `None` means that the list comes from this node's own store.
     pub(super) fn add_listed_ranges(
         &mut self,
         neighbor: Option<LinkId>,
@@ -275,7 +291,8 @@ impl Fetch {
         self.enough |= matches!(self.wanted, Wanted::Last(count) if listed >= u64::from(count));
     }
 
-    /// Marks keyed values of a stream as wanted, except those after the stream's position at fetch start.
+    /// Marks the keyed values at the sequence numbers in `named` as wanted. Skips values that lie beyond the
+    /// stream's position at the start of the fetch, because those are delivered live.
     fn want_values(&mut self, neighbor: Option<LinkId>, key: Key, mut named: Vec<Span>) {
         let cut = self.cut.get(&key).copied();
         named.retain(|(first, _)| cut.is_none_or(|cut| *first <= cut));
@@ -320,8 +337,11 @@ impl Fetch {
         }
     }
 
-    /// Marks the last messages of each stream as wanted if no neighbor has listed the stream. A neighbor may
-    /// have skipped it, and can fetch it on demand. Runs once per fetch. Returns whether any was marked.
+    /// Marks as wanted the last messages of the streams that this node knows but no neighbor has listed. A
+    /// neighbor may have skipped such a stream, and can then fetch its messages on demand.
+    ///
+    /// Applies only to a request for the last N messages, and only once per fetch. Returns whether any
+    /// messages were marked.
     pub(super) fn want_unlisted(&mut self) -> bool {
         let Wanted::Last(count) = self.wanted else { return false };
         if self.enough || std::mem::replace(&mut self.unlisted_wanted, true) {
@@ -377,8 +397,10 @@ impl Fetch {
         while (self.bytes > self.bytes_max || self.evicted_through_ms > 0) && self.evict_oldest() {}
     }
 
-    /// Evicts the oldest batch if the memory limit is exceeded, or if a newer batch is already evicted and
-    /// the history would have a hole. Returns whether a batch was evicted.
+    /// Evicts the fetch's oldest batch if necessary, and returns whether it did.
+    ///
+    /// Eviction is necessary if the fetch exceeds its memory limit. It is also necessary if a newer batch was
+    /// already evicted, because keeping the older one would leave a hole in the history.
     fn evict_oldest(&mut self) -> bool {
         // Clamp publish times, so that a future-dated message cannot cause others to be evicted.
         let latest = self.began.map_or(u64::MAX, |(_, wall_ms)| wall_ms.saturating_add(CLOCKS_DIFFER_MS));
@@ -448,7 +470,8 @@ impl Fetch {
         }
     }
 
-    /// Ends a pull that returned nothing, and adds `weight` to the neighbor's count of empty answers.
+    /// Ends the outstanding pull, which returned no message. Adds `weight` to the number of unproductive
+    /// pulls counted for that neighbor.
     pub(super) fn count_idle(&mut self, weight: u32) {
         if let Some(pulling) = self.pulling.take() {
             let times = self.idle.entry(pulling.link).or_default();
@@ -456,8 +479,9 @@ impl Fetch {
         }
     }
 
-    /// Resets each neighbor's count of empty answers, so that busy or silent neighbors are retried. Applies
-    /// only if the fetch must report every gap. Returns whether any count was reset.
+    /// Resets each neighbor's count of pulls that returned no message, so that busy or silent neighbors are
+    /// tried again. Does nothing unless the fetch must report every missing message as a gap. Returns whether
+    /// any count was reset.
     pub(super) fn reset_idle_counts(&mut self) -> bool {
         self.is_exhaustive() && !std::mem::take(&mut self.idle).is_empty()
     }
@@ -584,8 +608,10 @@ impl Fetch {
     }
 }
 
-/// Returns a stream's read position in a cursor. If the cursor does not list the stream, returns zero if the
-/// publisher joined after the cursor was made, and otherwise `None`.
+/// Returns the last sequence number of a stream that `cursor` counts as read.
+///
+/// If the cursor does not list the stream and the publisher joined after the cursor was made, the whole
+/// stream is unread and the result is zero. For any other unlisted stream, the result is `None`.
 fn read_through(cursor: &Cursor, key: Key) -> Option<Sequence> {
     let joined_later = key.1.get() >= cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS);
     cursor.positions.get(&key).copied().or(joined_later.then_some(Sequence::ZERO))

@@ -1,13 +1,14 @@
-//! Gathers history for a late subscription from this node's store and those of its neighbors
-//! (docs/protocol.md section 4.11).
+//! Fetching of a channel's past messages for a new subscription, from this node's store and from its
+//! neighbors (docs/protocol.md section 4.11).
 //!
 //! ```text
 //!  history() ─ baseline known ─► cut ─► lists: own, neighbors' ─► pulls, one neighbor at a
 //!                                 │                               time ─► Output::History
 //!                                 └─ later messages are delivered live
 //! ```
-//! The cut is the position of the channel's streams when the request begins. It joins history and live
-//! delivery into one sequence, without a hole or a duplicate.
+//! The *cut* is the position of each of the channel's streams when the request begins. Messages up to the cut
+//! belong to the history, and later ones are delivered live. The subscriber therefore sees one sequence,
+//! without a hole or a duplicate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,29 +36,32 @@ use crate::time::Time;
 /// Timeout for a neighbor to list the message ranges that it retains (a guess: a few round trips).
 const LIST_WAIT: Duration = Duration::from_secs(1);
 
-/// Timeout for a neighbor to list its retained messages, if the fetch must report every missing message as a
-/// gap. The timeout is long enough for a stalled neighbor to either recover or lose its link.
+/// Timeout for a neighbor to list its retained messages in answer to a history request. This longer timeout
+/// applies if the request must report every missing message as a gap. Within it, a stalled neighbor either
+/// recovers or loses its link.
 const LIST_WAIT_EXHAUSTIVE: Duration = Duration::from_secs(10);
 
-/// Maximum time that a new fetch waits for more neighbors to connect (a guess). Applies while this node is
-/// still connecting, because later neighbors may retain more messages.
+/// Maximum time that a new history fetch waits for more neighbors to connect (a guess). The fetch waits only
+/// while this node is still making its links. Neighbors that connect later may retain messages that the first
+/// ones lack.
 const SETTLING: Duration = Duration::from_secs(1);
 
 /// Length of the initial peer discovery after a join. The node queries its resolvers three times in this
 /// period.
 const DISCOVERY: Duration = Duration::from_secs(5);
 
-/// Polling interval of a waiting fetch. A fetch may wait for more neighbors to connect, or for one of this
-/// node's messages to be signed.
+/// Interval at which a waiting history fetch checks whether it can continue. A fetch may wait for more
+/// neighbors to connect, or for one of this node's messages to be signed.
 const SETTLING_POLL: Duration = Duration::from_millis(50);
 
 /// Timeout for a pull that makes no progress. A guess: long enough to transfer a 1 MiB message at 2 Mbit/s.
 const PULL_WAIT: Duration = Duration::from_secs(5);
 
-/// Maximum time by which a fetch may overrun `repair_limit`.
+/// Maximum extension of a history fetch's timeout, which is normally `Config::repair_limit`.
 ///
-/// A fetch gets extra time as long as data arrives at `min_rate`, and live messages wait meanwhile. The value
-/// is a guess: enough to transfer the default retention at 2 Mbit/s.
+/// The timeout is extended as long as data arrives at `Config::min_rate`. The extension is limited because
+/// the subscription's live messages wait until the fetch ends. The value is a guess: enough to transfer the
+/// default retention size at 2 Mbit/s.
 const EXTRA_TIME_MAX: Duration = Duration::from_secs(270);
 
 /// Delay before the next pull after a neighbor postponed all requested ranges instead of sending them.
@@ -354,7 +358,8 @@ impl Histories {
         self.fetches.values().any(awaits) || publish.backfills().awaits(from, stream, (*sequence, *sequence))
     }
 
-    /// Extends the deadlines of the channel's outstanding pulls when a chunk of a pulled message arrives.
+    /// Extends the deadlines of the outstanding history pulls in the channel of `stream`. Called when a chunk
+    /// of a large pulled message arrives, which shows that the pull is making progress.
     pub(crate) fn on_history_chunk(&mut self, now: Time, stream: &StreamId) {
         for fetch in self.fetches.values_mut().filter(|fetch| fetch.channel == stream.channel) {
             if let Some(pulling) = &mut fetch.pulling {

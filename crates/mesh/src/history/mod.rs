@@ -1,13 +1,15 @@
-//! Fetches past messages for subscriptions that begin late, and serves past messages to neighbors.
+//! The history component, which fetches past messages for new subscriptions and serves past messages to
+//! neighbors.
 //!
-//! Owns the open history requests. Each records the current stream positions (the *cut*), asks neighbors what
-//! they retain, pulls what is missing locally, and merges the streams by publish time. `gather` has the
-//! diagram. See docs/protocol.md section 4.11.
+//! The component owns the open history requests. A request first records the current stream positions (the
+//! *cut*). It then asks the neighbors which messages they retain, and pulls those that this node lacks.
+//! Finally it merges the streams by publish time. The `gather` module has a diagram. See docs/protocol.md
+//! section 4.11.
 //!
 //! # Invariants
-//! - History and live delivery meet at the cut, without a hole or a duplicate.
+//! - The history ends at the cut and live delivery begins after it, without a hole or a duplicate.
 //! - Every request ends in exactly one `Output::History`, within its byte limit, unless the node leaves.
-//! - Serving keeps no state per request.
+//! - Serving a neighbor's request keeps no state.
 
 mod coverage;
 mod fetch;

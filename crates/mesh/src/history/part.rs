@@ -1,4 +1,4 @@
-//! One stream's part of a history request: its wanted, received and refused ranges.
+//! The state that a history request keeps for one stream: the wanted, received and refused sequence ranges.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,18 +33,19 @@ pub(crate) struct ReceivedBatch {
 pub(crate) struct Part {
     pub(super) first: Sequence,
     pub(super) last: Sequence,
-    /// The sequence numbers of the wanted keyed values, if the request is for the latest value of each key.
-    /// Other messages of the stream are then not wanted.
+    /// For a request for the latest value of each key: the sequence numbers of the wanted values in this
+    /// stream. No other messages of the stream are wanted. `None` for all other requests.
     pub(super) values: Option<Vec<Span>>,
     /// Sequences of the keyed values that were evicted because the fetch reached its memory limit.
     pub(super) values_evicted: Vec<Span>,
     /// The keyed values that each neighbor offers, as sequence ranges. A value is added when the neighbor
     /// lists it, and removed if the neighbor refuses to send it.
     pub(super) offered: BTreeMap<LinkId, Vec<Span>>,
-    /// The keyed values offered by neighbors that have since disconnected, as sequence ranges. They are a
-    /// subset of the wanted values, so the list stays bounded however many links close.
+    /// The sequence ranges of the keyed values that were offered by neighbors that have since disconnected.
+    /// Only wanted values are included, so the list stays bounded however many links close.
     pub(super) orphaned: Vec<Span>,
-    /// The first wanted sequence number, including evicted messages. Eviction advances only `first`.
+    /// The first sequence number that the request wanted from this stream. Unlike `first`, it does not
+    /// advance when batches are evicted to meet the memory limit.
     pub(super) began: Sequence,
     // By first sequence.
     pub(super) received: BTreeMap<Sequence, ReceivedBatch>,
@@ -88,8 +89,8 @@ impl Part {
         without(&missing, &united(without(&missing, values)))
     }
 
-    /// Handles a closed link by moving the neighbor's offered values to `orphaned`. Those values are reported
-    /// as gaps unless another neighbor sends them.
+    /// Handles a closed link. The keyed values that its neighbor had offered are moved to `orphaned`, and are
+    /// reported as gaps unless another neighbor sends them.
     pub(super) fn forget_link(&mut self, link: LinkId) {
         if let Some(mut offered) = self.offered.remove(&link) {
             offered.append(&mut self.orphaned);
@@ -169,11 +170,11 @@ fn split_into_singles(spans: &[Span]) -> Vec<Span> {
     numbers.filter_map(Sequence::new).map(|sequence| (sequence, sequence)).collect()
 }
 
-/// Returns one stream's result for a request for the latest keyed values. Each item comes with its publish
-/// time. Gaps for missing values come first, followed by the received values in order.
+/// Returns one stream's history items for a request for the latest value of each key. Each item comes with
+/// its publish time. Gaps for missing values come first, followed by the received values in order.
 ///
-/// If all neighbors that listed a value then refuse to send it, a newer value has replaced it. No gap is
-/// reported in that case.
+/// A value is not reported as a gap if every neighbor that listed it later refused to send it. Such refusals
+/// mean that a newer value has replaced it.
 pub(super) fn values(part: &Part) -> Vec<(u64, HistoryItem)> {
     let wanted = part.values.iter().flatten().flat_map(|(first, last)| first.get()..=last.get());
     let value = |number| {

@@ -1,4 +1,4 @@
-//! The read position of a subscription, which produces cursors and suppresses duplicates.
+//! Tracking of a subscription's read position, which is used to produce cursors and to suppress duplicates.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use peerchannel_wire::{Coverage, Cursor, Epoch, NodeId, Sequence};
 /// Maximum clock skew between members that cursors tolerate, in ms. The value is a guess.
 pub const CLOCKS_DIFFER_MS: u64 = 60_000;
 
-/// Idle time after which a stream may be dropped from a large cursor, in ms. One day is a guess, which
-/// assumes that network partitions heal sooner.
+/// Time without messages, in ms, after which a stream may be dropped from a large cursor. The value of one
+/// day is a guess. It assumes that no network partition delays a stream's messages for longer.
 const IDLE_MS: u64 = 24 * 3600 * 1000;
 
 /// The read position of a subscription to one channel.
@@ -58,17 +58,20 @@ impl Reader {
         reader
     }
 
-    /// Marks a stream's position as unverified, because only another member reported it. If a message at or
-    /// before the position arrives later, the reader treats the message as unread.
+    /// Marks the reader's position in a stream as unverified. Use it for a position that is known only from
+    /// another member's report. If a message at or before that position arrives later, the reader treats the
+    /// message as unread.
     pub fn doubt(&mut self, origin: NodeId, epoch: Epoch) {
         if self.cursor.positions.contains_key(&(origin, epoch)) {
             self.before_gap.insert((origin, epoch), Sequence::ZERO);
         }
     }
 
-    /// Compacts a large cursor by dropping streams that were idle for a day. Their messages still count as
-    /// read, because they predate the cursor's timestamp. Call it only after all history was read. `now_ms`
-    /// gives the time in ms since 1970.
+    /// Compacts a large cursor by dropping the streams that have been idle for a day. The messages of those
+    /// streams still count as read, because they are older than the cursor's timestamp.
+    ///
+    /// Call this method only after the whole history has been read. `now_ms` returns the current time in ms
+    /// since 1970.
     #[deprecated(
         since = "0.3.0",
         note = "it skips messages that arrive late: use `forget` and `set_coverage`"
@@ -146,8 +149,8 @@ impl Reader {
         &self.cursor
     }
 
-    /// Evicts the longest-idle streams from an oversized cursor. Advances the cursor's timestamp past them,
-    /// so that their messages still count as read.
+    /// Removes the longest-idle streams from a cursor that lists too many. Messages older than the cursor's
+    /// timestamp count as read, so the timestamp is advanced past the last message of each removed stream.
     fn shrink(&mut self) {
         if self.cursor.positions.len() > WIDE_CURSOR_STREAMS_MAX && !self.published.is_empty() {
             // Evict an eighth at a time, because finding the oldest takes a full scan.

@@ -1,7 +1,7 @@
-//! Serves the retained messages of a channel to neighbors with late subscriptions.
+//! Serving of a channel's retained messages to neighbors that request its history.
 //!
-//! Serving is stateless. Each request is answered at once, and each pull with a bounded portion, so that
-//! live traffic is not delayed. The requester pulls again for more.
+//! Serving is stateless. This node answers each list request at once. It answers each pull with a limited
+//! number of bytes, so that live traffic is not delayed. The requester pulls again to get the rest.
 
 use std::time::Duration;
 
@@ -28,16 +28,16 @@ const PULL_BYTES_MAX: usize = 256 * 1024;
 
 /// Maximum number of times per [`ASKS_WINDOW`] that one neighbor may ask for a list of retained messages.
 ///
-/// Each request makes this node scan all retained streams. The limit is high nevertheless, because a program
-/// may subscribe to a few hundred channels at once.
+/// The requests are limited because each one makes this node scan all retained streams. The limit must still
+/// be high, since a program may subscribe to a few hundred channels at once.
 const ASKS_MAX: usize = 512;
 
 /// The period over which [`ASKS_MAX`] applies.
 const ASKS_WINDOW: Duration = Duration::from_secs(60);
 
-/// Maximum number of refused ranges in the answer to one pull. Once the limit is reached, this node defers
-/// the rest of the pull. The same limit applies to the ranges refused within one batch. A frame holds 256
-/// ranges in total.
+/// Maximum number of ranges that this node lists as refused in its answer to one history pull. When the limit
+/// is reached, it defers the rest of the pull. The limit also applies to the withheld ranges within a single
+/// batch. For comparison, a frame can hold 256 ranges.
 const REFUSED_RANGES_MAX: usize = 64;
 
 impl Histories {

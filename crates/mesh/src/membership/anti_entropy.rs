@@ -2,14 +2,17 @@
 //! process merges the tables after a partition.
 //!
 //! A member's *mark* is its id, epoch, incarnation and status. Two neighbors compare the hash sums of the
-//! marks in a range of ids, as they do for streams (`broadcast::repair::digest`). If the sums differ, they
-//! split the range, or list its marks if it is small. Each neighbor then receives the records that it lacks
-//! or that are newer than its own.
+//! marks in a range of ids. (`broadcast::repair::digest` compares streams in the same way.) If the sums
+//! differ, the neighbors split the range, or list its marks if it is small. Each neighbor then receives the
+//! records that it lacks or that are newer than its own.
 //!
 //! If one neighbor lists a member as *failed* and the other as *alive*, neither status wins. Instead, a
 //! *doubt* is flooded once, which asks the member to prove that it is alive. The member answers with a newer
-//! record, which both neighbors accept. So when two sides of a partition have declared each other failed,
-//! healing costs one record per member and causes no new failure reports (docs/protocol.md section 5.3).
+//! record, which both neighbors accept.
+//!
+//! This matters after a partition, in which each side has declared the other side's members failed. Merging
+//! the tables then costs one new record per member, and causes no new failure reports (docs/protocol.md
+//! section 5.3).
 
 use std::time::Duration;
 
@@ -34,16 +37,17 @@ use crate::time::Time;
 
 /// Interval between member table comparisons with a neighbor whose table matched last time.
 ///
-/// A comparison that is due waits for the next stream digest and is sent with it. This interval is therefore
-/// set below the longest interval between stream digests.
+/// A comparison is not sent on its own when it falls due, but together with the next digest of stream
+/// positions. The interval is shorter than the longest interval between those digests, to allow for that
+/// wait.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(22);
 
 /// Interval between member table comparisons with a neighbor whose table differed last time.
 const COMPARE_RETRY: Duration = Duration::from_secs(5);
 
-/// Threshold for treating a range of node ids as nearly empty in a neighbor's member table. If the neighbor
-/// has at most this number of members in the range and this node has many, this node sends all of their
-/// records without waiting for a request.
+/// Maximum number of members at which a range of node ids counts as nearly empty in a neighbor's member
+/// table. If this node has many members in such a range, it sends the neighbor all their records without
+/// waiting for a request.
 const NEARLY_EMPTY: u32 = 4;
 
 /// Maximum number of changed members that one frame announces. The value is slightly below the 256 members
@@ -104,8 +108,9 @@ impl Membership {
 
     /// Records that this joining node has received its baseline (the stream positions at its join).
     ///
-    /// If all neighbors are still joining too, requests their member table again. Now that the baseline is
-    /// known, a table that matches a neighbor's counts as complete.
+    /// If all neighbors are still joining too, this method also requests their member tables again. Before
+    /// the baseline was known, two matching tables could both have been incomplete. Now a match counts as
+    /// proof that this node's table is complete.
     pub(crate) fn on_baseline_known(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>) {
         self.knows_baseline = true;
         if let Some(link) = from.and_then(|id| env.links.get(id)) {
@@ -182,8 +187,9 @@ impl Membership {
         }
     }
 
-    /// Returns the state of the initial member table download. Returns `None` if the download is over, or if
-    /// the neighbor on link `id` has no complete table itself.
+    /// Returns the state of this node's initial member table download, if the neighbor on link `id` can
+    /// contribute to it. Returns `None` if the download is over, or if that neighbor's own table is
+    /// incomplete.
     pub(super) fn snapshot_from(&mut self, links: &Links, id: LinkId) -> Option<&mut Snapshot> {
         let is_established = links.get(id).is_some_and(|link| self.peers.of(link).is_established());
         self.snapshot.as_mut().filter(|_| is_established)
@@ -191,9 +197,9 @@ impl Membership {
 
     /// Returns whether to skip the member table comparison with the neighbor on link `id`.
     ///
-    /// It is skipped if both nodes are joining and this node expects the table from another neighbor.
-    /// Otherwise either node could mistake a partial table for a complete one. The skipped neighbor repeats
-    /// its request later.
+    /// The comparison is skipped if both nodes are still joining and this node expects a complete table from
+    /// another neighbor. Two partial tables could match, and each node would then mistake its table for a
+    /// complete one. The skipped neighbor repeats its request later.
     fn is_comparison_premature(&self, links: &Links, id: LinkId) -> bool {
         let is_upstream = |link: &Link| self.peers.of(link).is_upstream();
         self.snapshot.is_some()
@@ -231,10 +237,11 @@ impl Membership {
         }
     }
 
-    /// Sends a member digest of `ranges`, which were computed at the sampling level `level`.
+    /// Sends a neighbor a member table digest with `ranges`, which were computed at the sampling level
+    /// `level`.
     ///
-    /// If the digest replies to a neighbor whose member table holds a smaller sample, `level` must be that
-    /// neighbor's level. Otherwise the two nodes would restart their table comparison with every frame.
+    /// When replying to a neighbor that stores a smaller sample of the members, pass that neighbor's sampling
+    /// level. With any other level, the two nodes would restart their table comparison with every frame.
     fn send_member_ranges(&mut self, cx: &mut Context, id: LinkId, level: u32, ranges: Vec<MemberRange>) {
         let members = if self.is_authoritative() { self.table_size().members } else { PARTIAL };
         for ranges in pack_into_frames(ranges) {
@@ -363,9 +370,11 @@ impl Membership {
         self.send_member_ranges(env.cx, from, level, answer);
     }
 
-    /// Raises the member table's sampling level to the median of the neighbors' levels, if their levels
-    /// indicate a far larger mesh. A higher level makes this node drop members from its table, so the median
-    /// is used to stop a single lying neighbor from causing that.
+    /// Raises the member table's sampling level to the median of the neighbors' levels, if those levels
+    /// indicate a far larger mesh than this node knows of.
+    ///
+    /// A higher level makes this node drop members from its table. Using the median keeps a single lying
+    /// neighbor from forcing that.
     fn adopt_neighbor_level(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
         let whole =
             |range: &MemberRange| range.until.is_none() && matches!(range.content, MemberContent::Sum(_));
@@ -386,8 +395,10 @@ impl Membership {
         }
     }
 
-    /// Returns the lower median of the sampling levels that neighbors advertise for their member tables. If
-    /// `full_only` is set, a neighbor whose table is less than a quarter full counts as advertising level 0.
+    /// Returns the lower median of the sampling levels that the neighbors advertise for their member tables.
+    ///
+    /// If `full_only` is set, a neighbor's level is believed only if its table is at least a quarter full.
+    /// Any other neighbor counts as level 0.
     pub(super) fn claimed_level(&self, links: &Links, full_only: bool) -> Option<u32> {
         let claims = links.flooding().filter_map(|link| self.peers.of(link).claims);
         let mut levels: Vec<u32> =
@@ -396,8 +407,8 @@ impl Membership {
         levels.get(levels.len().saturating_sub(1) / 2).copied()
     }
 
-    /// Notifies the neighbor that the member tables match. Sends one notification per link, and another each
-    /// time a difference is resolved.
+    /// Notifies a neighbor that its member table matches this node's. The notification is sent once per link,
+    /// and again each time a difference between the tables is resolved.
     fn send_agreement(&mut self, env: &mut Env<'_>, id: LinkId, level: u32) {
         let Some(link) = env.links.get(id) else { return };
         if !std::mem::replace(&mut self.peers.of_mut(link).agreement_sent, true) {
@@ -442,8 +453,8 @@ impl Membership {
         }
     }
 
-    /// Queues all member records in a range for a neighbor. A record is dequeued if the neighbor sends it
-    /// first.
+    /// Queues the records of all members in a range of node ids, to be sent to a neighbor. If the neighbor
+    /// sends one of those records first, that record is removed from the queue.
     fn queue_range(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, level: u32, range: Range) {
         env.cx.stats.members_merged += 1;
         if let Some(link) = env.links.get(id) {

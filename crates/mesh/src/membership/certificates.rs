@@ -31,8 +31,8 @@ pub(crate) enum Certification {
     Expelled,
 }
 
-/// Maximum number of expelled nodes that this node remembers. Once an expelled node has been forgotten, its
-/// next member record is verified again.
+/// Maximum number of expelled nodes that this node remembers. If a node has been dropped from that list, its
+/// next member record goes through certificate verification again.
 const EXPELLED_MAX: usize = 4096;
 
 /// State that only meshes with certificates use.
@@ -145,8 +145,10 @@ impl Membership {
         self.clear_suspicion(env, node);
     }
 
-    /// Returns the links whose peer presented a certificate at admission but has sent no member record. Only
-    /// the certificates in member records are checked for revocation, so such a peer would escape that check.
+    /// Returns the links whose peer presented a certificate at admission but has not sent its member record.
+    ///
+    /// Revocation checks cover only the certificates in member records. A peer could therefore escape
+    /// revocation by never sending its record.
     pub(crate) fn unproven_links(&self, links: &Links, now: Time) -> Vec<LinkId> {
         if self.certificates.own.is_none() {
             return Vec::new();

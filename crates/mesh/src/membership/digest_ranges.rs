@@ -19,7 +19,8 @@ pub(super) fn is_hint(digest: &MemberDigest) -> bool {
     matches!(digest.ranges[..], [MemberRange { content: MemberContent::Marks { reply: false, .. }, .. }])
 }
 
-/// Returns whether a digest is part of comparing a member table that is too large to list in one reply.
+/// Returns whether a digest belongs to the comparison of a large member table, meaning one with too many
+/// members to list in a single reply.
 pub(super) fn compares_large_table(digest: &MemberDigest) -> bool {
     digest.ranges.iter().any(|range| {
         (range.from, range.until) != (None, None)

@@ -17,32 +17,36 @@ use crate::time::Time;
 /// interval gives the member time to answer the first doubt.
 const DOUBT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long this node waits for a member to answer a doubt (a request to prove liveness) before it suspects
-/// the member of having failed. The member delays its answer randomly, so the maximum of that delay is added
-/// to this timeout.
+/// Time that this node waits for a member to answer a doubt (a request to prove that it is alive). Without an
+/// answer, the member is suspected of having failed.
+///
+/// Members delay their answers by a random time. The actual timeout is this value plus the longest such
+/// delay.
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Base size of the token bucket that limits the doubts (requests to prove liveness) from one neighbor.
+/// Base capacity of the token bucket that limits the doubts (requests to prove liveness) from one neighbor.
+/// The actual capacity is this value plus the number of members.
 ///
-/// The bucket holds one more token per member. When two partitions that declared each other failed merge, a
-/// single link may have to carry a doubt about every member.
+/// The capacity grows with the mesh because of partitions. When a partition heals, a single link may have to
+/// carry a doubt about every member.
 const DOUBTS_BURST: usize = 64;
 
 /// Time in which a neighbor's token bucket for doubts refills completely.
 const DOUBTS_WINDOW: Duration = Duration::from_secs(300);
 
-/// Upper limit of the random delay with which a member answers a doubt (a request to prove liveness). Below
-/// this limit, the delay grows in proportion to the mesh size. With a thousand members, it is at most two
-/// seconds.
+/// Cap on the random delay with which a member answers a doubt (a request to prove liveness). The longest
+/// possible delay grows in proportion to the mesh size until it reaches this cap. With a thousand members, it
+/// is two seconds.
 const REPLY_JITTER_MAX: Duration = Duration::from_secs(5);
 const REPLY_JITTER_PER_MEMBER: Duration = Duration::from_millis(2);
 
 impl Membership {
-    /// Handles a neighbor's digest entry for a member that this node excludes from table comparisons, such as
-    /// a member that failed long ago.
+    /// Handles a neighbor's mark for a member that this node knows but leaves out of member table
+    /// comparisons. An example is a member that failed long ago.
     ///
-    /// If the neighbor's record is newer, pulls it. If this node knows that the member failed later, replies
-    /// with a doubt, which asks the member to prove that it is alive.
+    /// If the neighbor's version of the member is newer, this node pulls the record. If this node's version
+    /// is newer and lists the member as failed, it sends the neighbor a doubt, which asks the member to prove
+    /// that it is alive.
     pub(super) fn reconcile_tombstone(
         &mut self,
         env: &mut Env<'_>,

@@ -1,9 +1,10 @@
-//! Flap damping for members that return soon after they were reported as failed.
+//! Flap damping for members that appear to return soon after they were reported as failed.
 //!
-//! The neighbors of a crashed member notice the crash at different times. One of them may hold an outdated
-//! record, and declare that version failed. When the newer record arrives, the member appears alive again,
-//! until that version is declared failed too. To hide this flap from the application, a member's return is
-//! reported at least 10 s after its failure.
+//! The neighbors of a crashed member notice the crash at different times. The first one may hold an outdated
+//! record of the member, and declare only that version failed. When the member's newer record then arrives,
+//! the member appears to be alive again. It stays so until another neighbor declares the newer version failed
+//! too. To hide this flap from the application, a member's return is reported no sooner than 10 s after its
+//! failure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,9 +19,9 @@ use crate::time::Time;
 
 /// Minimum delay between reporting a member's failure to the application and reporting its return.
 ///
-/// The last neighbor of a crashed member notices the crash up to 3.5 s after the first, and then takes 3 s to
-/// declare the failure. Until then, the member can wrongly appear alive again. The delay is longer than these
-/// 6.5 s.
+/// A crashed member can wrongly appear alive again until all its neighbors have declared it failed. The last
+/// neighbor notices the crash up to 3.5 s after the first, and needs another 3 s to declare the failure. The
+/// delay is longer than this total of 6.5 s.
 const DAMPING_PERIOD: Duration = Duration::from_secs(10);
 
 /// The members recently reported to the application as failed, with their epochs. The size is bounded,

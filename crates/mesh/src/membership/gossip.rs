@@ -22,11 +22,11 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Base interval between gossip frames on one link.
+/// Base interval between frames of member gossip on one link.
 ///
-/// This interval is used after the link was idle, and while a backlog of member records is being sent. Full
-/// frames at this interval amount to 640 KB/s. That rate is too low to fill the link's control queue (256
-/// KiB).
+/// This interval applies after the link was idle, and while a backlog of member records is being sent.
+/// Sending a full frame at every interval gives 640 KB/s, which is too little to fill the link's control
+/// queue of 256 KiB.
 const PACE: Duration = Duration::from_millis(25);
 
 /// Maximum interval between gossip frames on one link.
@@ -75,8 +75,10 @@ impl Membership {
         self.rumors.note_known(node, id);
     }
 
-    /// Gossips a member's current record to all neighbors but `except`. When many members change at once,
-    /// most neighbors get only a delayed announcement of the new version.
+    /// Gossips a member's current record to all neighbors but `except`.
+    ///
+    /// When many members change at once, only a few neighbors get the record itself. The others get a delayed
+    /// announcement of its new version.
     pub(crate) fn spread(&mut self, env: &mut Env<'_>, now: Time, node: NodeId, except: Option<LinkId>) {
         let mut links = env.links.flooding_ids();
         links.retain(|id| Some(*id) != except);
@@ -210,7 +212,8 @@ impl Membership {
         }
     }
 
-    /// Sends this node's record on a link at once, followed by whatever else is queued.
+    /// Sends this node's member record on a link at once, followed by the other gossip that is queued for the
+    /// link.
     pub(crate) fn flush_own_record(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(record) = self.record.clone() else { return };
         env.cx.send_control(id, ControlFrame::Members(vec![Member { status: MemberStatus::Alive, record }]));

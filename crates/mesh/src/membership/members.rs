@@ -1,12 +1,13 @@
 //! The member table: signed member records, and the status reported for each.
 //!
 //! Of two records of one node, the one with the higher (epoch, incarnation) wins. On a tie, the status
-//! decides: *left* beats *failed*, which beats *alive*. Only the node itself raises its incarnation, so a
-//! false report lasts until the node receives and refutes it (SWIM, section 4.2).
+//! decides: *left* beats *failed*, which beats *alive*. Only a node itself can raise its incarnation. A false
+//! failure report therefore stands until the affected node refutes it with a new record (SWIM, section 4.2).
 //!
 //! Up to its size limit, the table holds every member. In a larger mesh it holds a uniform *sample*: the
-//! members whose [sampling hash](MemberMark::place) is below a threshold. Each sampling *level* lowers the
-//! threshold by an eighth, and the level rises until the sample fits. Neighbors are always retained.
+//! members whose [sampling hash](MemberMark::place) is below a threshold. Each step up in the sampling
+//! *level* lowers the threshold by an eighth. The table raises its level until the sample fits. Neighbors are
+//! stored even if they are outside the sample.
 //!
 //! Nodes at the same level sample the same members, so samples can be compared, merged and gossiped like full
 //! tables. The sample size and the level give an estimate of the mesh size (adaptive sampling, Wegman;
@@ -29,31 +30,32 @@ use crate::time::Time;
 /// guess: longer than gossip stays in flight).
 pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(600);
 
-/// Time after which a suspended member is declared failed. It has no links, so its failure cannot be detected
-/// sooner (a guess: a machine may sleep overnight).
+/// Time after which a member that stays suspended is declared failed. A suspended member has no links, so
+/// there is no other way to detect its failure. The value is a guess, which lets a machine sleep overnight.
 const SUSPENDED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum sampling level of the member table. At this level the table holds one member in 10^11, which
 /// suffices for any mesh.
 const LEVELS_MAX: u32 = 192;
 
-/// Burst limit on forwarding changes of one member's record. Beyond the limit, this node forwards one change
-/// per second (a guess: changes are rare).
+/// Number of changes to one member's record that this node forwards in quick succession. After such a burst,
+/// it forwards one change per second (a guess: records rarely change).
 const FACTS_BURST: u32 = 5;
 
 /// Minimum interval between forwarding two changes of one member's record, once `FACTS_BURST` is used up.
 pub(super) const FACTS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long this node remembers that it forwarded a doubt (a request to prove liveness) about a member. The
-/// remembered time is used to enforce a minimum interval between doubts, so this value must exceed that
-/// interval.
+/// Time for which this node remembers when it last forwarded a doubt (a request to prove liveness) about a
+/// member. It must be longer than `DOUBT_INTERVAL`, because the remembered time is used to enforce that
+/// minimum interval between doubts.
 const DOUBT_RETENTION: Duration = Duration::from_secs(60);
 
-/// How long join events are suppressed after the member table has started to store a larger sample of the
+/// Time for which some join events are suppressed after the member table has enlarged its sample of the
 /// members.
 ///
-/// Only members in the added part of the sample are affected: they are new to the table, but not to the mesh.
-/// The period is longer than the neighbors take to enlarge their samples equally (a guess).
+/// The larger sample brings in members that are new to the table but not to the mesh. Join events are
+/// suppressed only for members that the old sample excluded. The value is a guess: longer than the neighbors
+/// take to enlarge their own samples.
 const WIDENING_GRACE: Duration = Duration::from_secs(300);
 
 /// A member as the application sees it.
@@ -120,8 +122,8 @@ pub(crate) enum Change {
     /// The member is not stored, because the member table holds only a sample of a large mesh and the member
     /// is outside that sample.
     Outside,
-    /// The statement lists the member as alive, but this node has a newer report that it left or failed. This
-    /// node must correct the sender.
+    /// The received statement lists the member as alive, but this node has a newer report that the member
+    /// left or failed. This node must send a correction to the statement's sender.
     Contradicted,
 }
 
@@ -142,12 +144,12 @@ pub(crate) struct Members {
     /// The running hash sum of the member table, which neighbors compare to detect differences. Invariant: it
     /// covers the rows whose `counted` flag is set.
     pub(crate) sum: MemberSum,
-    /// The earliest departure time among the left or failed members that the table's hash `sum` still
-    /// includes. Such members are removed from the sum after a limited time.
+    /// The earliest time at which a member left or failed, among the members that the table's running hash
+    /// `sum` still includes. It shows when the next departed member is due to be removed from that sum.
     pub(super) oldest_tombstone: Option<Time>,
-    /// The state of a recent enlargement of the stored sample of members. Holds the sampling threshold
-    /// (`bound`) before the enlargement, and a deadline. Until the deadline, join events are suppressed for
-    /// members that the old threshold excluded.
+    /// Set if the table recently enlarged its sample of the members. Holds the previous sampling threshold
+    /// (`bound`) and a deadline. Until the deadline, no join events are emitted for members that the previous
+    /// threshold excluded.
     widened: Option<(u64, Time)>,
     max: usize,
 }
@@ -221,8 +223,8 @@ impl Members {
         self.widened = Some((from, now + WIDENING_GRACE));
     }
 
-    /// Returns whether `node` is new to the member table probably only because the table recently began to
-    /// store a larger fraction of the mesh's members. Such a member is not reported as having joined.
+    /// Returns whether `node` is probably an existing member that entered the table only because the table
+    /// recently enlarged its sample of the members. Such a member is not reported as having joined.
     pub(super) fn is_added(&self, node: NodeId, now: Time) -> bool {
         let place = || MemberMark::place(&self.mesh, &node);
         self.widened.is_some_and(|(from, until)| now < until && place() >= from)
@@ -230,9 +232,9 @@ impl Members {
 
     /// Estimates the number of members in the mesh, including this node (`me`).
     ///
-    /// In a large mesh the table stores only a random sample of the members, and the estimate is extrapolated
-    /// from its size. With a sample of 192 to 256 members, the standard deviation is 6 to 7 %. So 19 of 20
-    /// estimates are within 15 % of the true size.
+    /// In a large mesh, the table stores only a random sample of the members, and the estimate is
+    /// extrapolated from the sample's size. With a sample of 192 to 256 members, the estimate has a standard
+    /// deviation of 6 to 7 %. It is then within 15 % of the true size in 95 % of cases.
     pub(crate) fn estimate(&self, me: NodeId) -> usize {
         if self.level == 0 {
             return self.alive + 1;
@@ -403,8 +405,8 @@ impl Members {
         self.level < before
     }
 
-    /// Returns whether the table has capacity for the larger fraction of members that it would store at the
-    /// next lower sampling level.
+    /// Returns whether the table has enough capacity to lower its sampling level by one, and so store a
+    /// larger fraction of the members.
     pub(crate) const fn has_room(&self) -> bool {
         self.level > 0 && self.sampled * 4 < self.max * 3
     }

@@ -76,8 +76,8 @@ pub(crate) struct Membership {
     /// The state of the initial member table download. `None` before the first link, and once the table is
     /// complete.
     snapshot: Option<Snapshot>,
-    /// Whether this node has its baseline (the stream positions at its join). Also set if it found no earlier
-    /// member that could supply one.
+    /// Whether this node has its baseline (the stream positions at its join). Also `true` if the node has
+    /// stopped waiting for a baseline because it found no earlier member to supply one.
     knows_baseline: bool,
     /// Whether this node appears to be the first member of the mesh. If so, it has no member table to
     /// download.
@@ -207,8 +207,8 @@ pub(crate) enum MembershipEvent {
     SuspectVouched,
     /// The certificate in a member's record was accepted.
     Certified(NodeId),
-    /// A neighbor sent a record with the latest known epoch of the member `node`. `joined` is set if the
-    /// record shows that the member has just joined or returned.
+    /// The neighbor on `link` sent a record of the member `node`, and the record's epoch is the latest that
+    /// this node knows. `joined` is set if the record shows that the member has just joined or returned.
     EpochSeen { link: LinkId, node: NodeId, epoch: Epoch, joined: bool },
     /// A neighbor sent a member record that has the same node id and epoch as the stored record `known`, but
     /// was signed by a different process.

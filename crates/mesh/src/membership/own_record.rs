@@ -23,13 +23,15 @@ const RECORD_CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum delay before this node updates its member record to advertise that it accepts inbound connections.
 ///
-/// Each record update is gossiped to the whole mesh. If a thousand members updated their records at once,
-/// that would cost as much as all of them rejoining. The update is not urgent, so it usually waits for the
-/// next change of the record. Until then, only nodes that have dialed this node know that it is dialable.
+/// Each record update is gossiped to the whole mesh. If a thousand members updated their records at once, the
+/// traffic would equal that of all of them rejoining. Advertising dialability is not urgent, so the node
+/// usually includes it in the next update that it makes for another reason. Until then, only the peers that
+/// have dialed this node know that it is dialable.
 const DIALABLE_WITHIN: Duration = Duration::from_secs(12 * 3600);
 
-/// Burst limit on this node's refutations of false failure reports. It matches the burst limit that other
-/// nodes apply when they forward a member's record changes.
+/// Number of false failure reports about itself that this node may refute in quick succession. Each
+/// refutation is a new member record. The value therefore equals the number of record changes that other
+/// nodes forward in one burst.
 const REFUTATIONS_BURST: usize = 5;
 
 /// Time in which the token bucket for refutations refills completely. The sustained rate is one per second.
@@ -57,7 +59,7 @@ pub(crate) struct Refuting {
     bucket: TokenBucket,
 }
 
-/// The [`Rng`] stream from which `instance_of` draws its number.
+/// The id of the [`Rng`] stream from which `instance_of` draws this process's random instance number.
 const INSTANCE_STREAM: u64 = u64::MAX;
 
 /// Derives a random number that distinguishes this process from a clone with the same identity and epoch.
@@ -134,7 +136,8 @@ impl Membership {
         cx.push_output(Output::Sign { job, transcript });
     }
 
-    /// Schedules the signing of a new record, which includes all changes made until then.
+    /// Schedules the signing of a new version of this node's member record, after a delay of about `within`.
+    /// The new record includes every change made before it is signed.
     pub(crate) fn change_own_record(&mut self, cx: &mut Context, now: Time, within: Duration) {
         let at = (now + within).max(self.own_changed + RECORD_CHANGE_INTERVAL);
         cx.timers.set_by(Timer::OwnRecord, at);
@@ -158,9 +161,9 @@ impl Membership {
     /// Refutes a report that this node left or failed, if the report names this node's current epoch and
     /// incarnation.
     ///
-    /// Other reports are not refuted. A report about an older version of this node's record is already
-    /// superseded. A report about a newer version proves nothing, because this node never signed that
-    /// version.
+    /// A report about an older incarnation needs no refutation, because this node's current record already
+    /// supersedes it. A report about a newer incarnation is ignored too, because this node never signed such
+    /// a record.
     pub(super) fn refute(
         &mut self,
         cx: &mut Context,
@@ -175,9 +178,9 @@ impl Membership {
         }
     }
 
-    /// Schedules the refutation of a failure report about this node, which is a new member record with a
-    /// higher incarnation. The record is signed after the delay `within`, or later if other nodes would
-    /// rate-limit it.
+    /// Schedules the refutation of a report that this node has failed. To refute the report, the node signs a
+    /// new member record with a higher incarnation. It does so after the delay `within`, or later if other
+    /// nodes would otherwise rate-limit the record.
     pub(super) fn refute_within(&mut self, cx: &mut Context, now: Time, within: Duration) {
         cx.stats.refutations += 1;
         if self.refuting.incarnation != Some(self.incarnation) {

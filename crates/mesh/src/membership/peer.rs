@@ -29,8 +29,8 @@ pub(crate) struct Peer {
     pub(super) has_partial_table: bool,
     /// Whether this node received its baseline (the stream positions at its join) from this neighbor.
     ///
-    /// Such a neighbor is fewer hops away from the established members than this node. It can therefore
-    /// supply a complete member table later, even if it is still joining now.
+    /// If so, the neighbor is closer to the established members than this node is. This node can then expect
+    /// a complete member table from the neighbor, even if the neighbor is itself still joining.
     pub(super) sent_baseline: bool,
     /// Rate limit on the neighbor's reports of departed members.
     pub(super) ends: TokenBucket,
@@ -82,7 +82,8 @@ impl Membership {
         self.answer_pending_probes(env, node);
     }
 
-    /// Handles a closed link. If it broke, its peer becomes a suspect.
+    /// Handles a closed link. If the link broke rather than closing gracefully, its peer is suspected of
+    /// having failed.
     pub(crate) fn on_member_unlinked(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, closed: &Closed) {
         self.peers.remove(id);
         self.gossip.remove(id);

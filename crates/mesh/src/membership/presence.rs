@@ -23,18 +23,19 @@ use crate::time::Time;
 /// It applies only while the table stores a sample.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Base size of the token bucket that limits one neighbor's reports that members left or failed. The bucket
-/// holds one more token per member.
+/// Base capacity of the token bucket that limits one neighbor's reports that members left or failed. The
+/// actual capacity is this value plus the number of known members.
 const DEPARTURES_BURST: usize = 64;
 
 /// Time in which a neighbor's token bucket for departure reports refills completely. A full bucket is enough
 /// to report the failure of all members.
 const DEPARTURES_WINDOW: Duration = Duration::from_secs(60);
 
-/// Maximum random delay before this node announces itself with a new member record.
+/// Maximum random delay before this node gossips a new member record of itself, after the sample of stored
+/// members has grown to include it.
 ///
-/// In a large mesh, member tables store only a sample of the members. This node announces itself when that
-/// sample grows to include it.
+/// In a large mesh, member tables store only a sample of the members. Other nodes have no record of a member
+/// that was outside that sample, so the member must announce itself.
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(3);
 
 impl Membership {
@@ -231,8 +232,8 @@ impl Membership {
         }
     }
 
-    /// Makes the member table store a larger fraction of the members, if the mesh has shrunk enough. The
-    /// newly sampled members then announce themselves.
+    /// Lowers the member table's sampling level if the mesh has shrunk enough, so that the table stores a
+    /// larger fraction of the members. Members that enter the sample this way then gossip their records.
     pub(crate) fn refine_sample(&mut self, env: &mut Env<'_>, now: Time) {
         if self.members.is_complete() {
             return;

@@ -1,8 +1,9 @@
-//! The hash sums over ranges of node ids by which neighbors compare their member tables.
+//! Hash sums over ranges of node ids. Neighbors exchange these sums to compare their member tables.
 //!
-//! The sum of the whole table at this node's sampling level is maintained incrementally, so comparing equal
-//! tables takes constant time. Other sums add up the hashes cached in the rows, so only changed rows are
-//! hashed. Members that have been gone for over a minute are excluded (docs/protocol.md section 5.3).
+//! The sum of the whole table at this node's sampling level is updated incrementally, so comparing two equal
+//! tables takes constant time. Any other sum is computed from the hashes cached in the table's rows, so a row
+//! is hashed only when it changes. Members that left or failed over a minute ago are excluded from all sums
+//! (docs/protocol.md section 5.3).
 
 use std::time::Duration;
 
@@ -35,8 +36,9 @@ impl Members {
         }
     }
 
-    /// Recomputes the member table's running hash sum after its sampling level changed. The new sum also
-    /// includes members that departed long ago; the next table comparison removes them from it.
+    /// Recomputes the member table's running hash sum after the table's sampling level changed. The new sum
+    /// temporarily includes members that left or failed long ago. They are subtracted at the next table
+    /// comparison.
     pub(super) fn recompute_sum(&mut self) {
         (self.sum, self.oldest_tombstone) = (MemberSum::default(), None);
         let (level, bound) = (self.level, self.bound);

@@ -1,7 +1,7 @@
 //! Rumor mongering, which limits gossip traffic when many members change at once.
 //!
-//! A node then pushes each changed record to only a few neighbors. The other neighbors later get just the
-//! record's version (its *mark*), and pull the record if they lack it.
+//! While member records change at a high rate, a node pushes each changed record to only three neighbors. The
+//! other neighbors later get just the record's version (its *mark*), and pull the record if they lack it.
 //!
 //! ```text
 //!   change ── low rate ───────────────> its record, to every neighbor, at once
@@ -10,9 +10,9 @@
 //!                   │ 0.5 s later, on links this node opened    ┐ its mark, unless the
 //!                   └ 1 s later, on the other links             ┘ neighbor announced it first
 //! ```
-//! With flooding, a node receives each record from nearly every neighbor. A fanout of three avoids most of
-//! these duplicates, and still reaches 19 of 20 nodes. The two ends of a link wait for different times, so
-//! that only one of them sends the mark. Anti-entropy repairs any loss.
+//! If every record were flooded, a node would receive it from nearly every neighbor. Pushing to three
+//! neighbors avoids most of these duplicates, and still reaches 95 % of the nodes. The two ends of a link
+//! delay the mark by different times, so that only one of them has to send it. Anti-entropy repairs any loss.
 //!
 //! This is eager push followed by lazy push (Demers et al. 1987, Plumtree; docs/protocol.md section 5.2).
 
@@ -29,26 +29,27 @@ use crate::time::Time;
 /// three, the push reaches 94 % of a large mesh.
 pub(super) const EAGER_FANOUT: usize = 3;
 
-/// Size of the token bucket that limits how many member record changes are pushed to all neighbors. When the
-/// bucket is empty, a change is pushed to only a few neighbors. The size is enough for a join, or for the
-/// formation of a small mesh.
+/// Number of member record changes in quick succession that this node pushes to all its neighbors. Further
+/// changes are pushed to only a few neighbors, until the token bucket refills. The value is enough for the
+/// changes caused by one join, or by the formation of a small mesh.
 const FULL_PUSH_BURST: usize = 16;
 
 /// Time in which the token bucket of `FULL_PUSH_BURST` refills completely. The sustained rate is one change
 /// per 200 ms, which costs a node with eight neighbors about 8 KB/s.
 const FULL_PUSH_WINDOW: Duration = Duration::from_millis(3200);
 
-/// Delay before this node announces the version of a changed member record to the neighbors to which it did
-/// not push the record. During the delay, the pushed copies can travel a few hops and may reach those
-/// neighbors anyway.
+/// Delay between pushing a changed member record to a few neighbors and announcing its new version to the
+/// others. During the delay, the pushed copies travel a few hops, and may reach the other neighbors without
+/// an announcement.
 const HINT_DELAY: Duration = Duration::from_millis(500);
 
 /// Minimum interval between frames that announce changed member records. The interval lets several changes
 /// share one frame.
 pub(super) const HINT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Maximum number of member changes that wait to be announced. A change waits for one second, so this allows
-/// 4096 changes per second. At the limit the oldest change is dropped, and left to anti-entropy.
+/// Maximum number of member record changes that wait to be announced to neighbors. Each change waits for one
+/// second, so the limit allows 4096 changes per second. At the limit, the oldest change is not announced, and
+/// neighbors learn of it when they next compare member tables.
 const RUMORS_MAX: usize = 4096;
 
 /// Minimum interval between two requests to neighbors for the same member's record.

@@ -1,9 +1,10 @@
 //! Progress tracking for a joining node's download of its first complete member table (docs/protocol.md
 //! section 5.3).
 //!
-//! The node has one request outstanding at a time, on an inbound or outbound link. It repeats the request if
-//! that link closes, if a better source appears, or if its incomplete table stops growing. The requests and
-//! replies are ordinary [anti-entropy](super::anti_entropy) frames.
+//! The node requests the table from one neighbor at a time, over either an inbound or an outbound link. It
+//! repeats the request in three cases: the link closes, a better source appears, or the local table stops
+//! growing before it is complete. The requests and replies are ordinary [anti-entropy](super::anti_entropy)
+//! frames.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,9 +29,11 @@ const RETRY: Duration = Duration::from_millis(500);
 /// lists at most 64 members at once and a joining node has few neighbors.
 const MISSING_MAX: usize = 1024;
 
-/// Maximum number of left or failed members that a joining node accepts in its initial member table without
-/// rate limiting. A neighbor's table includes the departures of the last minute, so the limit allows for 16
-/// departures per second.
+/// Maximum number of records of departed members that bypass the rate limit while a joining node downloads
+/// its first member table.
+///
+/// A neighbor's table includes the members that left or failed in the last minute. The limit therefore
+/// suffices for a mesh with 16 departures per second.
 const DEPARTED_MAX: usize = 1024;
 
 /// The state of a joining node's download of its first complete member table.
@@ -146,8 +149,9 @@ impl Snapshot {
         self.reported = Some(size);
     }
 
-    /// Returns whether a record of an unknown, departed member is exempt from the rate limit. It is exempt if
-    /// this node requested the member table on link `from`, up to `DEPARTED_MAX` records.
+    /// Returns whether a record of an unknown member that left or failed may bypass the rate limit on
+    /// departure reports. It may if it arrived on the link on which this node requested the member table. At
+    /// most `DEPARTED_MAX` records get this exemption.
     pub(super) fn admit_departed(&mut self, from: LinkId) -> bool {
         let admitted = self.awaits(from) && self.departed < DEPARTED_MAX;
         self.departed += usize::from(admitted);
@@ -157,11 +161,12 @@ impl Snapshot {
     /// Checks the progress of the member table download, by comparing the size of the local table with the
     /// size that a neighbor reported.
     ///
-    /// Sizes are compared because hash sums may never match under churn: nodes stop counting a departed
-    /// member at different times.
+    /// Hash sums are unsuitable for this check. Nodes remove a departed member from their sums at different
+    /// times, so under churn the sums may never match.
     ///
-    /// The local table must reach the neighbor's size at two consecutive checks. At a single check, newly
-    /// joined nodes could make up the count while the records of older members are still in flight.
+    /// The local table must reach the neighbor's size at two consecutive checks. One check is not enough:
+    /// records of newly joined nodes could bring the table to that size while records of older members are
+    /// still in flight.
     pub(super) fn check(&mut self, now: Time, size: TableSize) -> Progress {
         let previous = std::mem::replace(&mut self.size, size);
         let is_reached = |reported: TableSize| {

@@ -1,4 +1,4 @@
-//! Bounds and ordering of a history fetch.
+//! Tests of the size limits and the message order of a history fetch.
 
 use super::*;
 
