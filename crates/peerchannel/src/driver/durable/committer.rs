@@ -1,4 +1,5 @@
-//! The tasks that call the store: one commits and maintains it, and one verifies it in the background.
+//! Background tasks of the message store. One commits changes and runs maintenance, and the other checks the
+//! stored data for damage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +30,8 @@ pub(super) struct Committer {
     demands: Arc<Demands>,
     monitor: Arc<Monitor>,
     registry: Arc<Registry>,
-    /// Clock readings from when this task was created. The monotonic time passed to the store is measured
-    /// from them, and includes any time that the machine was suspended.
+    /// The readings of the monotonic clock and the sleep clock when this task was created. The task passes
+    /// the time elapsed since then to the store, including any time for which the machine was suspended.
     began: (std::time::Instant, SleepClock),
     /// The error of the last commit attempt, if it failed. Until the next retry, which is due every `TICK`,
     /// new commits fail with this error without touching the store.

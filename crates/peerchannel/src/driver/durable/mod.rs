@@ -55,8 +55,8 @@ const REPLAYS_MAX: usize = 4;
 /// Maximum age at which an archive records an arriving batch as live (just published). It records an older
 /// batch as late.
 ///
-/// For a batch below this age, a subscriber does not need the archive to determine whether the batch predates
-/// its join. The stream positions that it receives on joining (the baseline) reach back two minutes.
+/// A joining node learns stream positions that reach back two minutes. For a batch below this age, a
+/// subscriber can therefore tell without the archive whether the batch was published before it joined.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A background task that runs until this node leaves the mesh.
@@ -93,8 +93,9 @@ impl Local {
         ))
     }
 
-    /// Returns the lowest epoch that this run may use. It exceeds the epoch of the outbox's previous run, so
-    /// that runs stay ordered even if the identity or the clock changes.
+    /// Returns the lowest epoch with which this node may join the mesh. It exceeds the epoch under which the
+    /// outbox published before the last restart. Messages from before and after a restart thus stay ordered,
+    /// even if the node's identity or clock changes.
     pub(super) const fn epoch_min(&self) -> u64 {
         self.last_epoch.saturating_add(1)
     }
@@ -171,8 +172,8 @@ impl Durable {
         tasks
     }
 
-    /// Returns the task that writes the store. After [`close`](Self::close), the task unlocks the directory
-    /// and ends.
+    /// Returns the task that commits changes to the store. After [`close`](Self::close), the task unlocks the
+    /// store's directory and ends.
     pub(super) fn writer_task(&self) -> Option<Task> {
         let Local { writer, demands, monitor, .. } = self.local.as_ref()?;
         Some(Box::pin(
@@ -207,9 +208,10 @@ impl Durable {
         }
     }
 
-    /// Returns the streams that have batches waiting to be written, each with the sequence number before its
-    /// first unwritten message. The map is empty unless the write queue is long enough to require
-    /// backpressure.
+    /// Returns the streams that have batches waiting to be written to the store. Each value is the sequence
+    /// number just before the stream's first unwritten message.
+    ///
+    /// The map is empty unless the store's write queue is so long that publishers must be slowed down.
     pub(super) fn behind(&self) -> HashMap<StreamId, Sequence> {
         self.local.as_ref().map(|local| local.writer.behind()).unwrap_or_default()
     }

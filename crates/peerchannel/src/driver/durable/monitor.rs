@@ -1,4 +1,4 @@
-//! Collects the store's failure counts, sync times and replication lag for [`StoreStatus`].
+//! Counters behind [`StoreStatus`]: the store's failures, sync times and replication lag.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Fills this node's archive with messages that members still hold in memory. This happens after downtime,
-//! and when a publisher asks for it.
+//! The task that fills this node's archive with messages that members still hold in memory. It fetches after
+//! the archive was down, and when a publisher asks it to.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! Decides which member's memory an archive reads next. No I/O.
+//! The schedule by which an archive fetches missed messages from members' memory. No I/O.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Tracks which archives have synced this node's messages to disk.
+//! Storage confirmations (*receipts*), which show which archives have synced this node's messages to disk.
 //!
-//! An archive receives messages in the same way as any other member. While a caller waits for a storage
-//! confirmation (a *receipt*), this node keeps a session open with each archive. The archive reports on that
-//! session after every sync. If it lacks a message for too long, this node asks it to fetch the message.
+//! An archive receives messages in the same way as any other member. While a caller waits for a receipt, this
+//! node keeps a session open with each archive. The archive reports on that session after every sync. If an
+//! archive lacks a message for too long, this node asks it to fetch the message.
 //!
 //! Archives are counted by store id, so one that restarts under a new identity counts once.
 
@@ -34,12 +34,13 @@ use crate::types::{Left, PublishError, StoredError};
 /// limit on active streams.
 pub(super) const WATCHED_MAX: usize = 16_384;
 
-/// Maximum number of node ids, besides its own, whose messages a member can ask an archive to fetch in one
-/// request. Each id costs the archive one query to the member.
+/// Maximum number of additional node ids in one request by which a publisher asks an archive to fetch its
+/// messages. These are the ids that the publisher used before restarts. For each id, the archive sends the
+/// publisher one query.
 pub(super) const OFFERED_MAX: usize = 256;
 
 /// Maximum number of sequence ranges that this node remembers as stored, for one stream at one archive. Above
-/// it, only the ranges from the archive's latest report are kept.
+/// this limit, the node keeps only the ranges from the archive's latest report.
 const RANGES_MAX: usize = 4096;
 
 /// Interval at which a caller that is waiting for a receipt renews its request. Once no caller has done so
@@ -47,8 +48,8 @@ const RANGES_MAX: usize = 4096;
 pub(super) const REFRESH: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Initial delay before an archive is asked to fetch a missing message, and before a failed session is
-/// reopened. Both back off exponentially up to [`BACKOFF_MAX`].
+/// `BACKOFF_MIN` is the initial delay before this node asks an archive to fetch a missing message, and before
+/// it reopens a failed session. Both delays grow exponentially up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
@@ -63,12 +64,12 @@ pub(super) enum Custody {
     Stored(NonZeroU64),
     /// No live archive stores the message's channel.
     NoArchive,
-    /// The message was published under another node id than this node's, and all live archives run an older
-    /// release. Such archives fetch from a member only the messages that it published under its current id.
+    /// No live archive can fetch the message. This node published it under a previous node id, and all live
+    /// archives run an older release, which fetches only the messages of a member's current id.
     Unsupported,
     /// A live archive has reported that it lacks the message, and is able to fetch it from this node.
     Lacking,
-    /// No live archive has reported yet.
+    /// No live archive has reported yet whether it has stored the message.
     Pending,
 }
 
@@ -87,7 +88,7 @@ struct State {
     /// The keys of `streams` in insertion order.
     order: Vec<StreamId>,
     asked: Option<Instant>,
-    /// The last error of each failing archive.
+    /// For each archive whose receipt session is failing, the text of the last error.
     failures: HashMap<NodeId, String>,
 }
 
@@ -462,8 +463,10 @@ impl Receipts {
         }
     }
 
-    /// Returns a `Watch` request for each stream that was added since the last call, except for streams that
-    /// the archive does not support. `named` is the number of streams already handled, and is updated.
+    /// Returns a `Watch` request for each stream that has begun to need receipts since the last call. Omits
+    /// streams that the session's archive cannot confirm.
+    ///
+    /// `named` counts the streams that earlier calls have handled, and this call updates it.
     fn watch_new(&self, session: Session, named: &mut usize) -> Vec<ReplayRequest> {
         let (mut requests, mut is_unsupported) = (Vec::new(), false);
         {

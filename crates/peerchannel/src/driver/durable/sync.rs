@@ -1,4 +1,5 @@
-//! Copies the messages that this node's archive lacks from other archives and from members' memory.
+//! Archive synchronization, which copies the messages that this node's archive lacks from other archives and
+//! from members' memory.
 //!
 //! Each archive does this independently. It asks a source which sequence ranges it holds, subtracts its own
 //! ranges, and reads the rest. Batches are immutable and signed, so no consensus is needed.
@@ -31,14 +32,16 @@ const INTERVAL: Duration = Duration::from_secs(15);
 /// Minimum interval between two rounds of fetching from other members, however often a fetch is requested.
 pub(super) const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Delay before a failed source is retried.
+/// Delay before this archive retries copying from a source after a failure.
 pub(super) const RETRY: Duration = Duration::from_secs(2);
 
-/// Maximum number of missing sequence ranges to collect before fetching them. This many take 8 MiB of memory.
-/// If more are missing, the source is asked for its list of streams again afterwards.
+/// Maximum number of missing sequence ranges that this archive collects from a source's list of streams
+/// before it fetches them. At this limit, the ranges take 8 MiB of memory.
+///
+/// If more ranges are missing, the archive requests the list again after the fetch.
 const MISSING_MAX: usize = 1 << 16;
 
-/// Number of streams compared with the store in one blocking call.
+/// Number of a source's listed streams that are compared with the local store in one blocking call.
 const COMPARED_AT_ONCE: usize = 1024;
 
 /// Maximum number of fetched bytes that are queued for writing before the fetch pauses until they are on
@@ -190,8 +193,8 @@ impl Fetch<'_> {
         self.copy(self.source.ask(self.host, request).await?, &query, Kind::Values).await
     }
 
-    /// Asks the source for the batches that are damaged in this store. `doubts` names the streams to check,
-    /// which may be damaged at the source too.
+    /// Asks the source for the batches that are damaged in this node's store, in the streams named by
+    /// `doubts`. The source's copies of those streams may be damaged too.
     ///
     /// The source replies with the batches that it still has, and reports those that it has also lost.
     async fn compare_damage(&self, query: &ReplayQuery, doubts: &[Doubt]) -> Result<(), SessionError> {

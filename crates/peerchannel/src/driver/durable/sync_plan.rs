@@ -1,4 +1,5 @@
-//! Decides what an archive requests from other archives, and tracks how far it has copied each. No I/O.
+//! The state of an archive's copying from other archives: what to request next, and how far each copy has
+//! got. No I/O.
 //!
 //! ```text
 //!   Messages(page) ─► Messages(next page) ─► … ─► Values ─► done until the next round
@@ -13,10 +14,11 @@ use peerchannel_wire::{
     Watermark,
 };
 
-/// Maximum number of [`Doubt`]s: streams that may be damaged both in this archive and in a source (a guess).
+/// Maximum number of [`Doubt`]s, which are streams that may be damaged both in this archive and in an archive
+/// that it copies from (a guess).
 ///
-/// The limit applies to the streams collected from one reply of a source. It also applies to the set of
-/// streams that were already checked, which is cleared when it would exceed the limit.
+/// The limit applies separately to the doubts collected from one reply, and to the set of doubts that were
+/// already checked. That set is cleared when it would exceed the limit.
 pub(super) const DOUBTS_MAX: usize = 1 << 16;
 
 /// Another archive, identified by its store, or by its node if it advertises no store.
@@ -26,21 +28,21 @@ pub(super) enum Peer {
     Node(NodeId),
 }
 
-/// A source archive and a set of channels to copy from it. The channels are those of one of this node's
-/// storage rules. Copy progress is tracked separately for each such pair.
+/// A source archive, and the channels to copy from it. The channels come from one rule of this node's store
+/// configuration. Copy progress is tracked separately for each such pair.
 pub(super) type Share = (Peer, Channels);
 
 #[derive(Debug, Default)]
 pub(super) struct SyncPlan {
     copied: HashMap<Share, Copied>,
-    /// The streams in which this archive has already asked a source for its damaged batches, keyed by source
-    /// and stream.
+    /// The streams for which this archive has already asked a source for replacements of damaged batches,
+    /// keyed by source and stream.
     ///
-    /// Each value is a hash of the ranges that the source listed as possibly damaged at that time. If the
-    /// hash changes, this archive asks again.
+    /// Each value is a hash of the ranges that the source itself listed as possibly damaged at that time. If
+    /// the hash changes, this archive asks again.
     compared: HashMap<(Peer, StreamId), u64>,
-    /// The number of times that the local store has found damage. When it changes, the progress in `copied`
-    /// is reset.
+    /// The number of times that the local store has found damage. When this number changes, all copy progress
+    /// is reset, so that the damaged messages are fetched again.
     damage_count: u64,
     /// Whether the store started empty and has not finished its first copy of the other archives.
     is_new: bool,
@@ -51,15 +53,18 @@ struct Copied {
     /// The position in the source's storage order up to which all messages have been copied.
     watermark: Option<Watermark>,
     /// The source's store id, and the revision (change counter) of that store up to which all key values have
-    /// been copied. An older source has no resumable scans, so the revision then tracks the copied messages
-    /// too.
+    /// been copied.
+    ///
+    /// A source that runs an older release provides no watermark. For such a source, this revision also
+    /// records how far its messages have been copied.
     revision: Option<(NonZeroU64, u64)>,
     /// The store id and revision that the source reported with the last messages copied from it. This pair
     /// moves to `revision` once the key values have been copied too.
     pending: Option<(NonZeroU64, u64)>,
-    /// Whether a stream expired at the source before this archive had copied it. The copy is then incomplete,
-    /// so this archive cannot use a subscriber's position at the source (its watermark) to infer what the
-    /// subscriber has read.
+    /// Whether a stream expired at the source before this archive had copied it.
+    ///
+    /// If so, this archive does not report its watermark for the source to subscribers. A subscriber would
+    /// take that watermark to mean that this archive has a complete copy.
     is_partial: bool,
 }
 
@@ -76,8 +81,8 @@ impl SyncPlan {
         Self { is_new: messages == 0, ..Self::default() }
     }
 
-    /// Returns whether this store must record that it lacks unknown messages, because its source reports
-    /// having lost messages that it cannot identify.
+    /// Returns whether this node's store must record that it may lack messages, because the source reports in
+    /// `page` that it has lost track of some.
     ///
     /// This applies only to a new store, which gets its past messages from the source. An older store
     /// received those messages itself.
@@ -105,8 +110,9 @@ impl SyncPlan {
         Step::Messages(Box::new(Scan::new(copied.query(share), copied.watermark)))
     }
 
-    /// Records that the messages in one reply from the source are on disk, and returns the next request.
-    /// `page` says where the source's scan stopped, and is `None` if the source does not support scans.
+    /// Records that the messages in one reply from the source archive are on disk, and returns the next
+    /// request to send. `page` says where the source's scan stopped. It is `None` if the source does not
+    /// support scans.
     pub(super) fn on_messages(&mut self, share: &Share, page: Option<ScanEnd>, end: ReplayEnd) -> Step {
         let copied = self.copied.entry(share.clone()).or_default();
         // Revisions are not comparable if the store was replaced or restored from a backup.
@@ -131,8 +137,9 @@ impl SyncPlan {
         self.copied.entry(share.clone()).or_default().is_partial = true;
     }
 
-    /// Returns whether this archive has already asked the source for its damaged batches in a stream, and the
-    /// source's own damage in that stream has not changed since.
+    /// Returns whether this archive can skip asking the source to replace the damaged batches in the stream
+    /// of `doubt`. It can if it has asked before, and the source's own damage in that stream has not changed
+    /// since.
     pub(super) fn is_compared(&self, (peer, _): &Share, doubt: &Doubt) -> bool {
         self.compared.get(&(*peer, doubt.stream.clone())) == Some(&doubt.fingerprint)
     }
@@ -155,8 +162,8 @@ impl SyncPlan {
 
     /// Drops the copy progress of archives that are in neither `live` nor `absent`.
     ///
-    /// The progress of an absent archive is kept only if it includes a watermark. Without a watermark, this
-    /// node could not detect that the archive was restored from a backup.
+    /// Also drops the progress of an absent archive if that progress has no watermark. Without a watermark,
+    /// this node could not detect that the archive was restored from a backup while it was away.
     pub(super) fn retain(&mut self, live: &[Peer], absent: &[Peer]) {
         self.copied.retain(|(peer, _), copied| {
             live.contains(peer) || (absent.contains(peer) && copied.watermark.is_some())
@@ -203,7 +210,8 @@ pub(super) enum Filtering {
     MayWithhold,
 }
 
-/// Returns the messages of a stream that should be copied from the source.
+/// Returns the sequence numbers of one stream that this archive should copy from a source. `offered` is the
+/// source's listing of the stream, and `own` is this archive's.
 pub(super) fn lacking(offered: &Listed, own: &Listed, filtering: Filtering) -> SequenceSet {
     let mut lacking = offered.held.without(&own.held);
     if filtering == Filtering::PassesAll {

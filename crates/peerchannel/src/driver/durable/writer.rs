@@ -1,4 +1,5 @@
-//! Group commit: all changes submitted while the store is syncing are written together by the next sync.
+//! The store's write queue, which implements group commit. All changes submitted during one disk sync are
+//! written together by the next.
 //!
 //! Batches that no caller is waiting for are buffered until the next periodic commit by the
 //! [`Committer`](super::committer::Committer). This avoids most writes to flash storage.
@@ -84,8 +85,8 @@ struct State {
     changes: Changes,
     outcome: watch::Sender<Option<Result<(), StoreError>>>,
     promises: Vec<Promise>,
-    /// The total size and the stream positions of the batches from the core that are queued in `changes`. The
-    /// field `writing` holds the same data for the commit in progress.
+    /// `waiting` holds the total size and the stream positions of the core's batches that are queued for the
+    /// next commit. `writing` holds the same for the commit in progress.
     waiting: Load,
     writing: Load,
     /// For each stream, the number of [`Watchlist`]s that contain it. Batches of these streams are committed
@@ -166,8 +167,8 @@ impl Writer {
         self.submit_promised(|changes, _| change(changes))
     }
 
-    /// Like `submit`, but `change` can also add the promises of receipts that were created earlier with
-    /// `Receipt::promised`. The next commit resolves them.
+    /// Adds changes to the next commit, and returns a receipt for it. The closure `change` may also add
+    /// promises created earlier with `Receipt::promised`. The same commit then resolves those promises.
     pub(super) fn submit_promised(&self, change: impl FnOnce(&mut Changes, &mut Vec<Promise>)) -> Receipt {
         let state = &mut *self.lock();
         if state.closed {

@@ -1,4 +1,5 @@
-//! Tracks the archives that did not answer, because one of them may have a missing message. No I/O.
+//! The archives that did not answer a replay's query. A missing message is not reported as lost while one of
+//! them may have it. No I/O.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -6,13 +7,14 @@ use std::num::NonZeroU64;
 use peerchannel_wire::limits::DAMAGED_STORES_MAX;
 use peerchannel_wire::{ChannelName, Channels, DamagedBatch, Sequence};
 
-/// The archives that did not answer. Each entry holds channels that an archive stores, and the id of its
-/// store (`None` if unknown).
+/// The archives that did not answer a replay's query. Each entry holds channels that an archive stores, and
+/// the id of its store (`None` if unknown).
 #[derive(Debug, Clone, Default)]
 pub(super) struct Awaited(Vec<(Channels, Option<NonZeroU64>)>);
 
 impl Awaited {
-    /// Returns a set that stands for an unidentified archive, which may have any message of any channel.
+    /// Returns a set with one unidentified archive that stores all channels. With this set, a replay assumes
+    /// that any missing message may still be available.
     pub(super) fn everything() -> Self {
         Self(vec![(Channels::All, None)])
     }
@@ -21,8 +23,10 @@ impl Awaited {
         self.0.extend(kept.into_iter().map(|channels| (channels, store)));
     }
 
-    /// Returns the last sequence of a hole that is certainly lost. A message is certainly lost if every
-    /// archive that did not answer is known to lack it. `last` is the end of the hole.
+    /// Returns the sequence number up to which the messages of a hole are certainly lost. `last` is the end
+    /// of the hole.
+    ///
+    /// A message is certainly lost if `damage` shows that every archive that did not answer lacks it too.
     pub(super) fn lost_through(&self, channel: &ChannelName, damage: &Damage, last: Sequence) -> Sequence {
         let lacks_through = |store: Option<NonZeroU64>| damage.stores.get(&store?).copied();
         self.stores(channel).map(|store| lacks_through(store).unwrap_or_default()).fold(last, Sequence::min)
@@ -50,13 +54,14 @@ impl Awaited {
 #[derive(Debug, Default)]
 pub(super) struct Damage {
     last: Sequence,
-    /// The end of the contiguous range that each store lacks, keyed by store id.
+    /// For each store id, the last sequence number of the contiguous range of messages that the store has
+    /// lost to damage.
     stores: BTreeMap<NonZeroU64, Sequence>,
 }
 
 impl Damage {
-    /// Records a damage report if its range continues from the position `read` or from the damage already
-    /// recorded. Returns whether the report was recorded.
+    /// Records an archive's report of a damaged batch, and returns whether it was recorded. The report is
+    /// ignored unless its range adjoins or overlaps the messages up to `read` or the damage already recorded.
     pub(super) fn extend(
         &mut self,
         read: Sequence,

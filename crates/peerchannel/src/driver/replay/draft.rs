@@ -17,17 +17,18 @@ use crate::dispatch::{Checkpoint, Standing};
 /// The state of a running subscription. Catch-up compares it with the sources' listings to find missed
 /// messages.
 pub(super) struct Live<'a> {
-    /// The core's position in each stream, recorded just before the `standing` snapshot was taken.
+    /// The core's position in each stream, recorded just before the `standing` field was captured.
     pub(super) cut: &'a Cut,
     pub(super) standing: &'a Standing,
-    /// The publisher whose messages are skipped: this node, if `echo` is off.
+    /// This node's id if `echo` is off, so that catch-up skips the node's own messages. Otherwise `None`.
     pub(super) silent: Option<NodeId>,
     /// The age of the subscription.
     pub(super) age_ms: u64,
 }
 
-/// The stream positions that a plan adds to the cursor. Each entry holds the stream, its position, and
-/// whether that position is unverified.
+/// The stream positions that a replay plan adds to the subscription's cursor. Each entry holds a stream, its
+/// position, and a flag. The flag is set if the position is unverified because the core does not know the
+/// stream.
 #[derive(Debug, Default)]
 pub(super) struct CursorAdditions {
     pub(super) streams: Vec<(StreamId, Sequence, bool)>,
@@ -52,7 +53,8 @@ impl CursorAdditions {
     }
 }
 
-/// A proposed plan. It changes no position until `Progress` adopts it.
+/// A proposed plan of which messages a replay reads. It has no effect on the subscription's read positions
+/// until `Progress` adopts it.
 #[derive(Debug)]
 pub(super) struct Draft {
     parts: Vec<Part>,
@@ -61,13 +63,15 @@ pub(super) struct Draft {
     /// The watermarks at which the archives' next scans start if this plan is adopted. `None` if the plan
     /// omits streams, because the next scans must then list those streams again.
     advance: Option<Advance>,
-    /// The time up to which it is unknown whether the subscription has read a message, in ms since 1970. Only
-    /// an archive that is currently absent could tell.
+    /// The end of the period for which it is unknown which messages the subscription has already read, in ms
+    /// since 1970. Only an archive that is currently absent has that information. Zero if there is no such
+    /// period.
     doubt_ms: u64,
     outlook: Outlook,
     is_doubted: bool,
-    /// For each source, by index, the time up to which that archive cannot tell whether the subscription has
-    /// read a message. Zero if the subscription wants no messages that old.
+    /// The *blind time* of each source in ms since 1970, by source index. An archive cannot tell whether the
+    /// subscription has read a message from before its blind time. An entry is zero if the subscription wants
+    /// no messages that old.
     blind: Vec<u64>,
 }
 
@@ -90,8 +94,9 @@ impl Draft {
         }
     }
 
-    /// Returns whether the plan must omit a stream that is missing from the cursor. It must if the available
-    /// archives cannot tell whether the subscription has already read the stream's messages.
+    /// Returns whether the plan must omit a stream that has no position in the cursor. The stream is omitted
+    /// if the available archives cannot tell whether the subscription has already read the message after
+    /// `read`.
     pub(super) fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
         let mut is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
         if !is_doubted && offers.iter().any(|offer| placement::is_forgotten(offer) && offer.expired > read) {
@@ -132,8 +137,8 @@ impl Draft {
         self.doubt_ms
     }
 
-    /// Returns `Some` if the plan omits streams because an archive is absent. The value indicates whether
-    /// that archive may come back.
+    /// Returns how likely an absent archive is to come back, if the plan omits streams because of its
+    /// absence. Returns `None` if the plan omits no stream for that reason.
     pub(super) fn doubt(&self) -> Option<Outlook> {
         self.is_doubted.then_some(self.outlook)
     }
@@ -156,8 +161,9 @@ impl Draft {
         })
     }
 
-    /// Like [`holes`](Self::holes), but also counts messages that archives have expired, because members may
-    /// still have them in memory.
+    /// Returns the publishers of the messages that the plan needs but no queried source holds. Unlike
+    /// [`holes`](Self::holes), this counts messages that archives have expired, because members may still
+    /// have them in memory.
     pub(super) fn unavailable(&self) -> BTreeSet<NodeId> {
         self.missing_after(|part| part.read)
     }

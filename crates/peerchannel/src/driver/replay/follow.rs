@@ -1,12 +1,13 @@
-//! Fetches the messages that a running subscription may have missed in live delivery.
+//! Catch-up, which fetches the messages that a running subscription may have missed in live delivery.
 //!
 //! ```text
 //!    ┌─► a hole, a disruption or a timer ─► survey ─► plan ─► read ─► release ─► checkpoint ─┐
 //!    └───────────────────── sooner while a hole or an archive is open ◄──────────────────────┘
 //! ```
 //!
-//! Each catch-up round works like the replay of the subscription's history. Live delivery continues during
-//! the round, and the subscription's [`Inlet`] merges the messages from both.
+//! Each catch-up round asks the sources which streams they hold, plans which ranges to read, and reads them.
+//! Live delivery continues during the round. The subscription's [`Inlet`] merges the fetched messages with
+//! the live ones.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -33,12 +34,12 @@ use crate::driver::host::{Disruptions, Host};
 use crate::platform::millis;
 use crate::types::Left;
 
-/// Delay before a catch-up round starts. Reconnects and similar events come in bursts, and a missing message
-/// may still be in flight.
+/// Delay before a catch-up round starts. It lets one round handle a whole burst of reconnects, and gives a
+/// missing message that is still in flight time to arrive.
 const SETTLE: Duration = Duration::from_millis(500);
 
-/// Interval at which a subscription polls the archives. Polling finds messages that bypassed live delivery,
-/// such as those from a site that was offline.
+/// `POLL` is the interval at which a subscription polls the archives. Polling finds messages that bypassed
+/// live delivery, such as those from a site that was offline.
 ///
 /// Subscriptions without a cursor use the longer `PLAIN_POLL`, because an idle mesh may have many of them.
 const POLL: Duration = Duration::from_secs(15);

@@ -1,17 +1,18 @@
-//! The history of one subscription, replayed from archives and from the memory of neighbors.
+//! The replay of one subscription's history from archives and from the memory of neighbors.
 //!
 //! ```text
 //!    ┌─► open a live queue, note the cut ─► survey ─► plan ─► values ─► read up to the cut ─┐
 //!    └───────────── the queue overflowed, or a source had less than it listed ◄─────────────┴─► live
 //! ```
 //!
-//! The *cut* is the core's position in each stream when the live queue opens. The reader sets the pace, and
-//! no publisher waits for it. If the live queue drops messages in the meantime, the next pass reads them from
-//! the sources.
+//! The *live queue* buffers new messages while the history is read. The *cut* is the core's position in each
+//! stream when that queue opens. The application reads the history at its own pace, and no publisher waits
+//! for it. If the live queue overflows in the meantime, the next pass reads the dropped messages from the
+//! sources.
 //!
 //! An archive with many streams lists them in several replies (*pages*). While more pages remain, each pass
-//! reads only the streams of the current pages, and opens no live queue. Once the subscription is live, a
-//! [`Follower`] takes over its position.
+//! reads only the streams of the current pages, and opens no live queue. Once the history is read, a
+//! [`Follower`] takes over and fetches any messages that live delivery misses.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -39,27 +40,28 @@ use crate::dispatch::{Arrivals, Beginning, Inlet, PreludeSender, Step};
 use crate::driver::host::{Disruptions, Host};
 use crate::types::{Incoming, Left};
 
-/// How long a node that is itself an archive waits for a neighbor. After that, it replays from its own store
-/// alone.
+/// How long a replay on an archive node waits for the node to get a neighbor. After that, it starts with the
+/// messages in the node's own store.
 const ALONE_AFTER: Duration = Duration::from_secs(1);
 
-/// Delays before the replay queries the sources again. They give missing messages that are still in flight
-/// time to arrive.
+/// The successive delays before a replay queries its sources again, when messages or answers are missing.
+/// They give messages that are still in flight time to arrive.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];
 
 /// Number of consecutive read passes that may deliver nothing before the replay reports missing messages as
 /// gaps.
 const IDLE_PASSES_MAX: u32 = 3;
 
-/// Maximum number of extra read passes for finding the previous run of an outbox in the archives. That run
-/// must be delivered before the next one. After this many passes, the [`Follower`] continues the search.
+/// Maximum number of extra passes in which a replay asks the archives for a stream's predecessor. The
+/// predecessor is the last message that the publisher sent before a restart, and must be delivered first.
+/// After the last extra pass, the [`Follower`] continues the search.
 const LOOKUP_PASSES_MAX: u32 = 3;
 
 /// The parameters of a subscription at the time it began.
 #[derive(Debug)]
 pub(crate) struct ReplayStart {
     pub(crate) channels: Channels,
-    /// The channel or pattern, as named in a cursor.
+    /// The subscribed channel name or pattern, in the form in which a cursor stores it.
     pub(crate) name: ChannelName,
     pub(crate) history: History,
     pub(crate) resumes_latest: bool,
@@ -76,13 +78,15 @@ pub(crate) struct Replay {
     progress: Progress,
     sender: Arc<PreludeSender<Incoming>>,
     output: Output,
-    /// The subscription's original queue. If the replay ends early, this queue yields the reason.
+    /// The queue that the subscription had before the replay began. If the replay ends early, the
+    /// subscription reads the reason from this queue.
     former: Beginning<Incoming>,
-    /// Set if the subscription requested latest values.
+    /// The state for fetching the latest value of each key, or `None` if the subscription did not request
+    /// latest values.
     latest: Option<Latest>,
     started: bool,
-    /// Whether the replay has stopped paging through the archives' stream listings. It stops if it cannot
-    /// tell which messages the subscription has already read, because the only archive that knows is absent.
+    /// Whether the replay has stopped requesting further pages of the archives' stream listings. It stops if
+    /// only an absent archive knows which of the listed messages the subscription has already read.
     is_blocked: bool,
     /// The counters of reconnects and similar events, as of when the replay last queried the sources. `None`
     /// if the answers were incomplete, for example because a live archive did not answer.
@@ -203,7 +207,7 @@ impl Replay {
         }
     }
 
-    /// Attaches a live queue, and returns the core's stream positions at that moment.
+    /// Starts live delivery into `inlet`, and returns the core's stream positions at that moment.
     fn attach(&self, inlet: &Arc<Inlet>) -> Result<Cut, Left> {
         let cut = |core: &Node| -> Cut {
             core.positions(&self.channels).map(|position| (position.stream, position.contiguous)).collect()
@@ -230,9 +234,11 @@ impl Replay {
         })
     }
 
-    /// Holds back the live messages of each stream that still has planned messages to read, until catch-up
-    /// has supplied them. Returns `false` if live delivery has already moved past the unread messages of such
-    /// a stream.
+    /// Makes `inlet` buffer the live messages of each stream that still has earlier messages to fetch.
+    /// Catch-up supplies those earlier messages later.
+    ///
+    /// Returns `false` if it is too late for some stream, because live delivery has already moved past its
+    /// unread messages.
     fn park_unfinished(&self, inlet: &Inlet) -> bool {
         self.progress.unfinished().all(|(stream, read, end)| inlet.park(stream, read, end))
     }
@@ -256,8 +262,8 @@ impl Replay {
         self.list_expired_values().await
     }
 
-    /// Reads the archives' messages when their stream listings span several replies. Reads the streams of one
-    /// reply before it requests the next, until every listing has ended.
+    /// Reads the archives' messages when their stream listings span several pages. Reads the streams of one
+    /// page before it requests the next page, until every listing has ended.
     async fn read_backlog(&mut self, missing: Missing) -> Result<(), Left> {
         let (cut, mut recall, mut stalls) = (Cut::new(), Recall::Nothing, Stalls::default());
         // Set when the next pass only finishes the previous one, so that a checkpoint can follow.
@@ -303,10 +309,10 @@ impl Replay {
         }
     }
 
-    /// Reads the messages that `draft` plans, without a live queue.
+    /// Reads the messages that `draft` plans, without buffering live messages meanwhile.
     ///
-    /// Returns `true` if a stream is waiting for the previous run of its outbox, and the archives have not
-    /// been asked about that run yet.
+    /// Returns `true` if the archives must be asked about a predecessor: a message from before a publisher's
+    /// restart, for which one of the planned streams is waiting.
     async fn read_stored(
         &mut self,
         survey: &Survey,
@@ -340,8 +346,8 @@ impl Replay {
         Ok(needs_lookup)
     }
 
-    /// Asks the sources which streams they hold, and plans which messages to read. The first plan also sends
-    /// the reader the latest values and its starting cursor.
+    /// Asks the sources which streams they hold, and plans which messages to read. The first call also sends
+    /// the subscription its starting cursor, and the latest values if it requested them.
     ///
     /// Returns `None` if an archive needs several replies to list its streams. The caller must then call
     /// `read_backlog` first.
@@ -405,11 +411,11 @@ impl Replay {
         }))
     }
 
-    /// Returns the position at which live delivery began in each stream.
+    /// Returns, for each stream, the position at which live delivery to the subscription began.
     ///
-    /// `earlier` holds these positions as they were before the sources were last queried. This method adds
-    /// the streams whose live delivery has begun since then. It omits a stream if an archive must first be
-    /// asked how far the subscription has read it.
+    /// `earlier` is a snapshot of these positions from before the sources were last queried. The result adds
+    /// the streams whose live delivery has begun since. Such a stream is left out if an archive must first be
+    /// asked how far the subscription has already read it.
     fn arrivals_since(&self, mut earlier: Cut) -> Cut {
         let later = self.arrivals.beginnings().into_iter();
         earlier.extend(later.filter(|(stream, before)| {
@@ -423,10 +429,11 @@ impl Replay {
         self.output.report_again(&self.channels, IncompleteReason::ArchiveReplaced).await;
     }
 
-    /// Sends the latest values to the reader, unless the replay has already started.
+    /// Sends the latest value of each key to the subscription. Does nothing if the subscription has already
+    /// received its starting cursor.
     ///
-    /// The last value is not sent but returned, so that the caller can send it together with the starting
-    /// cursor.
+    /// The value that would be sent last is returned instead, so that the caller can send it together with
+    /// that cursor.
     async fn list_values(&mut self, sources: Vec<Source>) -> Result<Vec<Incoming>, Left> {
         let Some(latest) = self.latest.as_mut().filter(|_| !self.started) else { return Ok(Vec::new()) };
         let comes_later = |stream: &StreamId, sequence: Sequence| {
@@ -443,7 +450,8 @@ impl Replay {
         latest.list_unread(&self.host, &mut self.output, &comes_later).await
     }
 
-    /// Sends a plan's starting positions to the reader.
+    /// Sends the stream positions in `additions` to the subscription. The first call sends them as its
+    /// starting cursor, together with `last_value`. Later calls send them as a cursor update.
     async fn start(&mut self, additions: &CursorAdditions, last_value: Vec<Incoming>) {
         if std::mem::replace(&mut self.started, true) {
             return self.sender.send(Step::Checkpoint(self.progress.named(additions))).await;

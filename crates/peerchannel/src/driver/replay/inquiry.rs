@@ -1,7 +1,8 @@
-//! Asks all sources concurrently which streams they hold, and collects the answers in a [`Survey`].
+//! The queries by which a replay asks all sources concurrently which streams they hold. The answers form a
+//! [`Survey`].
 //!
-//! An archive lists only the streams that have grown since its watermark. A second step therefore asks each
-//! archive explicitly about the streams that only other sources listed.
+//! An archive lists only the streams that have grown since the watermark in the query. A second step
+//! therefore asks each archive by name about the streams that only other sources listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -26,8 +27,8 @@ use crate::driver::host::Host;
 use crate::platform::millis;
 use crate::types::StreamError;
 
-/// How long to wait for the remaining sources once an archive or custodian has answered. Detecting a crashed
-/// member takes some seconds.
+/// How long a survey waits for the remaining sources once an archive or custodian has answered. Without this
+/// limit, a crashed member would stall the survey until its failure is detected, which takes some seconds.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// Capacity of the channel that carries the sources' reply frames to the task that collects them.
@@ -48,13 +49,15 @@ pub(super) struct Inquiry {
     /// The watermark at which each archive resumes its scan, keyed by store id. If `None`, the archives list
     /// all streams.
     pub(super) watermarks: Option<BTreeMap<NonZeroU64, Watermark>>,
-    /// The ids of the stores that have answered before. These stores may omit unchanged streams from their
-    /// listings, and all others must list every stream. If `None`, any store may omit unchanged streams.
+    /// The ids of the archive stores that have answered this subscription before. These stores may omit
+    /// unchanged streams from their listings, and all other stores must list every stream. If `None`, any
+    /// store may omit unchanged streams.
     pub(super) known: Option<BTreeSet<NonZeroU64>>,
     /// The range of history (the last N messages, or those since a time) to request in archive scans. It
     /// replaces the range in `query`.
     pub(super) scan_window: Window,
-    /// See [`Scan::age_ms`], as of the start of [`run`](Self::run).
+    /// How recently an archive must have stored a message for it to count as new, in ms before the start of
+    /// [`run`](Self::run). See [`Scan::age_ms`].
     pub(super) age_ms: Option<u64>,
 }
 
@@ -62,10 +65,11 @@ pub(super) struct Inquiry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Recall {
     Nothing,
-    /// Only the messages in this range of history, provided that a live archive stores all of the channels.
-    /// Without such an archive, all messages.
+    /// Members list only the messages in this range of history. If no live archive stores all of the queried
+    /// channels, members list all their messages instead.
     Recent(Window),
-    /// All messages. The given publishers are also queried directly, if they are alive.
+    /// Members list all messages in their memory. The publishers in the set are queried too, if they are
+    /// alive.
     All(BTreeSet<NodeId>),
 }
 
@@ -115,10 +119,10 @@ pub(super) async fn survey(
 }
 
 impl Inquiry {
-    /// Queries all sources and returns their combined listings.
+    /// Asks all sources which streams they hold, and returns their combined listings.
     ///
-    /// `wanted` receives the first answers and returns the streams of interest. Each archive that omitted any
-    /// of these streams is then asked about them explicitly.
+    /// The callback `wanted` receives the initial listings and returns the streams of interest. If an
+    /// archive's listing omitted any of these streams, the archive is then asked about them by name.
     pub(super) async fn run(
         &self,
         host: &Arc<Host>,
@@ -201,7 +205,8 @@ impl Inquiry {
     /// Validates the archives' scan replies. Discards a reply if it names the wrong store, or if it announces
     /// more streams without advancing the watermark.
     ///
-    /// Returns whether the caller may ask the archives to continue their listings without a delay.
+    /// Returns `false` if an archive announced more streams but made no progress in listing them. The caller
+    /// must then wait before it requests the next page.
     fn check_pages(&self, survey: &mut Survey, store_of: impl Fn(Source) -> Option<NonZeroU64>) -> bool {
         let mut is_productive = true;
         for source in 0..survey.sources.len() {

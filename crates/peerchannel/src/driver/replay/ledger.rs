@@ -1,8 +1,8 @@
-//! Compacts a cursor by deciding which stream positions the archives' watermarks can replace. No I/O.
+//! Cursor compaction, which replaces stream positions with the archives' watermarks. No I/O.
 //!
 //! A watermark in a cursor means that the subscription has read everything that the archive had stored up to
-//! that point. If a stream was read to where it ended at a watermark, the cursor can drop its position. If
-//! the stream reappears, the archive is asked for that position.
+//! that point. Suppose that a stream was read as far as an archive had stored it at its watermark. The cursor
+//! can then drop the stream's position. If the stream reappears, the archive can report that position again.
 //!
 //! # Invariants
 //! * A watermark is saved only when everything before it was read, so no message is skipped.
@@ -22,25 +22,26 @@ use peerchannel_wire::{Channels, Coverage, NodeId, Sequence, StreamId, Watermark
 
 use super::survey::Survey;
 
-/// Number of streams up to which a cursor keeps every position, even those that watermarks could replace. A
-/// cursor that has all its positions does not depend on any particular archive.
+/// Maximum number of streams for which a cursor keeps every position, even those that watermarks could
+/// replace. Keeping them has the advantage that the cursor does not depend on any particular archive.
 pub(super) const NAMED_MAX: usize = 256;
 
-/// Maximum number of positions that a cursor keeps while it waits for all archives to store their streams.
-/// Above this limit, the cursor drops a position as soon as the watermark of any one archive covers it.
+/// Maximum number of stream positions that a cursor keeps only because some archive has not stored the stream
+/// yet. Above this limit, the cursor drops a position as soon as any one archive has stored the stream.
 const UNSETTLED_MAX: usize = 1024;
 
 /// Maximum number of watermarks in a cursor. At this limit they take 7 kB.
 pub(super) const ARCHIVES_MAX: usize = 96;
 
-/// Minimum time in ms between a stream's epoch and its newest message for the stream to count as long-lived.
-/// The cursor keeps the position of a long-lived stream while its publisher is alive.
+/// Minimum time in ms from a publisher's join to its newest message for its stream to count as long-lived. A
+/// cursor keeps the position of a long-lived stream while the publisher is alive.
 const LONG_LIVED_MS: u64 = 60_000;
 
 /// Upper bound for the timestamps that archives report. Later ones are bogus and could overflow a cursor.
 const TIME_MAX_MS: u64 = 1 << 52;
 
-/// A reserved store id that stands for all stores whose watermarks were lost. No archive has this id.
+/// A reserved store id under which a cursor records that it has discarded the watermarks of one or more
+/// archives. No real archive has this id.
 const LOST: NonZeroU64 = NonZeroU64::MAX;
 
 type Marks = BTreeMap<NonZeroU64, (Watermark, u64)>;
@@ -55,17 +56,19 @@ pub(super) struct Ledger {
     scanned: BTreeMap<NonZeroU64, Watermark>,
     /// The stores that answered the last query, keyed by store id, with the channels that each one archives.
     answering: BTreeMap<NonZeroU64, Vec<Channels>>,
-    /// The channels of the archives that do not support scans. Positions in these channels are never dropped,
-    /// because such an archive would keep offering the stream as unread.
+    /// The channels stored by archives whose release does not support scans. The cursor never drops positions
+    /// in these channels. Such an archive has no watermark, so a stream without a position would look unread.
     unscanned: Vec<Channels>,
     /// The ids of the stores that have answered since this subscription began.
     known: BTreeSet<NonZeroU64>,
-    /// The watermarks that each lagging store must reach in copying the other stores, keyed by the lagging
-    /// store's id. A store is lagging if it lacked a stream when the cursor dropped that stream's position.
+    /// What each lagging store must copy to catch up, keyed by that store's id.
+    ///
+    /// A store is *lagging* if it lacked a stream when the cursor dropped that stream's position. It then
+    /// cannot tell which messages up to that stream's time (its *blind time*) were read.
     ///
     /// Each value is a snapshot of `saved` from when the store last fell behind. Once the store has copied
-    /// another store up to the watermark in the snapshot, it knows as much as that store about which messages
-    /// were read. Its time in `saved` is then lowered to that of the other store.
+    /// another store up to the watermark in the snapshot, it knows as much as that other store. Its blind
+    /// time in `saved` is then lowered to the other store's.
     owed: BTreeMap<NonZeroU64, Arc<Marks>>,
     /// How far the archives had copied each other at their last scan. Each pair holds the id of the copying
     /// store, and the watermark that it has reached in the other store.
@@ -73,23 +76,25 @@ pub(super) struct Ledger {
     streams: HashMap<StreamId, Ends>,
     horizon_ms: u64,
     history_ms: u64,
-    /// Whether an archive has too many streams to list them all. If so, the ledger drops positions as early
-    /// as possible, because a later run of the program would not learn that a watermark covers them.
+    /// Whether an archive has too many streams to list them all.
+    ///
+    /// If so, the ledger drops positions from the cursor as early as possible. After a restart, the archive
+    /// would not list those streams again, so their positions could never be dropped.
     is_crowded: bool,
     /// The earliest clock reading among the archives that answered the last query, in ms since 1970.
     now_ms: u64,
 }
 
-/// The last sequence of one stream in each store, as of the watermark that the store's scan has reached. Also
-/// holds the time of the stream's newest message.
+/// How far each archive had stored one stream at the watermark of its latest scan, and the time of the
+/// stream's newest message.
 #[derive(Debug, Default)]
 struct Ends {
     stores: Vec<(NonZeroU64, Sequence)>,
     time_ms: u64,
 }
 
-/// The watermarks that the archives reported, and where each stream ended at those watermarks. The ledger
-/// applies them only if the plan based on these answers is adopted.
+/// The watermarks that the archives reported in one survey, and how far each archive had stored each stream
+/// at its watermark. The ledger applies this data only if the replay adopts the plan made from that survey.
 #[derive(Debug, Default)]
 pub(super) struct Advance {
     watermarks: Vec<Watermark>,
@@ -114,7 +119,7 @@ pub(super) enum Outlook {
     /// backup, or its node runs a release that does not support scans.
     #[default]
     Lost,
-    /// The archive is not in the member table.
+    /// The absent archive is not in the member table, so it is unknown whether it will come back.
     Unknown,
     Expected,
 }
@@ -130,8 +135,8 @@ impl Ledger {
         }
     }
 
-    /// Records which archives have answered. Discards the watermark of any archive that could not resume its
-    /// scan from it.
+    /// Records which archives answered in `survey`. If an archive could not resume its scan from the cursor's
+    /// watermark, discards that watermark.
     pub(super) fn review(&mut self, survey: &Survey) {
         self.answering.clear();
         for page in survey.pages() {
@@ -182,8 +187,8 @@ impl Ledger {
         advance
     }
 
-    /// Makes the archives' next scans start at the watermarks in `advance`. Also records where each stream
-    /// ends, if `has_position` returns `true` for the stream.
+    /// Makes the archives' next scans start at the watermarks in `advance`. Also records how far each archive
+    /// has stored each stream for which `has_position` returns `true`.
     ///
     /// Call this only when every message that the archives listed has been read or is planned to be read.
     pub(super) fn adopt(&mut self, advance: Advance, has_position: impl Fn(&StreamId) -> bool) {
@@ -203,8 +208,8 @@ impl Ledger {
         }
     }
 
-    /// Saves the watermarks that the scans have reached, and returns the stream positions that the cursor no
-    /// longer needs.
+    /// Saves the watermarks of the archives' latest scans in the cursor. Returns the stream positions that
+    /// those watermarks replace, which the cursor can drop.
     ///
     /// Call this only when all planned messages have been read. No position is dropped unless more than
     /// `named_max` streams are tracked. `now_ms` is this node's clock.
@@ -272,8 +277,9 @@ impl Ledger {
         }
     }
 
-    /// Returns whether a stream's position is safe to drop. Every answering archive of the channel must have
-    /// stored the stream up to `read`, and the stream must be no newer than `latest_ms`.
+    /// Returns whether the cursor can safely drop a stream's position, `read`. Every archive that stores the
+    /// stream's channel and answered the last query must have stored the stream up to `read`. The stream's
+    /// newest message must also be no later than `latest_ms`.
     fn is_settled(&self, stream: &StreamId, read: Sequence, latest_ms: u64) -> bool {
         let keeps = |kept: &[Channels]| kept.iter().any(|kept| kept.contains(&stream.channel));
         self.streams.get(stream).is_some_and(|ends| {
@@ -319,7 +325,8 @@ impl Ledger {
         self.horizon_ms = self.horizon_ms.max(time_ms);
     }
 
-    /// See [`Coverage::history_ms`].
+    /// Sets the subscription's start time while its history is read in several pages. Messages that had
+    /// expired by then are not reported as gaps. See [`Coverage::history_ms`].
     pub(super) const fn set_history_ms(&mut self, time_ms: u64) {
         self.history_ms = time_ms;
     }

@@ -1,5 +1,5 @@
-//! Implements [`Log`] for the batches that the core retains in memory, so that they can be replayed like an
-//! archive.
+//! An implementation of [`Log`] for the batches that the core retains in memory. It lets them be replayed
+//! like an archive.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use crate::platform::wall_ms;
 /// millisecond (a guess).
 const PAGE_ENTRIES: usize = 256;
 
-/// Number of bytes of latest values after which one read stops. The message store uses the same limit.
+/// Size in bytes at which one read of latest values from the core's memory ends its page. The message store
+/// uses the same limit.
 const PAGE_BYTES: usize = 512 << 10;
 
 pub(super) struct Memory<'a>(pub(super) &'a SharedCore, pub(super) &'a Host);

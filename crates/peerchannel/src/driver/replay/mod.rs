@@ -1,5 +1,5 @@
-//! Replay: reading the messages that other members retain or archive, and serving this node's to them
-//! (docs/protocol.md section 9).
+//! Replay: reading the messages that other members retain or archive, and serving this node's messages to
+//! them (docs/protocol.md section 9).
 //!
 //! ```text
 //!  subscription ◄─ history ─ plan ◄─ survey ─┐            ┌─ memory: the core's retention
@@ -7,12 +7,13 @@
 //!                                                         └─ archive: the message store
 //! ```
 //!
-//! `follow` repeats the passes of `history` for as long as the subscription runs. `inquiry` produces a
-//! `survey`. `plan` uses `placement` to find the start of a stream without a position, and `ledger` to decide
-//! which positions to drop.
+//! `history` reads a subscription's past messages, and `follow` then fetches those that live delivery misses.
+//! Both use `inquiry` to ask the sources what they hold, which yields a `survey`. From it, `plan` selects the
+//! ranges to read. `placement` finds where to start a stream that the cursor lacks, and `ledger` decides
+//! which positions the cursor can drop.
 //!
 //! # Invariants
-//! * Nothing from a source is yielded or stored before its signature is verified here.
+//! * Nothing from a source is yielded or stored before this node has verified its signature.
 //! * Memory use grows with the number of streams, which is bounded, and not with the number of messages.
 //! * A failing source causes delay, but never unreported message loss.
 

@@ -1,5 +1,5 @@
-//! Delivers a replay's items to its subscription. Also makes this node's replays take turns, because only a
-//! few may have sessions open at once.
+//! The output side of a replay, which delivers items to the subscription. It also makes this node's replays
+//! take turns, because only a few may have sessions open at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,14 +18,15 @@ use crate::driver::host::Host;
 use crate::platform::millis;
 use crate::types::{Gap, Incoming, Incomplete, Message};
 
-/// Limits on holding a turn (a permit to open sessions) while other replays wait for one. A replay gives up
-/// its turn if its reader blocks it for `STALL_MAX`, or once it has held the turn for `TURN_MAX`.
+/// `STALL_MAX` and `TURN_MAX` limit how long a replay holds its permit to open sessions while other replays
+/// wait for one. The replay releases the permit if its subscription has had no capacity for `STALL_MAX`, or
+/// once it has held the permit for `TURN_MAX`.
 const STALL_MAX: Duration = Duration::from_millis(100);
 const TURN_MAX: Duration = Duration::from_secs(2);
 
 /// The destination of replayed items.
 pub(super) enum Target {
-    /// The channel for history, which the subscription reads before its live queue.
+    /// The queue for history, which the subscription drains before it reads any live message.
     Prelude(Arc<PreludeSender<Incoming>>),
     /// The queue of a running subscription. Items are marked as history only if the subscription requested
     /// history.
@@ -37,7 +38,7 @@ pub(super) struct Output {
     /// Limits the number of this node's replays with open sessions.
     turns: Arc<Semaphore>,
     target: Target,
-    /// Items of the last batch that are waiting for capacity in a live queue.
+    /// Replayed items that are waiting for capacity in the running subscription's queue.
     pending: VecDeque<Incoming>,
     reported: Vec<IncompleteReason>,
     steps: u64,
@@ -86,23 +87,24 @@ impl Output {
         }
     }
 
-    /// Redirects all further output to the live queue.
+    /// Sends all further items to `inlet`, the running subscription's queue, instead of to the history queue.
     pub(super) fn go_live(&mut self, inlet: Arc<Inlet>) {
         self.target = Target::Live { inlet, has_history: true };
     }
 
-    /// Lets the next `report` of `reason` reach the subscription, even if it was reported before.
+    /// Clears the record that `reason` was reported, so that the next call of `report` notifies the
+    /// subscription of it again.
     pub(super) fn rearm(&mut self, reason: IncompleteReason) {
         self.reported.retain(|other| *other != reason);
     }
 
-    /// Notifies the subscription that it may be incomplete, even if `reason` was reported before.
+    /// Notifies the subscription that it may be missing messages, even if `reason` was reported before.
     pub(super) async fn report_again(&mut self, channels: &Channels, reason: IncompleteReason) {
         self.rearm(reason);
         self.report(channels, reason).await;
     }
 
-    /// Notifies the subscription that it may be incomplete, unless `reason` was already reported.
+    /// Notifies the subscription that it may be missing messages, unless `reason` was already reported.
     pub(super) async fn report(&mut self, channels: &Channels, reason: IncompleteReason) {
         if !self.reported.contains(&reason) {
             self.reported.push(reason);
@@ -110,7 +112,8 @@ impl Output {
         }
     }
 
-    /// Returns the number of sends so far, as a measure of progress.
+    /// Returns how many times `send` has been called. Callers compare two results to detect whether the
+    /// replay has made progress.
     pub(super) const fn steps(&self) -> u64 {
         self.steps
     }
@@ -120,7 +123,7 @@ impl Output {
         self.turns.clone().acquire_owned().await.ok()
     }
 
-    /// Flushes the pending items, and waits until the reader has capacity for more. Cancel safe.
+    /// Delivers the pending items to the subscription, and waits until it has capacity for more. Cancel safe.
     pub(super) async fn room(&mut self) {
         let inlet = match &self.target {
             Target::Prelude(sender) => return sender.room().await,
@@ -136,8 +139,9 @@ impl Output {
         }
     }
 
-    /// Waits until the reader has capacity, and returns whether the replay may keep its permit to open
-    /// sessions. If not, the caller must close its sessions. `began` is when the replay acquired the permit.
+    /// Waits until the subscription has capacity for more items, and returns whether the replay may keep its
+    /// permit to open sessions. On `false`, the caller must close its sessions. `began` is when the replay
+    /// acquired the permit.
     pub(super) async fn keeps_turn(&mut self, began: Instant) -> bool {
         let stalled_since = Instant::now();
         loop {
@@ -152,8 +156,8 @@ impl Output {
         }
     }
 
-    /// Converts the messages `first..=last` of a batch into subscription items, applying the filter's
-    /// verdicts.
+    /// Converts the messages `first..=last` of a batch into subscription items. Omits those that the
+    /// propagation filter does not deliver.
     pub(super) fn items(
         &self,
         logged: &LoggedBatch,

@@ -13,15 +13,17 @@ pub(super) struct Part {
     pub(super) stream: StreamId,
     pub(super) read: Sequence,
     pub(super) end: Sequence,
-    /// The last sequence that is known to exist. An archive's listing counts as proof.
+    /// The highest sequence number that is known to exist in the stream. An archive's listing counts as
+    /// proof, but a neighbor's does not.
     pub(super) proven: Sequence,
     pub(super) offers: Vec<Offer>,
-    /// The time before which batches are skipped, in ms since 1970. Cleared once a newer batch is read.
+    /// The time before which the replay skips this stream's batches, in ms since 1970. Reset to `None` once a
+    /// newer batch is read.
     pub(super) floor_ms: Option<u64>,
     /// Messages after this sequence are not marked as history.
     pub(super) live_after: Option<Sequence>,
-    /// Whether live delivery has skipped the next message, so that the stream cannot continue without
-    /// catch-up.
+    /// Whether live delivery has skipped the stream's next unread message. If so, the stream cannot continue
+    /// until catch-up fetches that message.
     pub(super) is_blocked: bool,
     pub(super) damage: Damage,
 }
@@ -52,8 +54,9 @@ impl Part {
         }
     }
 
-    /// Returns whether to skip a batch because it is older than `floor_ms`. Both its storage time and its
-    /// publish time must be older. A publish time in the future is ignored.
+    /// Returns whether to skip a batch because it is older than `floor_ms`. A batch is skipped only if both
+    /// its storage time and its publish time are older. If the publish time is in the future, the storage
+    /// time alone decides.
     pub(super) fn skips(&mut self, logged: &LoggedBatch, now_ms: u64) -> bool {
         let is_old = |floor: &u64| {
             logged.stored_ms < *floor && !(*floor..=now_ms).contains(&logged.batch.published_ms())
@@ -62,7 +65,8 @@ impl Part {
         self.floor_ms.is_some()
     }
 
-    /// Returns the last sequence that a source can supply contiguously from the read position.
+    /// Returns the last sequence number that a source can supply without a hole, starting at the stream's
+    /// next unread message. Returns `None` if the source lacks that message.
     pub(super) fn run_of(&self, source: usize) -> Option<Sequence> {
         self.run(self.offers.iter().position(|offer| offer.source == source)?, self.read)
     }
@@ -72,7 +76,8 @@ impl Part {
         (first == after.next() && after < self.end).then(|| last.min(self.end))
     }
 
-    /// Returns the end of the hole at the read position, if no source has the next message.
+    /// If no source has the stream's next unread message, returns the last sequence number of the missing
+    /// range that begins with it.
     pub(super) fn hole(&self) -> Option<Sequence> {
         let next = self.offers.iter().filter_map(|offer| offer.held.run_from(self.read.next())).min();
         let last = next.map_or(self.end, |(first, _)| first.previous().min(self.end));

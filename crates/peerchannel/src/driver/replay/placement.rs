@@ -1,5 +1,4 @@
-//! Decides where to start reading a stream that is missing from the cursor, based on the sources' listings.
-//! No I/O.
+//! The rules for where a replay starts reading a stream that has no position in the cursor. No I/O.
 //!
 //! The archives' watermarks show which messages were already read. Any other message is skipped only if both
 //! of these hold:
@@ -17,9 +16,10 @@ use super::survey::{Offer, Survey};
 /// The inputs that decide where a subscription starts reading a stream that is missing from its cursor.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Resumption {
-    /// The time from which messages are wanted, in ms since 1970.
+    /// The time from which the subscription wants messages, in ms since 1970.
     pub(super) floor_ms: u64,
-    /// See [`Coverage::history_ms`](peerchannel_wire::Coverage::history_ms).
+    /// The subscription's start time in ms since 1970 while its history is read in several pages, and
+    /// otherwise zero. See [`Coverage::history_ms`](peerchannel_wire::Coverage::history_ms).
     pub(super) history_ms: u64,
     /// Whether the cursor has dropped positions. A watermark may then be the only record of how far a stream
     /// was read.
@@ -27,14 +27,16 @@ pub(super) struct Resumption {
 }
 
 impl Resumption {
-    /// Returns the sequence up to which a stream counts as read.
+    /// Returns the sequence number after which to start reading a stream that has no position in the cursor.
+    /// `offers` holds the sources' listings of the stream.
     pub(super) fn position(self, stream: &StreamId, offers: &[Offer]) -> Sequence {
         let listed = || offers.iter().map(Offer::end).max().unwrap_or_default();
         let unwanted = self.unwanted(stream, offers).unwrap_or_else(listed);
         unwanted.max(covered(offers, self.is_compacted)).max(self.before_history(stream, offers))
     }
 
-    /// Returns the last message that predates the subscription, or `None` if all listed messages do.
+    /// Returns the sequence number of a stream's last message from before the subscription's start time.
+    /// Returns `None` if all listed messages are that old.
     fn unwanted(self, stream: &StreamId, offers: &[Offer]) -> Option<Sequence> {
         if stream.epoch.get() >= self.floor_ms {
             return Some(Sequence::ZERO);
@@ -53,7 +55,8 @@ impl Resumption {
         Some(start.filter(has_older).map_or(Sequence::ZERO, Sequence::previous))
     }
 
-    /// Returns the last sequence that had already expired when the history began.
+    /// Returns the sequence number up to which a stream had already expired at `history_ms`, when the
+    /// subscription began. The replay skips those messages without reporting a gap.
     fn before_history(self, stream: &StreamId, offers: &[Offer]) -> Sequence {
         let is_old = |growth: Growth| {
             (if growth.first_ms == 0 { growth.through_ms } else { growth.first_ms }) < self.history_ms
@@ -86,7 +89,8 @@ pub(super) const fn calibrated(began_ms: u64, now_ms: u64, archive_ms: u64) -> u
     }
 }
 
-/// Returns the sequence up to which the watermarks show a stream as read or unwanted.
+/// Returns the sequence number up to which the cursor's watermarks show that the subscription has already
+/// read or deliberately skipped a stream.
 pub(super) fn covered(offers: &[Offer], is_compacted: bool) -> Sequence {
     let covered = growths(offers).map(|growth| growth.before).max().unwrap_or_default();
     // Skewed clocks may have caused another archive's copy to be skipped as old.
@@ -94,9 +98,9 @@ pub(super) fn covered(offers: &[Offer], is_compacted: bool) -> Sequence {
     live.map_or(covered, |live| covered.min(live.previous()))
 }
 
-/// Returns whether an archive is unable to tell how far the subscription has read a stream. That happens if
-/// the archive has expired messages of the stream and no longer knows where the stream ended at the cursor's
-/// watermark.
+/// Returns whether the archive that sent `offer` cannot tell how far the subscription has read the stream.
+/// That happens if the archive has expired messages of the stream, and no longer knows how much of the stream
+/// it had stored at the cursor's watermark.
 pub(super) fn is_forgotten(offer: &Offer) -> bool {
     offer.expired > Sequence::ZERO && offer.growth.is_some_and(|growth| growth.before == Sequence::ZERO)
 }
@@ -143,21 +147,21 @@ pub(super) fn before_start(
     offers.iter().filter_map(first).min().map(Sequence::previous)
 }
 
-/// Returns whether some archive has finished fetching the beginning of a stream.
+/// Returns whether at least one archive appears to have finished fetching the beginning of a stream.
 ///
-/// An archive may still be fetching if it stored its earliest message of the stream recently, that is, within
-/// the last `Scan::age_ms`.
+/// An archive that stored its earliest message of the stream within the last `Scan::age_ms` may still be
+/// fetching older ones. Such an archive does not count.
 pub(super) fn has_settled(offers: &[Offer], survey: &Survey) -> bool {
     let is_settled =
         |offer: &Offer| offer.growth.is_none_or(|growth| growth.stored_since != offer.held.first());
     offers.iter().any(|offer| survey.is_archive(offer.source) && is_settled(offer))
 }
 
-/// Picks the source whose listing determines the last `count` messages. Each source selects its own last
-/// messages, so the listings may disagree.
+/// Picks the source whose listing is used to answer a request for the last `count` messages. Each source
+/// selects the last messages among those that it holds, so the listings may disagree.
 ///
-/// Returns the source's index and the time of the oldest message that it selected. The index is `None` if no
-/// source has `count` messages.
+/// Returns the source's index and the publish time of the oldest message that it selected. The index is
+/// `None` if no source has `count` messages.
 pub(super) fn choose_leader(
     streams: &HashMap<StreamId, Vec<Offer>>,
     sources: usize,
@@ -207,8 +211,8 @@ pub(super) fn earliest(
     Some(offers.iter().map(|offer| offer.expired).fold(earliest, Sequence::max))
 }
 
-/// Returns the last message that has expired in every archive. A new history begins after it, even if members
-/// retain older ones.
+/// Returns the sequence number up to which a stream has expired in every archive. A new subscription's
+/// history begins after it, even if members still have older messages in memory.
 pub(super) fn expired(offers: &[Offer], survey: &Survey) -> Sequence {
     let stored = offers.iter().filter(|offer| survey.is_archive(offer.source));
     stored.map(|offer| offer.expired).min().filter(|_| !survey.has_silent_archive()).unwrap_or_default()

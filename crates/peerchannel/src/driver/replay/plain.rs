@@ -1,4 +1,4 @@
-//! Decides where catch-up starts in each stream for a subscription that requested no history. No I/O.
+//! The rules for where catch-up starts in each stream, for a subscription that requested no history. No I/O.
 
 use std::collections::HashSet;
 
@@ -19,13 +19,15 @@ pub(super) struct Plain {
     floor_ms: u64,
     /// The streams in which catch-up may still be skipping batches older than `floor_ms`.
     approaching: HashSet<StreamId>,
-    /// The streams whose missing messages are known to be newer than the subscription.
+    /// The streams with a hole that is known to be newer than the subscription, and that catch-up must
+    /// therefore not skip as history.
     ///
-    /// The evidence is that an archive received the first missing message live after the subscription began.
-    /// Only one scan reports this, so the result must be remembered.
+    /// A hole is known to be newer if an archive received its first message live after the subscription
+    /// began. The archive reports this in only one scan, so the result is remembered here.
     dated: HashSet<StreamId>,
-    /// The core's position in each stream when the subscription began, if known. Later positions are not
-    /// used, because the core may have reached them by skipping messages of unknown age.
+    /// The core's position in each stream when the subscription began, if known. Catch-up may skip messages
+    /// up to these positions. It cannot use the core's later positions in this way, because the core may have
+    /// reached them by skipping new messages.
     start: Cut,
 }
 
@@ -34,11 +36,11 @@ impl Plain {
         Self { began_ms, floor_ms: began_ms, approaching: HashSet::new(), dated: HashSet::new(), start }
     }
 
-    /// Returns the position from which to read a stream that has not been delivered live, or `None` if no
-    /// message is wanted.
+    /// Returns the position after which catch-up reads a stream that live delivery has not supplied yet.
+    /// Returns `None` if the subscription wants no message of the stream.
     ///
-    /// The second value is set if an archive does not support scans. It is a time in ms, and the caller must
-    /// skip batches older than that time.
+    /// If an archive does not support scans, the position comes with a time in ms since 1970. The caller must
+    /// then skip batches older than that time.
     pub(super) fn start(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
@@ -60,10 +62,11 @@ impl Plain {
         Some((if is_whole { Sequence::ZERO } else { start }.max(known.unwrap_or_default()), None))
     }
 
-    /// Returns a stream's position after skipping the missing messages that are older than the subscription.
+    /// Returns the position after which catch-up reads a stream that has a hole but has delivered no message
+    /// yet. Skips the missing messages that are older than the subscription.
     ///
-    /// This applies to a stream that has delivered no message yet. Its missing messages may be history,
-    /// because the core mistakes old messages for new ones if its neighbors learned of them late.
+    /// A hole can contain such old messages because the core treats a message as new if its neighbors learned
+    /// of it late.
     pub(super) fn skip_history(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
@@ -95,16 +98,16 @@ impl Plain {
 
     /// Records that the core considers a stream's messages up to `through` older than this node's join.
     ///
-    /// Catch-up skips these messages even if an archive received them after the join, as a paused archive
-    /// may.
+    /// Catch-up then skips these messages, even if an archive received them after the join. That can happen
+    /// if the archive was paused.
     pub(super) fn note_history(&mut self, stream: &StreamId, through: Sequence) {
         if through > self.position_at_start(stream) && self.start.len() < WIDE_CURSOR_STREAMS_MAX {
             self.start.insert(stream.clone(), through);
         }
     }
 
-    /// Moves the subscription's start time to `began_ms` after this node's clock has jumped. Returns
-    /// `floor_ms`, which moves by the same amount.
+    /// Sets the subscription's start time to `began_ms` after this node's clock has jumped. Shifts
+    /// `floor_ms`, the time from which catch-up reads, by the same amount, and returns its new value.
     pub(super) const fn redate(&mut self, began_ms: u64) -> u64 {
         self.floor_ms = began_ms.saturating_add(self.floor_ms.saturating_sub(self.began_ms));
         self.began_ms = began_ms;
@@ -115,7 +118,8 @@ impl Plain {
         self.floor_ms
     }
 
-    /// Returns the ms elapsed since `floor_ms`, given the subscription's age.
+    /// Returns the ms elapsed since `floor_ms`, the time from which catch-up reads. `age_ms` is the age of
+    /// the subscription.
     pub(super) const fn age_ms(&self, age_ms: u64) -> u64 {
         age_ms.saturating_sub(self.floor_ms.saturating_sub(self.began_ms))
     }
@@ -123,8 +127,9 @@ impl Plain {
     /// Moves `floor_ms`, the time from which catch-up reads, past `forgotten_ms`. Returns the new time if it
     /// changed.
     ///
-    /// The gate has evicted the positions of streams that were last active at or before `forgotten_ms`.
-    /// Catch-up must start later than that, or it would deliver those streams again.
+    /// The subscription's duplicate filter (the gate) has evicted the positions of streams that were last
+    /// active at or before `forgotten_ms`. Catch-up must start later than that, or it would deliver those
+    /// streams again.
     pub(super) fn skip_forgotten(&mut self, forgotten_ms: u64) -> Option<u64> {
         // An archive stores a message a little after its delivery.
         let floor_ms = forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);

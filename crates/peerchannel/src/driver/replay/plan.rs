@@ -1,7 +1,7 @@
-//! Decides which messages of each stream a replay reads, and from which source. No I/O.
+//! Replay planning: which messages of each stream to read, and from which source. No I/O.
 //!
-//! The first plan converts the requested history into a cursor: stream positions and a start time. In later
-//! plans, a stream without a position is unread from that time on, unless a watermark covers it.
+//! The first plan converts the requested history into a cursor: stream positions and a start time. Later
+//! plans read a stream that has no position from that time on, except for messages that a watermark covers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -25,13 +25,13 @@ use super::survey::{Offer, Survey};
 use crate::dispatch::{Checkpoint, Purge, Standing};
 use crate::platform::millis;
 
-/// Number of positions above which a subscription without a cursor drops those that watermarks cover.
+/// Number of stream positions above which a subscription without a cursor replaces them with watermarks.
 const PLAIN_NAMED_MAX: usize = 4096;
 
-/// Minimum age of an unavailable stream before its position is dropped (a guess: partitions heal sooner).
+/// Age at which a cursor may drop a stream that no source has (a guess: partitions heal sooner).
 const PURGE_AFTER_MS: u64 = 24 * 3600 * 1000;
 
-/// The core's stream positions when the live queue was attached. Later messages arrive in that queue.
+/// The core's position in each stream when live delivery to a subscription began. A replay reads up to it.
 pub(super) type Cut = HashMap<StreamId, Sequence>;
 
 /// The read state of one subscription's replay.
@@ -41,26 +41,26 @@ pub(super) struct Progress {
     window: Option<Window>,
     positions: Positions,
     ledger: Ledger,
-    /// The publisher whose messages are skipped: this node, if `echo` is off.
+    /// This node's id, if the replay must skip the node's own messages because `echo` is off.
     silent: Option<NodeId>,
-    /// Set for a subscription without history.
+    /// The state that decides where catch-up starts. `None` if the subscription requested history.
     plain: Option<Plain>,
     predecessors: Predecessors,
     is_widened: bool,
-    /// A request for the last N messages that no source could satisfy. It is kept until an archive answers.
+    /// A request for the last N messages for which the sources had too few. Kept until an archive answers.
     unfilled: Option<Window>,
     /// When the subscription began, or the start time of the cursor that it resumes, in ms since 1970.
     began_ms: u64,
     /// Whether an archive is expected to supply history, but none has answered yet.
     is_unsurveyed: bool,
-    /// Whether `began_ms` was checked against an archive's clock.
+    /// Whether `began_ms` has been corrected for the skew between this node's clock and an archive's.
     is_calibrated: bool,
-    /// Limit on the positions that no watermark can replace. Above it, unavailable streams are dropped.
+    /// Number of positions not covered by a watermark above which old, unavailable streams are dropped.
     purge_above: usize,
 }
 
 impl Progress {
-    /// Creates the state for the channel or pattern `name`. A resumed cursor skips the publisher `silent`.
+    /// Creates the state for the channel or pattern `name`. If resuming a cursor, skips messages by `silent`.
     pub(super) fn new(name: ChannelName, history: History, now_ms: u64, silent: Option<NodeId>) -> Self {
         let new = Cursor { channel: name, since_ms: now_ms, positions: BTreeMap::new() };
         let (window, cursor) = match history {
@@ -85,7 +85,7 @@ impl Progress {
         }
     }
 
-    /// Creates the state of a subscription without history. `start` is the core's positions at `began_ms`.
+    /// Creates the state of a subscription without history that began at the core's positions `start`.
     pub(super) fn live(began_ms: u64, start: Cut) -> Self {
         let name = ChannelName::new("#").expect("a valid name");
         let plain = Some(Plain::new(began_ms, start));
@@ -100,7 +100,7 @@ impl Progress {
         }
     }
 
-    /// Records the core's positions at the node's join, for a subscription without history.
+    /// Makes a subscription without history skip the messages from before this node joined the mesh.
     pub(super) fn note_history(&mut self, cut: &Cut, at_join: impl Fn(&StreamId) -> Sequence) {
         if let Some(plain) = &mut self.plain {
             cut.keys().for_each(|stream| plain.note_history(stream, at_join(stream)));
@@ -126,7 +126,7 @@ impl Progress {
         self.window.or(self.unfilled).unwrap_or(Window::Since(self.unread_since_ms()))
     }
 
-    /// Returns which messages to request from members' memory: the recent ones, which an archive may lack.
+    /// Selects the messages that members list from memory: only recent ones, which archives may still lack.
     pub(super) fn recent(&self) -> Recall {
         Recall::Recent(self.window.unwrap_or(Window::Since(self.live_since_ms())))
     }
@@ -136,7 +136,7 @@ impl Progress {
         self.positions.cursor().since_ms.saturating_sub(CLOCKS_DIFFER_MS)
     }
 
-    /// Returns the time after which a stream with no position is unread, even if a watermark covers it.
+    /// Returns the time after which a stream with no position counts as unread, regardless of watermarks.
     pub(super) fn live_since_ms(&self) -> u64 {
         self.unread_since_ms().max(self.ledger.horizon_ms())
     }
@@ -145,7 +145,7 @@ impl Progress {
         self.ledger.horizon_ms()
     }
 
-    /// Whether the first plan is still to be made.
+    /// Returns whether the requested history has yet to be converted into stream positions by a first plan.
     pub(super) const fn is_open(&self) -> bool {
         self.window.is_some()
     }
@@ -174,8 +174,8 @@ impl Progress {
         }
     }
 
-    /// Returns the streams to look up in every archive: those in any archive's scan, and those with unread
-    /// messages. `known` names further streams, each with its last sequence.
+    /// Returns the streams to ask every archive about: those that any archive's scan listed, and those with
+    /// unread messages. `known` names further streams, each with its last sequence number.
     pub(super) fn wanted(&self, survey: &Survey, known: &[&Cut]) -> Vec<StreamId> {
         let is_unread = |stream: &StreamId, end: Sequence| self.position(stream) < Some(end);
         let listed = survey.streams.iter().filter(|(stream, offers)| {
@@ -192,29 +192,29 @@ impl Progress {
         self.positions.get(stream)
     }
 
-    /// Returns whether a stream's read position can be determined without a particular archive's answer.
+    /// Returns whether a stream's read position is known without asking an archive for a dropped position.
     pub(super) fn can_place(&self, stream: &StreamId) -> bool {
         stream.epoch.get() > self.horizon_ms() || self.position(stream).is_some()
     }
 
-    /// Returns whether the cursor may have dropped a stream's position and no lookup for it is pending.
+    /// Returns whether the archives have yet to be asked for a position that the cursor may have dropped.
     pub(super) fn needs_lookup(&self, stream: &StreamId) -> bool {
         !self.can_place(stream) && !self.predecessors.contains(stream)
     }
 
-    /// Returns whether a stream has planned messages left, or a later run of its outbox is waiting for it.
+    /// Returns whether a stream has planned messages left to read, or holds an awaited predecessor.
     pub(super) fn is_pending(&self, stream: &StreamId) -> bool {
         self.is_unfinished(stream) || self.predecessors.contains(stream)
     }
 
-    /// Records the read positions found in `survey`, then removes the streams that are fully read from it.
+    /// Records how far awaited predecessors were read, then removes the fully read streams from `survey`.
     pub(super) fn limit_to_unfinished(&mut self, survey: &mut Survey) {
         self.predecessors.note_lookups(survey, &self.positions);
         survey.streams.retain(|stream, _| self.is_unfinished(stream));
     }
 
-    /// Returns the last message of the previous run of a batch's outbox, if that message must be read first.
-    /// Later queries then ask the archives about that run.
+    /// Returns the predecessor of a batch (its publisher's last message before a restart) if the subscription
+    /// must read that message first. Later queries then ask the archives about the predecessor's stream.
     pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
         let predecessor = logged.batch.follows()?;
         let stream = &predecessor.stream;
@@ -234,7 +234,7 @@ impl Progress {
         self.position(stream).or_else(|| self.predecessors.dropped(stream)) >= Some(*contiguous)
     }
 
-    /// Returns whether a stream has not been read to the end set by the last plan.
+    /// Returns whether the current plan still has messages to read in a stream.
     pub(super) fn is_unfinished(&self, stream: &StreamId) -> bool {
         self.positions.end(stream).is_some()
     }
@@ -273,7 +273,7 @@ impl Progress {
         self.is_calibrated = true;
     }
 
-    /// Converts the requested history to a start time, for an archive that lists it in several replies.
+    /// Replaces the requested history with the start time `since_ms`, so that it can be read page by page.
     pub(super) fn begin_backlog(&mut self, since_ms: u64) {
         if self.window.take().is_some() {
             self.positions.cursor_mut().since_ms =
@@ -378,7 +378,7 @@ impl Progress {
         (parts, additions)
     }
 
-    /// Returns whether the cursor can omit a stream, because resuming would compute the same position.
+    /// Returns whether the cursor can omit a stream's position, because a resumed replay would derive it.
     fn implies(&self, Part { stream, read, end, offers, .. }: &Part, cut: &Cut) -> bool {
         let is_new = stream.epoch.get() >= self.unread_since_ms();
         let is_covered = *read > Sequence::ZERO && placement::covered(offers, self.horizon_ms() > 0) == *read;
@@ -391,12 +391,12 @@ impl Progress {
         additions.reader(&self.positions)
     }
 
-    /// Returns the checkpoint that adds a later plan's new streams to the reader's cursor.
+    /// Returns the cursor update that adds the streams in `additions` to a cursor that is already in use.
     pub(super) fn named(&self, additions: &CursorAdditions) -> Checkpoint {
         additions.checkpoint(&self.positions)
     }
 
-    /// Applies a request for the last N messages to an archive that answered only after the first plan.
+    /// Limits the history to the last N messages when an archive first answers after the replay has begun.
     pub(super) fn fill_window(&mut self, survey: &Survey) {
         if self.unfilled.is_some() && survey.more_since_ms().is_some() {
             self.unfilled = None;
@@ -484,7 +484,7 @@ impl Progress {
         draft.finish(u64::MAX)
     }
 
-    /// Adopts the positions that live delivery has reached.
+    /// Advances the replay's stream positions to those that live delivery has reached.
     pub(super) fn follow(&mut self, standing: &Standing) {
         if let Some(floor_ms) =
             self.plain.as_mut().and_then(|plain| plain.skip_forgotten(standing.forgotten_ms))
@@ -525,14 +525,14 @@ impl Progress {
         }
     }
 
-    /// Gives up on an absent archive, and skips the old messages whose read state only that archive knows.
+    /// Stops waiting for an absent archive. Skips the old messages that only it could show to be unread.
     pub(super) fn give_up(&mut self, draft: &Draft) {
         let cursor = self.positions.cursor_mut();
         cursor.since_ms = cursor.since_ms.max(draft.doubt_ms().saturating_add(CLOCKS_DIFFER_MS + 1));
     }
 
-    /// Returns a cursor update and the positions it drops, once all planned messages are read and an archive
-    /// has been scanned.
+    /// Returns a cursor update with the archives' new watermarks, and the stream positions that they replace.
+    /// Returns `None` until all planned messages are read and an archive has been scanned.
     pub(super) fn checkpoint(
         &mut self,
         now_ms: u64,

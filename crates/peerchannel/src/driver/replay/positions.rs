@@ -1,4 +1,5 @@
-//! Tracks how far a subscription has read each stream, and how far the current plan will read it. No I/O.
+//! A subscription's read position in each stream, and the position up to which the current plan reads. No
+//! I/O.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,13 +10,15 @@ use crate::dispatch::{Checkpoint, CursorKey};
 
 #[derive(Debug)]
 pub(super) struct Positions {
-    /// The cursor that the subscription began with. A pattern's cursor has only hashes of its streams.
+    /// The cursor that the subscription began with. If the subscription is to a pattern, the cursor
+    /// identifies its streams only by hashes.
     cursor: Cursor,
     read: HashMap<StreamId, Sequence>,
-    /// The sequence up to which the last plan reads each stream. The sources may have disappeared since.
+    /// The sequence number up to which the current plan reads each stream. An entry stays even if the sources
+    /// that listed those messages are gone.
     ends: HashMap<StreamId, Sequence>,
-    /// The last sequence that is proven to exist in a stream. A stream has an entry only if its planned end
-    /// comes from a neighbor's listing, which cannot be verified.
+    /// For each stream, the highest sequence number that is proven to exist. A stream has an entry only if a
+    /// plan has relied on a neighbor's listing of it, which cannot be verified.
     certain: HashMap<StreamId, Sequence>,
 }
 
@@ -36,10 +39,10 @@ impl Positions {
         self.read.insert(stream.clone(), through);
     }
 
-    /// Advances a stream to the position that live delivery has reached.
+    /// Advances a stream's read position to `delivered`, the position that live delivery has reached.
     ///
-    /// Any progress that is based only on a neighbor's unverified listing is rolled back first. A false
-    /// listing therefore cannot hide later holes.
+    /// First rolls back any part of the position that rests only on a neighbor's unverified listing.
+    /// Otherwise a neighbor that listed nonexistent messages could make catch-up overlook later holes.
     pub(super) fn follow(&mut self, stream: &StreamId, delivered: Sequence) {
         let position = self.get(stream).unwrap_or_default();
         self.advance(
@@ -63,12 +66,14 @@ impl Positions {
         self.certain.get(stream).copied()
     }
 
-    /// Replaces the planned ends with those of `parts`.
+    /// Records the sequence number up to which the new plan, `parts`, reads each stream. Discards those of
+    /// the previous plan.
     pub(super) fn set_ends(&mut self, parts: &[Part]) {
         self.ends = parts.iter().map(|part| (part.stream.clone(), part.end)).collect();
     }
 
-    /// Returns a stream's planned end, if it has not been reached.
+    /// Returns the sequence number up to which the current plan reads a stream, or `None` if nothing is left
+    /// to read.
     pub(super) fn end(&self, stream: &StreamId) -> Option<Sequence> {
         self.ends.get(stream).copied().filter(|end| self.get(stream) < Some(*end))
     }
@@ -104,8 +109,8 @@ impl Positions {
         self.ends.retain(|stream, _| self.read.contains_key(stream));
     }
 
-    /// Returns the number of positions recorded in this run, or the number in the initial cursor if that is
-    /// larger.
+    /// Returns the number of streams with a known position. This is an estimate: the number recorded since
+    /// the subscription began, or the number in its initial cursor if that is larger.
     pub(super) fn len(&self) -> usize {
         self.read.len().max(self.cursor.positions.len())
     }

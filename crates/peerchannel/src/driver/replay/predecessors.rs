@@ -1,8 +1,11 @@
-//! Tracks the earlier runs of an outbox that a subscription must read before it delivers a later run. No I/O.
+//! Ordering of a publisher's messages across its restarts. No I/O.
 //!
-//! Each run publishes its own stream, and names the last message of the run before it (its *predecessor*).
-//! The publisher's clock may be slow, so the age of the earlier run is also estimated from the timestamp of
-//! the batch that names it.
+//! After each restart, a publisher with an outbox begins a new stream. That stream names the last message
+//! from before the restart as its *predecessor*, which a subscription must read first.
+//!
+//! A subscription does not wait for a predecessor that is older than the subscription itself. The publisher's
+//! clock may be slow, so the predecessor's age is also estimated from the timestamp of the batch that names
+//! it.
 
 use std::collections::HashMap;
 
@@ -12,8 +15,8 @@ use super::placement;
 use super::positions::Positions;
 use super::survey::Survey;
 
-/// Maximum number of earlier outbox runs that a subscription waits for at once. A single request to an
-/// archive can name them all.
+/// Maximum number of predecessors (last messages before a publisher's restart) that a subscription waits for
+/// at once. At this limit, a single request to an archive can still name all their streams.
 const AWAITED_MAX: usize = 1024;
 
 /// The current time by this node's wall clock and monotonic clock.
@@ -26,8 +29,10 @@ pub(super) struct Now {
 }
 
 impl Now {
-    /// Returns the time in ms since a subscription began. A cursor may have been created by an earlier run of
-    /// the program, so the wall clock is consulted too if `has_cursor` is set.
+    /// Returns the time in ms since a subscription began.
+    ///
+    /// This is normally its age by the monotonic clock. If `has_cursor` is set, the cursor may date from
+    /// before a restart, so the wall-clock time since `began_ms` is used if it is longer.
     pub(super) fn since(self, began_ms: u64, has_cursor: bool) -> u64 {
         self.age_ms.max(if has_cursor { self.wall_ms.saturating_sub(began_ms) } else { 0 })
     }
@@ -35,31 +40,36 @@ impl Now {
 
 #[derive(Debug, Default)]
 pub(super) struct Predecessors {
-    /// The streams of the earlier outbox runs that must be read first. Each value is the time at which the
-    /// subscription began according to that stream's publisher, in ms since 1970.
+    /// The streams that contain a predecessor: a message that the subscription must read before its
+    /// publisher's next stream. Each value is the subscription's start time by that publisher's clock, in ms
+    /// since 1970.
     awaited: HashMap<StreamId, u64>,
-    /// The stream positions that the cursor dropped at its last checkpoint, and those obtained from archives
-    /// since.
+    /// The read positions of streams that are no longer in the cursor. They were dropped at the last
+    /// checkpoint, or have been obtained from archives since.
     ///
-    /// An archive may still list a later run of the same outbox as one of these streams. The position then
-    /// shows whether the later run must wait.
+    /// A stream that is read later may name a message in one of these streams as its predecessor. The
+    /// position shows whether the subscription has already read that message.
     dropped: HashMap<StreamId, Sequence>,
 }
 
 impl Predecessors {
-    /// Estimates when the subscription began, by the clock of the batch's publisher.
+    /// Estimates when the subscription began, by the clock of the publisher of `logged`.
     ///
-    /// The estimate assumes that the batch was just published, so it is the batch's publish time minus
-    /// `age_ms`. If a later outbox run is waiting for the batch's stream, the result is no earlier than the
-    /// estimate already stored for that stream. Without this bound, each run would make the run before it
-    /// look recent.
+    /// The estimate assumes that the batch was just published, so it is the batch's publish time minus the
+    /// subscription's age, `age_ms`.
+    ///
+    /// That assumption fails for a stream that is read only as the predecessor of a newer one. For such a
+    /// stream, the result is no earlier than the estimate made for the newer stream. Otherwise each stream in
+    /// a chain of restarts would make the one before it look recent.
     pub(super) fn start_ms(&self, logged: &LoggedBatch, age_ms: u64) -> u64 {
         let inherited = self.awaited.get(&logged.stream).copied().unwrap_or_default();
         logged.batch.published_ms().saturating_sub(age_ms).max(inherited)
     }
 
-    /// Records that a later outbox run is waiting for `stream`. If the map is full, first evicts the streams
-    /// whose position is known, because no archive needs to be asked about them.
+    /// Records that `stream` contains a predecessor that the subscription is waiting for.
+    ///
+    /// At `AWAITED_MAX` streams, first evicts those whose read position is known, because no archive needs to
+    /// be asked about them.
     pub(super) fn insert(&mut self, stream: StreamId, start_ms: u64, positions: &Positions) {
         if self.awaited.len() >= AWAITED_MAX {
             self.awaited.retain(|other, _| positions.get(other).is_none());
@@ -76,8 +86,8 @@ impl Predecessors {
         }
     }
 
-    /// Uses the archives' watermarks to record how far the subscription has read the earlier outbox runs that
-    /// it is waiting for. Only runs without a known position are considered.
+    /// Records how far the subscription has read the streams of awaited predecessors, as shown by the
+    /// archives' watermarks in `survey`. Skips streams that already have a position in `positions`.
     pub(super) fn note_lookups(&mut self, survey: &Survey, positions: &Positions) {
         for stream in self.awaited.keys().filter(|stream| positions.get(stream).is_none()) {
             let covered = survey.streams.get(stream).map(|offers| placement::covered(offers, true));

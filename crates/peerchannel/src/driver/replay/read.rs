@@ -1,4 +1,5 @@
-//! Reads the message ranges of a plan, always from the source that can supply the most contiguous messages.
+//! Execution of a replay plan. Each range is read from the source that can supply the most contiguous
+//! messages.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use super::verify::Verifier;
 use crate::driver::host::Host;
 use crate::types::{Gap, Incoming, Left};
 
-/// How a pass handles messages that no source has.
+/// How a replay handles planned messages that no source can supply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Missing {
     /// If a source supplied less than it listed, stop reading and query the sources again. Otherwise report a
@@ -29,7 +30,8 @@ pub(super) enum Missing {
     Gap,
     /// Report a gap, even if an archive that did not answer may have the messages.
     Abandon,
-    /// Stop reading the stream at the hole, because only this node's own sources were queried.
+    /// Stop reading the stream at the first missing message, and report no gap. Used when only this node's
+    /// own archive and memory were queried.
     Stop,
 }
 
@@ -40,12 +42,14 @@ pub(super) struct Pass<'a> {
     output: &'a mut Output,
     verifier: Verifier,
     awaited: Awaited,
-    /// The streams that are waiting for the previous run of their outbox to be read. Each value holds the
-    /// last message of that run, and the last sequence that this pass has skipped in the waiting stream.
+    /// The streams that must wait until their predecessor (the publisher's last message before a restart) has
+    /// been read. Each value holds the predecessor, and the last sequence number that this pass has skipped
+    /// in the waiting stream.
     deferred: HashMap<StreamId, (Position, Sequence)>,
     needs_lookup: bool,
-    /// The streams that have waited too long for the previous run of their outbox. If `Some`, all other
-    /// streams keep waiting, because an archive may list that run in a later reply.
+    /// The streams that have waited too long for their predecessor (the publisher's last message before a
+    /// restart). If this is `Some`, the streams outside the set keep waiting, because an archive may list
+    /// their predecessor in a later page.
     overdue: Option<HashSet<StreamId>>,
 }
 
@@ -68,13 +72,14 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Sets the archives that did not answer. A stream stops at the first hole that one of them may fill.
+    /// Sets the archives that did not answer the survey. The pass stops reading a stream at the first missing
+    /// message that one of these archives may have.
     pub(super) fn awaiting(self, awaited: Awaited) -> Self {
         Self { awaited, ..self }
     }
 
-    /// Sets the streams that have waited too long for the previous run of their outbox. All other streams
-    /// keep waiting, because a later pass may find that run.
+    /// Sets the streams that have waited too long for their predecessor (the publisher's last message before
+    /// a restart). All other streams keep waiting, because a later pass may find their predecessor.
     pub(super) fn in_backlog(self, overdue: Option<HashSet<StreamId>>) -> Self {
         Self { overdue, ..self }
     }
@@ -170,11 +175,11 @@ impl<'a> Pass<'a> {
         Ok(true)
     }
 
-    /// Returns the last message of the previous run of a batch's outbox, if the batch must wait for that
-    /// message.
+    /// Returns the predecessor of a batch (its publisher's last message before a restart), if the batch must
+    /// wait for that message.
     ///
-    /// Only the publisher's claim shows that the message exists. The wait therefore delays no other stream,
-    /// and the message is never reported as a gap.
+    /// The publisher's claim is the only evidence that the predecessor exists. The wait therefore delays no
+    /// other stream, and a missing predecessor is never reported as a gap.
     fn awaited_predecessor(&mut self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
         let needs_lookup = self.progress.needs_lookup(&logged.batch.follows()?.stream);
         let predecessor = self.progress.await_predecessor(logged, self.output.now())?;
@@ -197,8 +202,9 @@ impl<'a> Pass<'a> {
         !self.awaited.is_empty()
     }
 
-    /// Returns whether a stream is waiting for the previous run of its outbox, and the archives have not been
-    /// asked about that run yet. Their answer may show that the subscription has already read it.
+    /// Returns whether the archives have yet to be asked about a predecessor (a publisher's last message
+    /// before a restart) for which a stream is waiting. Their answer may show that the subscription has
+    /// already read the predecessor.
     pub(super) const fn needs_lookup(&self) -> bool {
         self.needs_lookup
     }

@@ -1,4 +1,5 @@
-//! Decides when a running subscription catches up, and when it stops waiting for an archive. No I/O.
+//! The timing of a running subscription's catch-up: when the next round starts, and when to stop waiting for
+//! an archive. No I/O.
 
 use std::time::Duration;
 
@@ -11,12 +12,13 @@ use super::read::Missing;
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// How long catch-up waits for a missing archive before it notifies the subscription. After a partition, an
-/// archive takes some seconds to be listed as alive again.
+/// How long catch-up waits for an absent archive before it reports the absence to the subscription. The delay
+/// avoids false reports after a partition, when an archive takes some seconds to be listed as alive again.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a stream waits for a missing archive before its hole is reported as a gap. The value is about the
-/// duration of a reboot (a guess). The timeout does not apply if `is_patient` is set.
+/// How long catch-up waits for an absent archive that may have missing messages, before it reports them as a
+/// gap. The value is about the duration of a reboot (a guess). The timeout does not apply if
+/// `Schedule::is_patient` is set.
 const ABANDON_AFTER: Duration = Duration::from_secs(60);
 
 /// Number of catch-up rounds without progress after which missing messages are reported as a gap. This
@@ -38,20 +40,21 @@ pub(super) struct Round {
     pub(super) lacks_archive: bool,
     /// Whether a live archive failed to answer.
     pub(super) has_silent_archive: bool,
-    /// Whether a stream is waiting for the previous run of its outbox, and no archive has been asked about
-    /// that run yet.
+    /// Whether the archives have yet to be asked about a predecessor (a publisher's last message before a
+    /// restart) for which a stream is waiting.
     pub(super) needs_lookup: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// Whether catch-up waits indefinitely for an archive that may have missing messages. The cursor then
-    /// never skips those messages.
+    /// Whether catch-up waits indefinitely for an absent archive that may have missing messages. If so, the
+    /// subscription's cursor never skips those messages.
     is_patient: bool,
     /// Whether this node was offline and no archive has answered since.
     was_offline: bool,
     waiting_since: Option<Instant>,
-    /// The value of `Round::needs_lookup` in the previous round.
+    /// Whether the previous catch-up round ended with `Round::needs_lookup` set, that is, with a predecessor
+    /// that the archives had yet to be asked about.
     needed_lookup: bool,
     idle_rounds: u32,
     /// Number of consecutive rounds that recovered none of the missing messages. A round that was waiting for

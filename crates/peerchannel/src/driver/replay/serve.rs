@@ -1,4 +1,4 @@
-//! Serving the replay sessions of other members.
+//! The server side of replay sessions, in which other members read this node's messages.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -113,8 +113,8 @@ impl Server {
     }
 }
 
-/// Returns the error text for the remote member, if the stream is still usable. The text reveals no local
-/// path.
+/// Returns the error text to send to the remote member, or `None` if the error has made the session's byte
+/// stream unusable. The text reveals no local file path.
 fn reason(error: &SessionError) -> Option<String> {
     match error {
         SessionError::Store(StoreError::Full { .. }) => {

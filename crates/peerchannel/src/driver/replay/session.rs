@@ -1,4 +1,4 @@
-//! The frames of a replay session on a byte stream.
+//! Reading and writing of replay session frames on a byte stream.
 
 use std::io;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::types::{Left, Printable, StreamError};
 /// Timeout for a write that makes no progress. A reader that stalls for longer opens a new session.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Minimum rate at which a frame must arrive, in bytes per second. It is a tenth of the minimum rate of a
-/// link.
+/// Minimum rate at which a replay frame must arrive, in bytes per second. The value is a tenth of the minimum
+/// rate that a link between neighbors must sustain.
 const RATE_MIN: usize = 8 << 10;
 
 /// Size of the read buffer for replies, which fits a full batch. The buffer for requests is smaller, because
@@ -59,7 +59,8 @@ pub(crate) async fn connect(
     connect_with(host, member, |_| request.encode()).await
 }
 
-/// Like [`connect`], but calls `request` with the measured round-trip time once the session is open.
+/// Opens a replay session and sends its first request. Unlike [`connect`], builds the request only once the
+/// session is open, by calling `request` with the measured round-trip time.
 pub(super) async fn connect_with<T: AsRef<[u8]>>(
     host: &Host,
     member: NodeId,

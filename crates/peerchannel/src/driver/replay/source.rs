@@ -16,7 +16,8 @@ use crate::driver::host::Host;
 use crate::net::MemberStream;
 use crate::platform::blocking_if;
 
-/// Connect and idle timeout of a replay session. Hole punching takes some seconds.
+/// Timeout for opening a replay session, and for inactivity within one. It allows for NAT hole punching,
+/// which takes some seconds.
 pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time that a source may take to find its next stream or value for a listing (a guess).
@@ -57,7 +58,8 @@ impl Source {
         self.member.is_some() && self.tier == Tier::Memory
     }
 
-    /// Sends the request that `request` builds for this source's tier.
+    /// Sends a request to this source, and returns its replies. The closure `request` builds the request,
+    /// given whether the source is a member's memory or its archive.
     pub(crate) async fn ask(
         self,
         host: &Arc<Host>,

@@ -1,8 +1,8 @@
-//! Detects when a subscription must fetch the latest values again. No I/O.
+//! Detection of when a subscription must fetch the latest values again. No I/O.
 //!
-//! A subscription to latest values skips older messages, because it fetches the current value of each key
-//! instead. An archive may receive such a message only after that fetch. Without another fetch, the
-//! subscription would never get the message's value.
+//! A subscription to latest values fetches the current value of each key, and skips the messages from before
+//! it began. An archive may receive one of those old messages only after the fetch. Without another fetch,
+//! the subscription would never get the value in that message.
 
 use std::collections::HashMap;
 
@@ -12,18 +12,21 @@ use super::plan::Cut;
 use super::source::Source;
 use super::survey::{Offer, Survey};
 
-/// Maximum number of entries in `holes`. The map is cleared when it is full.
+/// Maximum number of archived streams whose holes are tracked in `Staleness::holes`. The map is cleared when
+/// it is full.
 ///
-/// Clearing is safe. A stream that still grows gets its entry back when an archive next lists it. In any
-/// other stream, `note_survey` detects newly stored messages without an entry.
+/// Clearing loses no information that is needed. A stream that still grows gets its entry back when an
+/// archive next lists it. A stream that does not grow is listed again only if a hole was filled, which
+/// `note_survey` detects without an entry.
 const HOLES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Staleness {
     /// The core's stream positions when the subscription began.
     skipped: Cut,
-    /// The holes in each archive's copy of a stream. They are tracked because filling a hole does not move
-    /// the end of the stream.
+    /// The sequence ranges that are missing from each archive's copy of a stream. When an archive fills such
+    /// a hole, the stream's last sequence number stays the same. The change is therefore detected by
+    /// comparing these ranges.
     holes: HashMap<(Source, StreamId), SequenceSet>,
     is_stale: bool,
 }
@@ -62,15 +65,15 @@ impl Staleness {
         is_filled
     }
 
-    /// Returns whether the values must be listed again, and resets the flag.
+    /// Returns whether the latest values have become stale since the last call, and must be fetched again.
     pub(super) fn take(&mut self) -> bool {
         std::mem::take(&mut self.is_stale)
     }
 
     /// Returns whether an archive has newly stored messages that the subscription may have skipped as old.
     ///
-    /// Messages that the archive received live do not count as old. The exception is messages that the core
-    /// already had when the subscription began.
+    /// A message may have been skipped if the archive did not receive it live, or if the core already had it
+    /// when the subscription began.
     fn may_be_skipped(&self, stream: &StreamId, growth: Growth) -> bool {
         let is_live = growth.live_since == Some(growth.before.next());
         let precedes_start = self.skipped.get(stream).is_some_and(|skipped| growth.before < *skipped);

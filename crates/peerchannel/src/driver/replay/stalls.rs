@@ -1,12 +1,12 @@
-//! Counts, for each stream, the consecutive read passes that ended with planned messages still unread. Used
-//! while a replay pages through the archives' stream listings. No I/O.
+//! Detection of streams that make no progress while a replay pages through the archives' stream listings. A
+//! stream is stalled in a read pass if that pass leaves some of its planned messages unread. No I/O.
 
 use std::collections::{HashMap, HashSet};
 
 use peerchannel_wire::StreamId;
 
-/// Maximum number of read passes for which a stream waits until a source lists the previous run of its
-/// outbox.
+/// Maximum number of read passes for which a stream waits for a source to list its predecessor, the
+/// publisher's last message before a restart.
 const PASSES_MAX: u32 = 3;
 
 /// The number of passes for which each stream has been stalled. Streams are counted separately, so that one

@@ -19,10 +19,11 @@ const RANGES_MAX: usize = 1 << 21;
 /// The combined listings of all sources.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
-    /// Each source, with the `End` frame of its answer if the answer was complete.
+    /// Each queried source, with the `End` frame of its reply. The frame is `None` if the source did not
+    /// reply completely.
     pub(super) sources: Vec<(Source, Option<ReplayEnd>)>,
     pub(super) streams: HashMap<StreamId, Vec<Offer>>,
-    /// Whether streams that may matter were left out because the survey reached its size limit.
+    /// Whether the survey reached its size limit and left out streams that may have unread messages.
     pub(super) truncated: bool,
     /// The final frame of each archive's scan reply, keyed by source index. It carries the watermark at which
     /// the next scan resumes.
@@ -56,7 +57,8 @@ pub(super) struct Offer {
     pub(super) doubtful: SequenceSet,
     pub(super) last_ms: u64,
     pub(super) start: Option<(Sequence, u64)>,
-    /// Set if the offer comes from an archive's scan.
+    /// How the stream has grown in the archive since the watermark in the query. `None` unless this listing
+    /// comes from an archive's scan.
     pub(super) growth: Option<Growth>,
     /// Whether the archive listed this stream only when asked for it by name, and not in its scan reply.
     pub(super) is_lookup: bool,
@@ -174,10 +176,10 @@ impl Survey {
         });
     }
 
-    /// Removes the messages that the archives' scans have not reached yet.
+    /// Limits the survey to the messages in the archives' current scan pages, so that the subscription reads
+    /// messages in the order in which the archives stored them.
     ///
-    /// The subscription then reads messages in the order in which the archives stored them. Streams for which
-    /// `is_exempt` returns `true` are left unchanged.
+    /// Streams for which `is_exempt` returns `true` are left unchanged.
     pub(super) fn clip(&mut self, is_exempt: impl Fn(&StreamId) -> bool) {
         let partial =
             |offer: &&Offer| self.pages.get(&offer.source).is_some_and(|page| page.more_since_ms.is_some());
@@ -203,8 +205,9 @@ impl Survey {
         self.pages.keys().filter_map(|source| self.page(*source))
     }
 
-    /// Returns the earliest time from which an archive still has streams to list, or `None` if every archive
-    /// has completed its listing.
+    /// Returns the time in ms since 1970 from which an archive's listing continues in a further page. With
+    /// several such archives, returns the earliest time. Returns `None` if every archive has completed its
+    /// listing.
     pub(super) fn more_since_ms(&self) -> Option<u64> {
         self.pages().filter_map(|page| page.more_since_ms).min()
     }
@@ -259,7 +262,7 @@ impl Survey {
         self.streams.get(stream).is_some_and(|offers| offers.iter().any(|offer| offer.source == source))
     }
 
-    /// Returns whether an archive that stores all of the channels has answered.
+    /// Returns whether the survey has an answer from an archive that stores all of the queried channels.
     pub(crate) fn is_archived(&self) -> bool {
         self.sources.iter().any(|(_, end)| end.is_some_and(|end| end.archived))
     }
@@ -269,7 +272,8 @@ impl Survey {
         self.custodians.iter().any(|index| self.sources[*index].1.is_some())
     }
 
-    /// Returns whether any archive stores the channels, or may store them because it has not answered.
+    /// Returns whether any archive stores some of the queried channels. An archive that has not answered
+    /// counts if it may store them.
     pub(crate) const fn may_be_archived(&self) -> bool {
         !self.answered.is_empty() || !self.unanswered.is_empty()
     }
@@ -295,8 +299,8 @@ impl Survey {
         !self.is_archived() && !self.unanswered.channels().all(is_covered)
     }
 
-    /// Returns whether the history may be incomplete because its best sources did not answer. These are the
-    /// archives or, without archives, the custodians.
+    /// Returns whether a subscription's history may be incomplete because the most reliable sources did not
+    /// answer. Those sources are the archives or, if there are no archives, the custodians.
     pub(super) fn is_unanswered(&self) -> bool {
         // Transient neighbors that hold no messages know no more than this node.
         let has_neighbors = self.sources.iter().any(|(source, _)| source.member.is_some());

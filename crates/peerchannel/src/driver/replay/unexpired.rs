@@ -1,8 +1,8 @@
-//! A view of the messages in an archive node's memory. It hides those that the node's store has expired or
+//! A view of the messages in an archive node's memory, without those that the node's store has expired or
 //! purged.
 //!
-//! The core still retains the hidden messages, because live repair may need them however small the store's
-//! limits are.
+//! The core still retains the omitted messages. Neighbors may need them to repair live delivery, even if the
+//! store's limits are very small.
 
 use peerchannel_store::{Head, Log, Page, Store, StoreError, ValueKey};
 use peerchannel_wire::{

@@ -1,4 +1,5 @@
-//! Merges the latest values of several sources, which all send them in the order of channel and key.
+//! Fetching of the latest value of each key from several sources. All sources send their values sorted by
+//! channel and key, so the replies can be merged as they arrive.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -32,8 +33,8 @@ const NEIGHBORS_MAX: usize = 2;
 /// values that it already has.
 pub(super) struct Latest {
     query: ReplayQuery,
-    /// The sources from which the values were last fetched. The next field, `steps`, holds the value that
-    /// `Output::steps` returned after that fetch.
+    /// `listed` holds the sources from which the latest values were last fetched. `steps` holds the result of
+    /// `Output::steps` after that fetch, which shows whether catch-up has delivered messages since.
     listed: Vec<Source>,
     steps: u64,
     staleness: Staleness,
@@ -45,22 +46,26 @@ pub(super) struct Latest {
 
 /// The state of a latest-value subscription that resumes from a cursor.
 ///
-/// The first fetch of the latest values delivers none of them. It only marks each value as read or unread (a
-/// [`Baseline`]). The unread values then arrive as ordinary messages, which advance the cursor.
+/// Such a subscription first fetches the latest values without delivering them. This fetch only classifies
+/// each value as read or unread (a [`Baseline`]). The unread values then arrive as ordinary messages, which
+/// advance the cursor.
 struct Resumed {
     /// The time from which the cursor counts values as unread.
     since_ms: u64,
     has_baseline: bool,
-    /// The earliest publish time among the values marked as unread. `list_unread` clears it.
+    /// The earliest publish time of the values that the resumed subscription has not read, in ms since 1970.
+    /// `list_unread` fetches the values from this time on, and resets the field.
     unread_ms: Option<u64>,
     yielded: Yielded,
-    /// The store ids of the archives that earlier runs with this cursor have read from.
+    /// The store ids of the archives that the resumed cursor has watermarks for, that is, the archives that
+    /// it was read from before.
     stores: Vec<NonZeroU64>,
 }
 
 impl Resumed {
-    /// Returns whether a value may be older than one that an earlier run yielded. That can happen if the
-    /// earlier run read from an archive that is not in `sources`.
+    /// Returns whether a fetched value may be older than a value of the same key that the application
+    /// received before it saved its cursor. That can happen if the application then read from an archive that
+    /// is not in `sources`.
     fn may_be_outdated(
         &self,
         host: &Host,
@@ -98,8 +103,9 @@ impl Resumed {
     }
 }
 
-/// A callback that returns whether a value will still arrive as an ordinary message, or `None` if its stream
-/// is unknown. A fetch of the latest values skips the values for which it returns `Some(true)`.
+/// A callback that returns whether the value in a given message will reach the subscription through ordinary
+/// delivery. It returns `None` if the message's stream is unknown. A fetch of the latest values skips a value
+/// if the callback returns `Some(true)`.
 pub(super) type ComesLater<'a> = &'a (dyn Fn(&StreamId, Sequence) -> Option<bool> + Sync);
 
 impl Latest {
@@ -150,8 +156,9 @@ impl Latest {
         others.into_iter().chain(neighbors).map(|((source, _), _)| *source).collect()
     }
 
-    /// Returns whether values may be missing because the sources have evicted some. Always `false` for a
-    /// resumed cursor, where gaps report the loss instead.
+    /// Returns whether latest values may be missing because the sources have evicted some. Always returns
+    /// `false` for a subscription that resumes a cursor, because such a subscription learns of lost values
+    /// through gaps.
     pub(super) fn is_truncated(&self, survey: &Survey) -> bool {
         if self.is_resumed() {
             return false;
@@ -186,8 +193,9 @@ impl Latest {
         Ok(())
     }
 
-    /// Fetches and delivers the unread values that did not arrive as ordinary messages, because those
-    /// messages had expired. The first fetch after resuming a cursor determines which values are unread.
+    /// For a subscription that resumes a cursor, fetches and delivers the unread values whose messages have
+    /// expired. All other unread values arrive as ordinary messages. Does nothing if the initial fetch found
+    /// no unread value.
     pub(super) async fn list_unread(
         &mut self,
         host: &Arc<Host>,
@@ -204,7 +212,8 @@ impl Latest {
         Ok(())
     }
 
-    /// Fetches the latest values and sends them to `output`, except for the last one, which it returns.
+    /// Fetches the latest value of each key and sends the values to `output`. The value that would be sent
+    /// last is returned instead.
     pub(super) async fn list(
         &mut self,
         host: &Arc<Host>,
@@ -322,8 +331,9 @@ pub(crate) async fn learn(
     Ok(())
 }
 
-/// Passes a verified value to the core. If this node must not retain the value, the core gets only its
-/// timestamp, so that later writes can supersede it.
+/// Passes a verified value to the core. If the propagation filter or a missing certificate forbids retaining
+/// the value, passes only its timestamp. This node's later writes of the key can then still supersede the
+/// value.
 fn keep(
     host: &Host,
     Value { key: (channel, key), logged, .. }: &Value,
@@ -338,7 +348,8 @@ fn keep(
     })
 }
 
-/// Returns the key and sequence of a value. Its batch has exactly one message with a payload.
+/// Returns the key and sequence number of the value in a batch. A batch that represents a value has exactly
+/// one message with a payload.
 pub(super) fn key_of(value: &LoggedBatch) -> Option<(ValueKey, Sequence)> {
     let (sequence, key) =
         value.batch.keys().find(|(sequence, _)| value.batch.payload_of(*sequence).is_some())?;

@@ -1,4 +1,5 @@
-//! Checks replayed batches as the core checks live ones: signature, certificate, filters and bans.
+//! Verification of replayed batches. They get the same checks as live batches in the core: signature,
+//! certificate, filters and bans.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use super::session::SessionError;
 use crate::driver::host::Host;
 use crate::platform::wall_ms;
 
-/// Maximum number of publisher records in the `current` map of the cache. When that map is full, it replaces
-/// `previous`.
+/// Maximum number of publisher records in the `Verifier`'s `current` map. When that map is full, it replaces
+/// the `previous` map, whose records are evicted.
 ///
 /// This never evicts a record that is still needed. A source sends its reply in pages, and repeats the
 /// publishers' records in each page. One page has fewer publishers than this limit.

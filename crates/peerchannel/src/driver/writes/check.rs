@@ -1,5 +1,5 @@
-//! The task that checks whether an earlier value supersedes one of this node's writes, and if so republishes
-//! the write.
+//! The task that checks whether a value written earlier supersedes one of this node's writes of a key, and if
+//! so republishes the write.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,18 +23,19 @@ use crate::driver::shared::SharedCore;
 use crate::types::{Left, PublishError};
 
 /// Maximum number of channels whose writes are checked for conflicting values at once. Each check opens
-/// sessions to other members. This many checks use a quarter of the sessions that a member accepts from one
-/// node.
+/// sessions to other members. At this limit, the checks use a quarter of the sessions that a member accepts
+/// from one node.
 const CHECKS_MAX: usize = 4;
 
 /// Delay before retrying a failed check for conflicting values. Writes that no caller is waiting for are
 /// polled at the same interval (a guess).
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Payload size in bytes above which a check for conflicting values avoids downloading this node's own write.
+/// Payload size in bytes above which this node avoids downloading its own write when it checks for
+/// conflicting values.
 ///
-/// The check then requests only values with later timestamps than the write. It does so only if the node had
-/// fetched the channel's latest timestamps before writing (see `ValueClock`).
+/// For a larger write, the node requests only values with later timestamps. This requires that it had fetched
+/// the channel's latest timestamps before writing (see `ValueClock`).
 const ECHO_BYTES_MAX: usize = 64 << 10;
 
 /// A snapshot of a write, taken when the check for conflicting values begins.
@@ -128,9 +129,11 @@ impl KeyedWrites {
         Ok(is_answered && findings.archives >= archives_min)
     }
 
-    /// Returns the writes in `channel` that must be checked for conflicting values, at most one per key. A
-    /// write is checked again if a caller is waiting for it and fewer than `archives_min` archives answered
-    /// its last check.
+    /// Returns this node's writes in `channel` that must be checked for conflicting values, at most one per
+    /// key.
+    ///
+    /// A write that was already checked is included if a caller is waiting for it and fewer than
+    /// `archives_min` archives answered that check.
     fn open_writes(
         &self,
         channel: &ChannelName,

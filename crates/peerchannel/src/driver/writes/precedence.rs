@@ -1,9 +1,9 @@
-//! Decides whether a *rival* (a value that supersedes this node's write) was written before or after the
-//! write. No I/O.
+//! The ordering of this node's write and a *rival* (a value that supersedes the write) by when they were
+//! really written. No I/O.
 //!
-//! The timestamps of the two values cannot decide this, because they come from different clocks. Their ages
-//! are compared instead. The rival's age comes from the clock of the archive that stored it, and the write's
-//! from this node's monotonic clock.
+//! The timestamps of the two values cannot show this order, because they come from different clocks. The ages
+//! of the values are compared instead. The rival's age comes from the clock of the archive that stored it,
+//! and the write's from this node's monotonic clock.
 
 use std::ops::RangeInclusive;
 
@@ -38,8 +38,8 @@ pub(super) struct Publication {
     /// Whether to trust the time at which an archive stored a conflicting value, even if that value's own
     /// timestamp is in the future.
     ///
-    /// True if this node fetched the channel's latest timestamps before the write, or if the write waited in
-    /// the outbox.
+    /// Set if this node fetched the channel's latest timestamps before its own write, or if that write waited
+    /// in the outbox.
     pub(super) trusts_storage_time: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Queries archives and neighbors for values that supersede this node's writes.
+//! Queries to archives and neighbors for values that supersede this node's writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ use crate::driver::host::Host;
 use crate::driver::replay::{SessionError, Source, Value, learn};
 use crate::platform::millis;
 
-/// Delay before each attempt to read a member's clock.
+/// The delays before successive attempts to read another member's clock.
 ///
-/// To read the clock, this node requests its own write from the member, whose reply includes the current
-/// time. Several attempts may be needed, because the write may not have arrived there yet.
+/// To read the clock, this node asks the member for a value that this node has just written. The reply
+/// includes the member's current time. Several attempts may be needed, because the value may not have reached
+/// the member yet.
 const READING_DELAYS: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(100), Duration::from_millis(200)];
 
@@ -32,13 +33,15 @@ pub(super) struct Claim {
     pub(super) message: Published,
     /// A lower bound on the write's timestamp, in ms since 1970.
     pub(super) stamp_ms: u64,
-    /// The sources are asked only for values with this timestamp or a later one, in ms since 1970.
+    /// The earliest timestamp of the values to request when checking this write for conflicts, in ms since
+    /// 1970.
     pub(super) since_ms: u64,
-    /// The publish time by the monotonic clock. The field `published_ms` holds it by the wall clock, and
-    /// `slept` is how long the machine has been suspended since then.
+    /// `published` is the write's publish time by the monotonic clock, and `published_ms` is that time by the
+    /// wall clock. `slept` is how long the machine has been suspended since.
     pub(super) published: Instant,
     pub(super) published_ms: u64,
     pub(super) slept: Duration,
+    /// Whether to trust an archive's storage time for a conflicting value whose timestamp is in the future.
     /// See [`Publication::trusts_storage_time`].
     pub(super) trusts_storage_time: bool,
 }
@@ -185,7 +188,8 @@ async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option
     None
 }
 
-/// Returns a key that sorts shortly before `key`.
+/// Returns a key that sorts shortly before `key`, for use as the exclusive start of a query that must include
+/// `key`.
 fn key_before(key: &[u8]) -> Bytes {
     let mut before = key.to_vec();
     let last = before.pop().and_then(|last| last.checked_sub(1));

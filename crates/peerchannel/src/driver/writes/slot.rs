@@ -13,29 +13,31 @@ use super::rivals::Rival;
 use crate::driver::command::Accepted;
 use crate::platform::SleepClock;
 
-/// Time after a write within which a request for confirmation shows that the application is waiting for the
-/// write to take effect.
+/// How soon after a write the application must request confirmation to count as waiting for the write to take
+/// effect. A later request is treated as a mere status query.
 ///
-/// Such a write is republished if a conflicting value supersedes it and the order of the two cannot be
-/// determined. A later request is treated as a mere status query.
+/// The difference matters if a conflicting value supersedes the write and the order of the two cannot be
+/// determined. The write is then republished only if the application is waiting for it.
 const CONFIRM_WINDOW: Duration = Duration::from_secs(1);
 
 /// The state shared by all write handles of one key. Only the latest write may be republished.
 #[derive(Debug, Default)]
 pub(super) struct Slot {
     state: Mutex<State>,
-    /// Read-locked by the application's writes, and write-locked during a republish.
+    /// Keeps a republish from racing with a new write of the key. The application's writes take the read
+    /// lock, and a republish takes the write lock.
     pub(super) order: RwLock<()>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// The serial number of the last write of this key that was started and not refused. If the caller
-    /// cancelled that write, this is greater than the number of the write in `latest`.
+    /// The serial number of the last write of this key that the application started and that was not refused.
+    /// It exceeds the number of the write in `latest` if the application cancelled that last write.
     pub(super) begun: u64,
     pub(super) latest: Option<Write>,
     pub(super) checked: Option<Checked>,
-    /// Whether the application has requested a confirmation that no check has provided yet.
+    /// Whether the application has requested confirmation of a write, and no check for conflicting values has
+    /// confirmed it yet.
     pub(super) is_demanded: bool,
 }
 
@@ -73,8 +75,8 @@ pub(super) struct Checked {
     pub(super) through: u64,
     /// Number of archives that answered.
     pub(super) archives: usize,
-    /// The message that now carries the checked write. It supersedes every value that existed before the
-    /// write.
+    /// The message that carries the checked write: the original, or its republished copy. It supersedes every
+    /// value of the key that existed before the write.
     pub(super) message: Accepted,
     /// Whether the check must be repeated once the node is online. That is the case if no other member
     /// answered and the write was made before the node had fetched the channel's latest timestamps.

@@ -1,5 +1,5 @@
-//! Selects the members that this node asks for key values when it writes a key, and limits the wait for their
-//! answers.
+//! The selection of archives and neighbors that this node asks for a key's values when it writes the key, and
+//! the timeouts for their answers.
 
 use std::time::Duration;
 
@@ -10,9 +10,11 @@ use tokio::time::{Instant, timeout_at};
 use crate::driver::host::Host;
 use crate::driver::replay::{SessionError, Source};
 
-/// How long to wait for an archive's answer when the caller could proceed without one.
+/// `ANSWER_WAIT` is how long this node waits for an archive to answer a query for values, when the caller
+/// could proceed without an archive.
 ///
-/// `GRACE` is how long to wait for the remaining sources once enough have answered. Both values are guesses.
+/// `GRACE` is how long the node waits for the remaining sources once enough have answered. Both values are
+/// guesses.
 pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(3);
 const GRACE: Duration = Duration::from_millis(500);
 
@@ -37,7 +39,7 @@ pub(super) fn has_legacy_neighbor(host: &Host) -> bool {
 }
 
 /// Queries all sources concurrently, and returns their answers. Once `archives_min` archives have answered,
-/// the others get only a short grace period.
+/// the remaining sources get only a short grace period.
 pub(super) async fn ask_all<T: Send + 'static, F>(
     sources: Vec<Source>,
     archives_min: usize,

@@ -1,5 +1,5 @@
-//! Tracks the keys whose writes may still need a check for conflicting values, and the channels in which such
-//! a check is due. No I/O.
+//! The table of keys whose writes may still need a check for conflicting values, and of the channels in which
+//! such a check is due. No I/O.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,11 +11,11 @@ use peerchannel_wire::ChannelName;
 
 use super::slot::{Slot, Write};
 
-/// Memory budget in bytes for *pinned* writes. These are kept until they have been checked for conflicting
-/// values, even if no caller waits for them.
+/// Memory budget in bytes for *pinned* writes. A pinned write is kept until it has been checked for
+/// conflicting values, even if no caller waits for it.
 ///
-/// Each costs its payload size plus `PINNED_OVERHEAD`. A write that does not fit is checked only if the
-/// application awaits its confirmation.
+/// Each pinned write costs its payload size plus `PINNED_OVERHEAD`. A write that exceeds the budget is
+/// checked only if the application awaits its confirmation.
 const PINNED_BYTES_MAX: usize = 32 << 20;
 const PINNED_OVERHEAD: usize = 512;
 

@@ -1,9 +1,12 @@
-//! Before this node writes a key, fetches the values whose timestamps are ahead of its clock.
+//! The *value clock*: before this node writes a key, it fetches the values whose timestamps are ahead of its
+//! own clock.
 //!
 //! The core gives a write a later timestamp than the value that it knows for the key. A newly connected node
-//! knows no values, so without this fetch its writes would lose to an older value from a node with a fast
-//! clock. After the fetch, new values arrive through live delivery. A write waits for the fetch only for a
-//! bounded time. The fetch continues in the background until every archive has answered.
+//! knows no values. Without the fetch, its writes would therefore lose to an older value from a node with a
+//! fast clock. After the fetch, new values arrive through live delivery.
+//!
+//! A write waits for the fetch only for a bounded time. The fetch continues in the background until every
+//! archive has answered.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -18,16 +21,18 @@ use crate::driver::host::{Disruptions, Host};
 use crate::driver::replay::{Source, learn};
 use crate::types::Left;
 
-/// How long after joining a write may wait for the first connection to the mesh. After that, the write takes
-/// its timestamp from the local clock alone. LAN discovery takes up to two seconds.
+/// Maximum time, counted from this node's join, for which a write waits for the first connection to the mesh.
+/// After that, the write takes its timestamp from the local clock alone. The value allows for LAN discovery,
+/// which takes up to two seconds.
 const JOIN_WAIT: Duration = Duration::from_secs(3);
 
-/// Initial retry delay of a fetch. It doubles up to `BACKOFF_MAX`. Both are guesses.
+/// `BACKOFF_MIN` is the initial delay before a failed fetch of values is retried. The delay doubles up to
+/// `BACKOFF_MAX`. Both values are guesses.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// Maximum number of channels whose values are fetched separately. For any further channel, a single fetch
-/// covers all channels.
+/// Maximum number of channels that each get their own fetch of values before a write. If the node writes to
+/// more channels, it starts a single fetch that covers all channels.
 const CHANNELS_MAX: usize = 8;
 
 pub(super) struct ValueClock {
@@ -43,7 +48,7 @@ struct State {
     /// change, the node may have missed values and must fetch again.
     since: Disruptions,
     fetches: Vec<Fetch>,
-    /// One task per fetch.
+    /// The running fetches of values whose timestamps are ahead of this node's clock, one task for each.
     tasks: JoinSet<()>,
 }
 
@@ -137,8 +142,9 @@ impl ValueClock {
     }
 }
 
-/// Fetches the values that this node wrote in earlier runs and whose timestamps are ahead of its current
-/// clock. Values sent from the outbox then get later timestamps than those. Waits for a bounded time.
+/// Fetches the values that this node wrote before a restart and whose timestamps are ahead of its current
+/// clock. Values that the outbox sends afterwards then get later timestamps, and supersede the fetched ones.
+/// Waits for a bounded time.
 pub(crate) async fn learn_own_values(host: &Arc<Host>) {
     let _ = timeout(ANSWER_WAIT, host.settled()).await;
     let (publisher, window) = (Some(host.info.node), Window::Since(host.now_ms()));

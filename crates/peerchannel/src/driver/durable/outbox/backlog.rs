@@ -1,4 +1,4 @@
-//! Decides which of the outbox's stored entries are sent next. No I/O.
+//! The queue of stored outbox entries that have yet to be sent. No I/O.
 //!
 //! The sending task (the *pump*) scans the entries in id order. It skips the entries of a *held* (blocked)
 //! channel. When that channel is resumed, the scan rewinds to the first entry that it skipped. Memory use
@@ -11,25 +11,26 @@ use peerchannel_wire::ChannelName;
 
 #[derive(Debug)]
 pub(super) struct Backlog {
-    /// The ids that remain to be scanned.
+    /// The ids of the outbox entries that the sending task has yet to read.
     ahead: Range<u64>,
-    /// The id up to which (exclusive) the scan has processed all entries. The channels in `passed` are an
-    /// exception: they were blocked, so their entries may still be waiting.
+    /// The sending task has processed all outbox entries with ids below this one, except in the channels in
+    /// `passed`. Those channels were blocked, so their entries may still be waiting.
     frontier: u64,
     passed: BTreeMap<ChannelName, Passed>,
     held: BTreeSet<ChannelName>,
-    /// The ids that the scan must ignore, as ranges. Each key is the start of a range, and its value is the
-    /// exclusive end.
+    /// The ranges of entry ids that the sending task must ignore. Each key is the start of a range, and its
+    /// value is the exclusive end.
     skipped: BTreeMap<u64, u64>,
 }
 
-/// The scan's progress in a channel whose entries it skipped because the channel was blocked.
+/// The sending task's progress in a channel whose outbox entries it skipped because the channel was blocked.
 #[derive(Debug)]
 struct Passed {
-    /// The id at which the scan continues in this channel. The channel's entries with lower ids have been
-    /// processed.
+    /// The id of the outbox entry at which sending continues in this channel. The channel's entries with
+    /// lower ids have been processed.
     from: u64,
-    /// Whether the scan has rewound to the skipped entries.
+    /// Whether the sending task has gone back to read the entries that it skipped while this channel was
+    /// blocked.
     is_rewound: bool,
 }
 
@@ -44,7 +45,8 @@ pub(super) enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Queue {
     Empty,
-    /// Entries are queued and being sent. The value is an upper bound on their number.
+    /// Earlier messages are queued in the outbox and are being sent. The value is an upper bound on their
+    /// number.
     Moving(u64),
     Held,
 }
@@ -69,8 +71,8 @@ impl Backlog {
         self.ahead.end = id + 1;
     }
 
-    /// Excludes an entry from the scan. This applies to an entry that bypassed the queue, that belongs to a
-    /// batch which the scan has already handled, or that could not be written to disk.
+    /// Makes the sending task ignore outbox entry `id`. Used in three cases: the entry was sent without
+    /// queuing, its batch has already been handled, or it could not be written to disk.
     pub(super) fn skip(&mut self, id: u64) {
         match self.skipped.range_mut(..=id).next_back() {
             Some((_, end)) if *end >= id => *end = (id + 1).max(*end),
@@ -87,8 +89,8 @@ impl Backlog {
         self.held.remove(channel);
     }
 
-    /// Returns the range of ids that remain to be scanned. If a blocked channel has been resumed, first
-    /// rewinds the scan to the entries that it skipped in that channel.
+    /// Returns the range of entry ids that the sending task has yet to read. If a blocked channel has been
+    /// resumed, the range starts at the first entry that the task skipped in that channel.
     pub(super) fn begin_page(&mut self) -> Range<u64> {
         for (channel, passed) in &mut self.passed {
             if !passed.is_rewound && !self.held.contains(channel) {
@@ -116,7 +118,7 @@ impl Backlog {
         true
     }
 
-    /// Records that all entries with ids below `next` have been scanned.
+    /// Records that the sending task has read all outbox entries with ids below `next`.
     pub(super) fn end_page(&mut self, next: u64) {
         self.ahead.start = self.ahead.start.max(next);
         if self.ahead.start >= self.frontier {

@@ -1,8 +1,8 @@
-//! Tracks the outbox entries that the core has accepted for sending but that no custodian has acknowledged
-//! yet. No I/O.
+//! The outbox entries that are in flight: accepted by the core for sending, but not yet acknowledged by a
+//! custodian. No I/O.
 //!
-//! A *position* is a message's number in its channel. Unlike a sequence number, it does not restart when the
-//! node rejoins.
+//! In this module, a *position* is a message's number in its channel. Unlike a sequence number, it does not
+//! restart when the node rejoins.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,7 +36,8 @@ impl InFlight {
         self.channels.entry(channel.clone()).or_default().unsigned.push_back((position, kept));
     }
 
-    /// Removes and returns the unsigned entries up to a position.
+    /// Removes and returns a channel's entries that the core has not signed yet, up to the given message
+    /// position.
     pub(super) fn take_unsigned(
         &mut self,
         name: &ChannelName,

@@ -1,7 +1,7 @@
-//! Gathers the facts from which the outbox decides whether to remove, keep or resend a sent batch.
+//! The outbox's view of the mesh, from which it decides whether to remove, keep or resend a sent batch.
 //!
-//! They come from archives' receipts, the member table, the core and *surveys*. A survey asks archives and
-//! other members which messages of a publisher they hold.
+//! The view combines archives' receipts, the member table, the core's state and *surveys*. A survey asks
+//! archives and other members which messages of a publisher they hold.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -77,8 +77,8 @@ impl Surveys {
     }
 }
 
-/// A view of the mesh that the outbox consults while it decides whether to remove, keep or resend its sent
-/// batches. A new one is created for each round of decisions.
+/// A view of the mesh that the outbox consults to decide whether to remove, keep or resend its sent batches.
+/// The outbox creates a new view each time it reviews those batches.
 pub(super) struct Inquiry<'a> {
     host: &'a Arc<Host>,
     receipts: &'a Receipts,

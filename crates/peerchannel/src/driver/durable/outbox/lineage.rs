@@ -1,7 +1,8 @@
-//! The outbox's persistent metadata: the archives to wait for, and the last message of each channel.
+//! The outbox's persistent metadata: the archives whose receipts it waits for, and the last message that it
+//! published in each channel.
 //!
-//! After a restart, the node announces that its new stream follows that last message (its *predecessor*).
-//! Subscribers therefore receive the messages from before and after the restart in order.
+//! After a restart, the node publishes a new stream and names that last message as the stream's
+//! *predecessor*. Subscribers therefore receive the messages from before and after the restart in order.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -66,15 +67,15 @@ impl Lineage {
         }
     }
 
-    /// Saves a message as the last one in its channel that this run has sent and stopped tracking. After a
-    /// restart, the node announces that its new stream follows this message.
+    /// Saves message `contiguous` of `stream` as the last one in its channel that the outbox has finished
+    /// with. After a restart, the node names this message as the predecessor of its new stream.
     pub(super) fn note_released(&self, stream: &StreamId, contiguous: Sequence) {
         self.writer
             .submit(|changes| changes.set_outbox_tail(Position { stream: stream.clone(), contiguous }));
     }
 
-    /// Records that a message of an earlier run has reached the mesh. If it is the newest such message in its
-    /// channel, this run will announce that its own stream follows it.
+    /// Records that a message published before the last restart has reached the mesh. If it is the newest
+    /// such message in its channel, the node will name it as the predecessor of its current stream.
     pub(super) fn note_inherited(&self, stream: &StreamId, contiguous: Sequence) {
         let mut tails = lock(&self.tails);
         if tails

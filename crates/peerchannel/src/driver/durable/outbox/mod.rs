@@ -47,9 +47,10 @@ use crate::driver::command::{Accepted, WhenBusy};
 use crate::driver::host::Host;
 use crate::types::{Left, MeshEvent, PublishError, StoreId};
 
-/// Maximum length of a queue that counts as short. While the node is online, `publish` waits for a short
-/// queue to drain instead of appending to it. Otherwise a steady publisher would keep the queue from ever
-/// emptying.
+/// Maximum number of entries for which the outbox's queue counts as short.
+///
+/// While the node is online, `publish` waits for a short queue to drain and then sends its message directly.
+/// If it appended to the queue instead, a steady publisher would keep the queue from ever emptying.
 const SHORT_QUEUE: u64 = 256;
 
 pub(crate) struct Outbox {
@@ -59,10 +60,10 @@ pub(crate) struct Outbox {
     inherited: u64,
     state: Mutex<State>,
     lineage: Lineage,
-    /// Wakes the sending task when `backlog` has entries to send.
+    /// `queued` wakes the sending task when `backlog` has entries to send.
     ///
-    /// The next three fields wake other tasks when a collection in `State` grows: `staged` for
-    /// `State::staged`, `sealed` for `State::syncing`, and `arrived` for `State::arrivals`.
+    /// Likewise, `staged`, `sealed` and `arrived` each wake a task when an item is added to `State::staged`,
+    /// `State::syncing` and `State::arrivals`, respectively.
     queued: Notify,
     staged: Notify,
     sealed: Notify,
@@ -90,12 +91,13 @@ struct State {
     arrivals: Vec<Sent>,
     /// Queued messages whose disk write is in progress.
     writes: VecDeque<(EntryRef, Receipt)>,
-    /// For each queued entry id, a sender that notifies the publisher when the core accepts the message. When
-    /// the map grows to `prune_at` entries, senders without a receiver are removed.
+    /// For each queued entry id, a sender that notifies the caller of `publish` when the core accepts the
+    /// message. When this map grows to `prune_at` entries, the senders whose receiver was dropped are
+    /// removed.
     waiting: BTreeMap<u64, watch::Sender<Option<Accepted>>>,
     prune_at: usize,
-    /// Whether the application has been notified that the outbox is full. While it is full, messages are sent
-    /// without being stored.
+    /// Whether the application has been notified that the outbox is full. While the outbox is full, messages
+    /// are sent without being stored.
     reported_full: bool,
     closed: bool,
 }
@@ -251,7 +253,7 @@ impl Outbox {
     }
 
     /// Processes the completed disk writes of queued messages, and drops each message whose write failed.
-    /// This works even if the caller of `publish` has stopped waiting.
+    /// Does not depend on the caller of `publish` still waiting for the write.
     fn settle_writes(&self) {
         let mut state = self.lock();
         while let Some((kept, receipt)) =
@@ -288,8 +290,8 @@ impl Outbox {
         self.emptied.send_replace(());
     }
 
-    /// Hands a batch that an earlier run may have sent to the `Settler`, which decides whether to resend it.
-    /// Blocks the batch's channel, so that later messages cannot overtake the batch.
+    /// Hands a batch that may have been sent before the last restart to the `Settler`, which decides whether
+    /// to resend it. Blocks the batch's channel, so that later messages cannot overtake the batch.
     fn inherit(&self, sent: Sent) {
         let mut state = self.lock();
         state.backlog.hold(&sent.range.stream().channel);
@@ -303,8 +305,9 @@ impl Outbox {
         std::mem::take(&mut self.lock().arrivals)
     }
 
-    /// Unblocks a channel, so that its queued messages are sent. Does nothing if another batch of an earlier
-    /// run has just been found in that channel, because that batch must go first.
+    /// Unblocks a channel, so that its queued messages are sent. Does nothing if the sending task has just
+    /// found another batch from before the last restart in that channel, because that batch must be handled
+    /// first.
     fn resume(&self, channel: &ChannelName) {
         let mut state = self.lock();
         if !state.arrivals.iter().any(|sent| sent.is_inherited() && sent.range.stream().channel == *channel) {

@@ -28,9 +28,10 @@ pub(super) const RETRY: Duration = Duration::from_millis(250);
 /// to record which archives receive its messages.
 const MEMBERS_WAIT: Duration = Duration::from_millis(250);
 
-/// The outbox entries from one read of the store. All have ids below `next`.
+/// The outbox entries returned by one read of the store. All have ids below `next`.
 ///
-/// Every damaged entry has a lower id than the intact ones, so processing `damaged` first preserves id order.
+/// Every entry in `damaged` has a lower id than the intact entries, so processing `damaged` first preserves
+/// id order.
 struct Page {
     damaged: Vec<(EntryRef, ChannelName)>,
     rows: Vec<Row>,

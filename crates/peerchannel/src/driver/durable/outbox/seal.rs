@@ -1,12 +1,11 @@
-//! Stores the signature of each outgoing batch (its *seal*), and notifies the core when the batch may be
-//! sent.
+//! Storage of each outgoing batch's signature (its *seal*) in the outbox.
 //!
 //! # Invariant
 //! An entry that is on disk without a signature has not been sent, unless the store has failed.
 //!
-//! If any entry of a batch is already on disk, the batch is therefore not sent until its signature is synced.
-//! A message that bypasses the queue avoids this wait. It is kept in memory (*staged*) until it is signed, is
-//! written in the same commit as its signature, and is sent immediately.
+//! To uphold this, a batch with an entry that is already on disk is not sent until its signature is synced. A
+//! message that bypasses the outbox's queue avoids this wait. It is kept in memory (*staged*) until it is
+//! signed. It is then sent immediately, and is written in the same commit as its signature.
 
 use std::time::Duration;
 
@@ -47,14 +46,14 @@ pub(super) struct Syncing {
     receipt: Receipt,
 }
 
-/// `SharedCore` calls `stage`, `seal` and the `note_*` methods under the core's lock, so they see the core's
-/// events in order.
+/// `SharedCore` holds the core's lock while it calls `stage`, `seal` and the `note_*` methods. These methods
+/// therefore see the core's events in order.
 impl Outbox {
-    /// Adds a message that bypassed the queue. The message stays in memory until its batch is signed, and is
-    /// then written to disk.
+    /// Adds a message to the outbox that was sent to the core directly, without queuing. The message stays in
+    /// memory until its batch is signed, and is then written to disk.
     ///
-    /// Returns a receipt for that write, or `None` if the propagation filter blocked the message or the
-    /// outbox is full or closed.
+    /// Returns a receipt for that disk write. Returns `None` if the propagation filter blocked the message,
+    /// or if the outbox is full or closed.
     pub(crate) fn stage(
         &self,
         accepted: &Accepted,
@@ -175,8 +174,8 @@ impl Outbox {
         }
     }
 
-    /// Writes to disk the entries that are waiting in memory to be signed and whose ids are less than
-    /// `below`.
+    /// Writes the staged entries with ids less than `below` to disk. A staged entry is one that waits in
+    /// memory for its batch to be signed.
     pub(super) fn write_staged(&self, below: u64) {
         let mut state = self.lock();
         let later = state.staged.split_off(&below);
@@ -200,8 +199,9 @@ impl Outbox {
         })
     }
 
-    /// Leaves a channel's unsigned entries up to position `through` on disk for the next run. This run cannot
-    /// send them: the core evicted them before a rejoin, and will never sign them.
+    /// Leaves a channel's unsigned entries up to position `through` on disk, to be sent after the next
+    /// restart. They cannot be sent sooner: the core evicted them before it rejoined the mesh, and will never
+    /// sign them.
     fn postpone_lost(&self, state: &mut State, channel: &ChannelName, through: Sequence) {
         for kept in state.in_flight.take_unsigned(channel, through).into_values() {
             self.finish_locked(state, &[kept], Disposition::Postponed);

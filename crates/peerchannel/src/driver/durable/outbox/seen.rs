@@ -1,11 +1,12 @@
-//! Tracks the archives that an outbox has seen. If one of them stores a message's channel, the outbox keeps
-//! the message until an archive confirms it. No I/O.
+//! The archives that an outbox has seen. If one of them stores a message's channel, the outbox keeps the
+//! message until an archive confirms it. No I/O.
 
 use std::num::NonZeroU64;
 
 use peerchannel_wire::{ArchiveScope, ChannelName, Channels};
 
-/// Maximum number of archive stores that the outbox remembers. Above it, the oldest is evicted.
+/// `STORES_MAX` is the maximum number of archive stores that the outbox remembers. Above it, the oldest store
+/// is evicted.
 ///
 /// `CHANNELS_MAX` is the maximum number of channels that the outbox learns from one store's receipts. A store
 /// with more channels is assumed to archive all channels.
@@ -26,8 +27,8 @@ impl SeenArchives {
 
     /// Records that the archive with id `store` advertises the channels in `kept`.
     ///
-    /// For a known archive, `kept` replaces the previous list. An unknown archive is added only if it is the
-    /// first one seen to store `published_in`.
+    /// If the archive is already known, `kept` replaces its previous channel list. Otherwise the archive is
+    /// added only if it stores the channel `published_in` and no known archive does.
     pub(super) fn note_advertised(
         &mut self,
         store: NonZeroU64,
@@ -65,8 +66,11 @@ impl SeenArchives {
         self.scopes.iter().filter(keeps).map(|scope| scope.store)
     }
 
-    /// Stops waiting for the archive with id `store`, and returns whether it was known. Its entry remains
-    /// with an empty channel list, because the member table may still list the archive for a while.
+    /// Stops waiting for receipts from the archive with id `store`, and returns whether that archive was
+    /// known.
+    ///
+    /// The archive stays recorded with an empty channel list, which marks it as retired. The mark is needed
+    /// because the member table may still list the archive for a while.
     pub(super) fn forget(&mut self, store: NonZeroU64) -> bool {
         let Some(scope) = self.scopes.iter_mut().find(|scope| scope.store == store) else {
             self.add(ArchiveScope::new(store, Vec::new()));

@@ -17,8 +17,8 @@ use crate::driver::host::Host;
 use crate::driver::replay::Verifier;
 use crate::types::{Left, StoreId};
 
-/// Delay between two rounds of checking which sent batches can leave the outbox. It lets several removals
-/// share one disk sync.
+/// Delay between two checks of which sent batches can leave the outbox. The delay lets several removals share
+/// one disk sync.
 const RELEASE_DELAY: Duration = Duration::from_millis(5);
 
 /// Interval at which sent batches are checked again while any remain in the outbox.
@@ -102,7 +102,7 @@ impl Settler {
         settlement.decide(now, &mut Inquiry::new(&self.host, &self.receipts, &self.outbox.lineage, surveys))
     }
 
-    /// Executes an action, unless it is `Offer` or `Resend`. Those two need a disk read and are ignored here.
+    /// Executes an `Action` that needs no disk read. Ignores `Offer` and `Resend`, which do need one.
     fn record(&self, action: Action) {
         match action {
             Action::Release(sent, disposition) => {

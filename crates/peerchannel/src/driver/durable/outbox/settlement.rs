@@ -1,7 +1,7 @@
-//! Decides what to do with each sent batch that is still in the outbox. No I/O.
+//! The rules that decide whether a sent batch leaves the outbox, stays in it, or is resent. No I/O.
 //!
 //! To *release* a batch is to stop tracking it. To *offer* it is to load it into memory, from where archives
-//! fetch it. That requires the batch to be *sealed*: its signature is on disk. To *trace* a batch is to ask
+//! fetch it. Only a *sealed* batch, whose signature is on disk, can be offered. To *trace* a batch is to ask
 //! archives and other members whether they have it.
 //! ```text
 //!           ┌─ an archive has it ───────────────────────────────────────────► release
@@ -11,8 +11,8 @@
 //!                                               └─ no source lists it ───────► resend under a new number
 //! ```
 //!
-//! Batches of earlier runs block (*hold*) their channel, so that no later message overtakes them. Channels
-//! are independent of each other (docs/protocol.md section 9.4).
+//! Batches from before the last restart block (*hold*) their channel, so that no later message overtakes
+//! them. Channels are independent of each other (docs/protocol.md section 9.4).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -23,14 +23,16 @@ use tokio::time::Instant;
 use super::in_flight::EntryRef;
 use crate::driver::durable::receipts::Custody;
 
-/// Maximum number of still unconfirmed batches that one call of `decide` examines per channel. Every receipt
-/// from an archive triggers a call, so this bounds the work while an archive is far behind.
+/// Maximum number of unconfirmed batches per channel that one call of `decide` examines. Every receipt from
+/// an archive triggers such a call. Without this limit, each call would be expensive while an archive is far
+/// behind.
 const WAITING_MAX: usize = 256;
 
-/// Maximum time that a channel stays blocked while a live archive stores the batches of an earlier run.
+/// Maximum time that new messages in a channel wait for a live archive to store the batches sent before the
+/// last restart.
 ///
-/// After this time, new messages are sent, provided that the other members already have those batches. The
-/// value leaves the archive time for many fetch attempts (a guess).
+/// After this time, the new messages are sent, provided that the other members already have the earlier
+/// batches. The value leaves the archive time for many fetch attempts (a guess).
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a channel's sent batches may wait in the outbox without progress before a warning is logged. It
@@ -42,8 +44,9 @@ const REPORT_AFTER: Duration = Duration::from_secs(60);
 pub(super) struct Settlement {
     // Invariant: every channel has at least one batch.
     channels: BTreeMap<ChannelName, Channel>,
-    /// Maximum total size in bytes of the batches that are kept in memory for archives to fetch. All channels
-    /// share this budget, but each may always have one such batch.
+    /// Maximum total size in bytes of the batches that are kept in memory for archives to fetch. The budget
+    /// is split evenly among the channels. A channel may always keep one batch in memory, even if that batch
+    /// exceeds its share.
     offer_bytes: u64,
 }
 
@@ -51,11 +54,10 @@ pub(super) struct Settlement {
 struct Channel {
     sent: VecDeque<Sent>,
     is_held: bool,
-    /// The id of the newest batch that this run has both sent and stopped tracking. A batch's id is that of
-    /// its first entry.
+    /// The id of the newest batch in this channel that was sent since the last restart and that the outbox no
+    /// longer tracks. A batch's id is that of its first entry.
     released: Option<u64>,
-    /// When this channel last made progress, that is, when one of its batches stopped being tracked or was
-    /// resent.
+    /// When the outbox last made progress in this channel, by resending a batch or by ceasing to track one.
     since: Instant,
     is_reported: bool,
 }
@@ -92,7 +94,7 @@ pub(super) trait Facts {
     fn has_live_archive(&mut self, channel: &ChannelName) -> bool;
     /// Returns whether an archive could fetch a batch from this node's memory.
     fn is_retained(&mut self, range: &StreamRange) -> bool;
-    /// Returns whether this node's own position in the batch's stream has reached the end of the batch.
+    /// Returns whether this node's core has advanced in the stream of `range` at least to the end of `range`.
     fn has_passed(&mut self, range: &StreamRange) -> bool;
     /// Asks archives and other members whether they have a batch. Returns `None` until they have answered.
     fn trace(&mut self, range: &StreamRange) -> Option<Trace>;
@@ -119,11 +121,11 @@ pub(super) enum Action {
     Offer(ChannelName, u64),
     /// Publish the entries as new messages.
     Resend(Sent),
-    /// Record that this run's messages in the channel must be delivered after this batch, which is from an
-    /// earlier run.
+    /// Record that the channel's new messages must be delivered after this batch, which was published before
+    /// the last restart.
     Follow(StreamRange),
-    /// Save this batch as the last one of its channel, so that the next run's messages are delivered after
-    /// it.
+    /// Save this batch as the last one of its channel, so that messages published after the next restart are
+    /// delivered after it.
     SetTail(StreamRange),
     /// Unblock the channel, so that its later messages are sent.
     Resume(ChannelName),
@@ -241,10 +243,10 @@ impl Channel {
         self.sent.len() < before
     }
 
-    /// Unblocks the channel once new messages can no longer overtake a batch of an earlier run.
+    /// Unblocks the channel once new messages can no longer overtake a batch from before the last restart.
     ///
     /// Normally that is when an archive has stored all such batches. If the archive is offline or too slow,
-    /// it is enough that the other members have received them.
+    /// it is enough that the other members have received the batches.
     fn resume(
         &mut self,
         name: &ChannelName,

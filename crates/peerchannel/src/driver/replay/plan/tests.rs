@@ -1,4 +1,4 @@
-//! Tests of plans built from synthetic listings.
+//! Tests of replay planning, with synthetic source listings.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
