@@ -56,13 +56,15 @@ use passwords::Passwords;
 /// The label of the TLS exporter (RFC 8446 section 7.5) that admission is bound to.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-peerchannel-admission-1";
 
-/// Timeout for a whole admission handshake. Its three flights take 2 s on a slow satellite link. The
-/// remaining time is a margin for a busy machine (protocol.md section 2).
+/// Timeout for a whole admission handshake. The handshake's three flights of frames take 2 s on a slow
+/// satellite link. The rest of the timeout is a margin for a busy machine (protocol.md section 2).
 pub const ADMISSION_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The credential of one mesh, which a member uses both to join and to admit others.
+/// The admission settings of one mesh: above all the credential, which a member uses both to join and to
+/// admit others.
 ///
-/// Each kind of credential has its own constructor, so the mesh id always matches the kind.
+/// Each kind of credential has its own constructor. The mesh id is derived from the kind, so the constructors
+/// ensure that the two match.
 #[derive(Debug, Clone)]
 pub struct Admission {
     mesh: MeshId,
@@ -75,24 +77,27 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Creates the admission settings of an open mesh, which any node that knows the name may join.
+    /// Creates the admission settings of an open mesh, which any node that knows the mesh's name may join.
     ///
-    /// Neither side proves that it knows the name: the handshake carries only a tag derived from the name,
-    /// which a responder can simply accept.
+    /// The handshake does not prove that either side knows the name. It carries only a tag derived from the
+    /// name, and a dishonest responder can accept that tag without checking it.
     #[must_use]
     pub fn open(name: &MeshName) -> Self {
         Self::of(mesh_id(name, CredentialKind::Open))
     }
 
-    /// Creates an admission that requires a password. The mesh is the one for which `password` was stretched.
+    /// Creates the admission settings of a mesh that requires a password. The mesh id is taken from
+    /// `password`, which was stretched for one particular mesh.
     #[must_use]
     pub fn password(password: StretchedPassword) -> Self {
         let mesh = *password.mesh();
         Self { password: Some(Passwords::new(password)), ..Self::of(mesh) }
     }
 
-    /// Creates an admission that requires a certificate from the mesh's authorities. The certificate in
-    /// `certification` must be delegated for this mesh, whose id is [`mesh_id`] of the name and
+    /// Creates the admission settings of a mesh that requires a certificate from one of its CAs.
+    ///
+    /// This node's certificate in `certification` must carry a delegation (a signature that lets the node use
+    /// the certificate) for this mesh. The mesh's id is [`mesh_id`] of `name` and
     /// [`CredentialKind::Certificate`].
     #[must_use]
     pub fn certificate(name: &MeshName, certification: Certification) -> Self {
@@ -100,16 +105,17 @@ impl Admission {
         Self { certification: Some(certification), ..Self::of(mesh) }
     }
 
-    /// Creates an admission that requires both a certificate and the password. `password` must come from
-    /// [`StretchedPassword::stretch_beside_certificate`]. The mesh's id is [`mesh_id`] of the name and
-    /// [`CredentialKind::PasswordAndCertificate`].
+    /// Creates the admission settings of a mesh that requires both a certificate and a password. `password`
+    /// must come from [`StretchedPassword::stretch_beside_certificate`]. The mesh's id is [`mesh_id`] of the
+    /// mesh's name and [`CredentialKind::PasswordAndCertificate`].
     #[must_use]
     pub fn password_and_certificate(password: StretchedPassword, certification: Certification) -> Self {
         Self { certification: Some(certification), ..Self::password(password) }
     }
 
-    /// Creates an admission for a node that joins a password mesh with a ticket instead of the password. The
-    /// node receives the stretched password at its first admission, and is then an ordinary member.
+    /// Creates the admission settings of a node that joins a password mesh with a ticket instead of the
+    /// password. The first member that admits the node sends it the stretched password. From then on, the
+    /// node is an ordinary member.
     #[must_use]
     pub fn ticket(name: &MeshName, terms: GrantTerms, secret: [u8; 32]) -> Self {
         let password = Some(Passwords::of_ticket(terms, secret));
@@ -129,7 +135,7 @@ impl Admission {
         self
     }
 
-    /// Returns the application's rule, if any.
+    /// Returns the callback with which the application can decline peers, if one was set.
     #[must_use]
     pub const fn rule(&self) -> Option<&AdmissionRule> {
         self.rule.as_ref()
@@ -141,11 +147,12 @@ impl Admission {
         &self.bans
     }
 
-    /// Changes the mesh's password, for all clones too. This node then proves the new password to peers, and
-    /// accepts the old and the new one until [`forget_former_password`](Self::forget_former_password).
+    /// Changes the mesh's password, in this value and in all its clones. This node then uses the new password
+    /// when it requests admission. From peers, it accepts both the old and the new password until
+    /// [`forget_former_password`](Self::forget_former_password) is called.
     ///
-    /// Returns `false` and changes nothing if the mesh has no password, `password` is the current one, or
-    /// `password` was stretched for another mesh.
+    /// Returns `false` and changes nothing if the mesh has no password, if `password` is already the current
+    /// password, or if `password` was stretched for another mesh.
     #[must_use]
     pub fn replace_password(&self, password: StretchedPassword) -> bool {
         let passwords = self.password.as_ref().filter(|_| *password.mesh() == self.mesh);
@@ -159,19 +166,21 @@ impl Admission {
         }
     }
 
-    /// Returns a copy that uses only the previous password, for peers that have not changed theirs yet.
-    /// Returns `None` if no previous password is accepted.
+    /// Returns a copy of these settings that uses only the password from before the last password change. The
+    /// copy serves to connect to peers that still have that password. Returns `None` if this node accepts no
+    /// previous password.
     #[must_use]
     pub fn with_former_password(&self) -> Option<Self> {
         let former = self.password.as_ref()?.accepted().former?;
         Some(Self { password: Some(Passwords::new(former)), ..self.clone() })
     }
 
-    /// Returns the admissions to try, in order, if a responder cannot prove the current password.
+    /// Returns alternative admission settings to try, in order, if a responder cannot prove that it knows
+    /// this node's current password.
     ///
-    /// A password can have two spellings: as typed, and Unicode-normalized. The first admission uses the
+    /// A password can have two spellings: as typed, and Unicode-normalized. The first alternative uses the
     /// current password's [other spelling](StretchedPassword::other_spelling), if it has one. After a
-    /// password change, further admissions follow, one for each spelling of the previous password.
+    /// password change, the list also has one alternative for each spelling of the previous password.
     #[must_use]
     pub fn fallbacks(&self) -> Vec<Self> {
         let Some(accepted) = self.password.as_ref().map(Passwords::accepted) else { return Vec::new() };
@@ -195,9 +204,9 @@ impl Admission {
 
     /// Issues a grant, the part of a ticket that replaces the password. The `id` in `terms` must be random.
     ///
-    /// Any node that holds the grant's secret is admitted until the grant expires or is revoked. A
-    /// limited-use grant is accepted only by this node, and only while this node is in the mesh. `now_ms` and
-    /// `expires_ms` are milliseconds since 1970.
+    /// Any node that holds the grant's secret is admitted until the grant expires or is revoked. If `terms`
+    /// limits the number of uses, only this node accepts the grant, and only while this node is in the mesh.
+    /// `now_ms` and the `expires_ms` of `terms` are milliseconds since 1970.
     ///
     /// # Errors
     /// [`GrantError`].
@@ -217,13 +226,14 @@ impl Admission {
         Ok(Grant { id: terms.id, uses: terms.uses, secret: *password.grant_secret(terms) })
     }
 
-    /// Stops accepting a grant on this node. This call does not notify the other members: the mesh does that.
+    /// Makes this node refuse tickets with the grant that `revocation` names. The caller is responsible for
+    /// sending the revocation to the other members.
     pub fn revoke_grant(&self, revocation: &Revocation, now_ms: u64) {
         self.grants.revoke(revocation, now_ms);
     }
 
-    /// Returns the remaining uses of a limited-use grant. Returns `None` if the grant was revoked, or this
-    /// node does not track its uses.
+    /// Returns how many more nodes a ticket's limited-use grant can admit. Returns `None` if the grant was
+    /// revoked, or if this node does not count the grant's uses.
     #[must_use]
     pub fn grant_uses_left(&self, grant: &GrantId) -> Option<u32> {
         self.grants.left(grant)
@@ -253,7 +263,7 @@ impl Admission {
     }
 }
 
-/// The versions and features a node offers.
+/// The protocol versions and optional features that a node offers in an admission handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offer {
     /// The supported protocol versions.
@@ -272,7 +282,7 @@ impl Default for Offer {
 /// The properties of a connection that admission needs.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
-    /// Our own id.
+    /// The id of this node.
     pub me: NodeId,
     /// The id that the other end proved in the TLS handshake.
     pub peer: NodeId,
@@ -280,8 +290,9 @@ pub struct Context<'a> {
     pub offer: Offer,
     /// The time since 1970, for checking the validity of certificates.
     pub unix_time: Duration,
-    /// Calls the connection's TLS exporter with [`EXPORTER_LABEL`] and the given context. Returns `None` if
-    /// the export fails, as on a lost connection. The admission is then refused as busy.
+    /// A function that calls the connection's TLS exporter with [`EXPORTER_LABEL`], passing its argument as
+    /// the exporter context. It returns `None` if the export fails, for example because the connection was
+    /// lost. The admission is then refused as busy.
     pub exporter: &'a dyn Fn(&[u8]) -> Option<[u8; 32]>,
 }
 
@@ -295,12 +306,14 @@ impl fmt::Debug for Context<'_> {
     }
 }
 
-/// An action or result of an admission. After every call, poll until no output is left.
+/// An output of an admission state machine: a frame to send, or the result of the handshake. After every call
+/// to the state machine, poll it until no output is left.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Send this frame on the control stream.
     Send(AdmissionFrame),
-    /// Admission succeeded: both nodes are members. Link frames follow on the same stream.
+    /// Admission succeeded: both nodes are members. From now on, the control stream carries the frames of the
+    /// established link.
     Admitted(Admitted),
     /// Admission failed. Send the pending frames, close the stream, and read nothing more from it.
     Refused(Refused),
@@ -309,7 +322,7 @@ pub enum Output {
 /// The parameters negotiated by a successful admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Admitted {
-    /// The mesh.
+    /// The id of the mesh that both nodes are members of.
     pub mesh: MeshId,
     /// The protocol version.
     pub version: u32,
@@ -322,8 +335,8 @@ pub struct Admitted {
 pub struct Refused {
     /// The reason for the refusal.
     pub reason: AdmissionRefusal,
-    /// Suggested delay before a retry, if known. If the peer refused, the value is untrusted and can be up to
-    /// 49 days.
+    /// Suggested delay before admission is attempted again, if known. If the peer sent the refusal, the peer
+    /// also chose this delay. It is then untrusted, and can be up to 49 days.
     pub retry_after: Option<Duration>,
     /// The side that refused.
     pub by: RefusedBy,
@@ -344,7 +357,7 @@ const fn frame_limit(awaits_certificate: bool) -> usize {
     if awaits_certificate { CERTIFICATE_FRAME_MAX } else { ADMISSION_FRAME_MAX }
 }
 
-/// Outputs that wait to be polled.
+/// The queue of an admission state machine's outputs that the caller has not polled yet.
 #[derive(Debug, Default)]
 struct Outbox {
     // Invariant: at most 4 entries. The final result is queued once, and last.
@@ -366,8 +379,8 @@ impl Outbox {
         self.end(reason, retry_after, RefusedBy::Us);
     }
 
-    /// Fails the admission without sending a refusal. Use this when the peer itself refused, or never saw the
-    /// attempt.
+    /// Fails the admission without sending a `Refused` frame. Use this when the peer expects no such frame,
+    /// for example because the peer itself refused or never saw the attempt.
     fn end(&mut self, reason: AdmissionRefusal, retry_after: Option<Duration>, by: RefusedBy) {
         self.queue.push_back(Output::Refused(Refused { reason, retry_after, by }));
     }

@@ -37,14 +37,15 @@ pub use store::{TrustStore, TrustUpdate};
 /// validity period. The value is that of Kerberos (RFC 4120 section 8.2).
 pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
-/// The placeholder mesh id that a certificate holder signs when it delegates its certificate to a directory.
-/// It cannot collide with real mesh ids, which are hashes.
+/// The placeholder mesh id in a directory's certificate delegation. A delegation is a signature that lets a
+/// node use a certificate in one mesh, but a directory belongs to no mesh. This id cannot collide with real
+/// mesh ids, which are hashes.
 const DIRECTORY: MeshId = MeshId::from_bytes(*b"peerchannel/1 directory service ");
 
 /// The name and expiry of an accepted certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certified {
-    /// The member's name: its common name, or the first of its DNS names if it has none.
+    /// The member's name: the certificate's common name, or its first DNS name if it has no common name.
     pub name: MemberName,
     /// The earliest expiry in the chain, as time since 1970. Members accept the chain until [`CLOCK_SKEW`]
     /// after this time.
@@ -58,7 +59,8 @@ pub enum CertificateFault {
     /// No trusted CA issued the certificate. This includes an issuer that merely has a trusted CA's name.
     #[error("the certificate was not issued by a CA of this mesh")]
     UnknownIssuer,
-    /// The certificate, a CA certificate or the delegation has expired.
+    /// The certificate, a CA certificate, or the signature that lets the node use the certificate (its
+    /// delegation) has expired.
     #[error("the certificate has expired")]
     Expired,
     /// The validity period has not begun.
@@ -84,7 +86,7 @@ pub enum CertificateFault {
     /// key for this node and mesh.
     #[error("the certificate's key did not sign for this node in this mesh")]
     BadDelegation,
-    /// The member record has no certificate, or one for another epoch.
+    /// The member record has no certificate, or its certificate was delegated to the node for another epoch.
     #[error("the member's record has no certificate for this join")]
     Missing,
     /// The name in the member record differs from the name in its certificate.
@@ -123,9 +125,9 @@ impl CertificateFault {
         }
     }
 
-    /// Returns whether this fault is independent of the verifier's clock, CAs and CRLs. Every member detects
-    /// such a fault. A peer that forwards a certificate with such a fault is therefore to blame: it should
-    /// have rejected the certificate itself.
+    /// Returns whether every member would detect this fault, whatever its clock, CAs and CRLs. If so, a peer
+    /// that forwards the faulty certificate is misbehaving, because that peer should have rejected the
+    /// certificate itself.
     #[must_use]
     pub const fn is_plain(&self) -> bool {
         matches!(self, Self::Nameless | Self::BadDelegation | Self::Missing | Self::OtherName)
@@ -151,9 +153,9 @@ impl From<webpki::Error> for CertificateFault {
     }
 }
 
-/// The start of an `openssl` command that creates a signing request for an existing key. Error messages use
-/// it to explain how to reissue a certificate. Such a message appends the missing X.509 extension, and then
-/// the `SIGN` command.
+/// The start of an `openssl` command that creates a certificate signing request for an existing key. Error
+/// messages quote it to explain how to reissue a certificate. They complete it with the X.509 extension that
+/// the certificate lacks, and follow it with the signing command in `SIGN`.
 const REQUEST: &str = "openssl req -new -key KEY -subj /CN=NAME -addext";
 const SIGN: &str =
     "openssl x509 -req -copy_extensions copy -CA CA_CERT -CAkey CA_KEY -days 365 -out NEW_CERT";
@@ -165,7 +167,7 @@ pub enum CertificateError {
     /// A file that should hold certificates holds none.
     #[error("it contains no certificate: expected one or more in PEM, DER or PKCS#12")]
     NoCertificate,
-    /// A certificate given as a CA is not a CA certificate. Holds its subject.
+    /// A certificate that was configured as a CA is not a CA certificate. Holds the certificate's subject.
     #[error("the certificate of {0} is not a CA certificate: give the one that issued it")]
     NoAuthority(String),
     /// The file is malformed.
@@ -189,7 +191,7 @@ pub enum CertificateError {
     /// A CRL names a known CA as its issuer, but its signature does not verify with that CA's key.
     #[error("the CRL of {0} has a bad or unsupported signature, or is from another CA of that name")]
     CrlSignature(String),
-    /// A CRL cannot be verified without the certificate of the named issuer.
+    /// A CRL cannot be verified, because its issuer is not a known CA. Holds the issuer's name.
     #[error(
         "the CRL is from {0}, which is not a known CA: use the CRL of this mesh's CA, or, if that issuer \
          is part of its chain, append the issuer's certificate to this file"
@@ -206,8 +208,8 @@ pub enum CertificateError {
         /// The subject of the certificate.
         subject: String,
     },
-    /// A CRL was replaced by an older CRL of the same issuer. Both CRLs stay in force. Holds the issuer's
-    /// name.
+    /// A CRL file was rolled back to an older CRL of the same issuer. The newer CRL stays in force alongside
+    /// the older one. Holds the issuer's name.
     #[error("the CRL of {0} is older than the one loaded before: restore the latest CRL")]
     CrlRollback(String),
     /// A CRL was removed, and no newer CRL replaces it. The removed CRL stays in force. Holds the issuer's

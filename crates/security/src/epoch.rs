@@ -1,8 +1,8 @@
-//! Epochs, which number a node's joins of a mesh in increasing order.
+//! Allocation of epochs. An epoch is a number that increases each time a node joins a mesh.
 //!
-//! Epoch = max(wall-clock ms, last epoch + 1), per mesh (protocol.md section 4). The wall clock keeps epochs
-//! increasing if no last epoch was stored. The stored epoch keeps them increasing if the clock went
-//! backwards.
+//! For each mesh, the next epoch is max(wall-clock ms, last epoch + 1) (protocol.md section 4). The wall
+//! clock keeps epochs increasing if no last epoch was stored. The stored epoch keeps them increasing if the
+//! clock went backwards.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use peerchannel_wire::{Epoch, MeshId};
 /// the clock was set back to before the previous join.
 pub(crate) const MESHES_MAX: usize = 4096;
 
-/// The reason that no next epoch exists.
+/// The reason that no epoch can be allocated for a node's next join of a mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NoEpoch {
     /// The last epoch is the maximum.

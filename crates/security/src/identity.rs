@@ -114,7 +114,7 @@ pub enum IdentityError {
         /// The epoch file.
         path: PathBuf,
     },
-    /// The clock shows a time that no epoch can express (above 2^53 - 1 ms).
+    /// The wall clock is too far in the future to be used as an epoch (above 2^53 - 1 ms since 1970).
     #[error("the clock of this machine is {wall_clock_ms} ms after 1970, far in the future: correct it")]
     ClockBeyondEpochs {
         /// The wall clock, in ms since 1970.
@@ -214,7 +214,7 @@ impl Identity {
         NodeId::from_bytes(self.key.verifying_key().to_bytes())
     }
 
-    /// Signs the bytes of a transcript (RFC 8032, pure Ed25519).
+    /// Signs `transcript`, the byte encoding of the data to authenticate (RFC 8032, pure Ed25519).
     #[must_use]
     pub fn sign(&self, transcript: &[u8]) -> Signature {
         Signature::from_bytes(self.key.sign(transcript).to_bytes())

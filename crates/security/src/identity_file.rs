@@ -1,11 +1,11 @@
-//! A locked identity file and its persistent epochs.
+//! Exclusive use of an identity's key file, and storage of the identity's epochs.
 //!
-//! There are three files. `PATH` is the key, written once. `PATH.epochs` holds the last epoch of each mesh,
-//! and is replaced at each join. `PATH.lock` is empty, locked while a node runs, and never removed, since a
-//! lock on a removed file protects nothing. See docs/protocol.md section 4.
+//! There are three files. `PATH` is the key, and is written once. `PATH.epochs` holds the last epoch of each
+//! mesh, and is replaced at each join. `PATH.lock` is empty, and is locked while a node runs. It is never
+//! removed, because a lock on a removed file protects nothing. See docs/protocol.md section 4.
 //!
-//! The lock holder may store further small files next to them. With a state folder, all files except the key
-//! are in that folder instead, named after the node id.
+//! The process that holds the lock may store further small files next to these. If a state folder is
+//! configured, all files except the key are in that folder instead, named after the node id.
 
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -128,8 +128,8 @@ impl IdentityFile {
         Ok(epoch)
     }
 
-    /// Reads the state file `PATH.NAME` that [`write_beside`](Self::write_beside) wrote, or returns `None` if
-    /// it does not exist. Blocks briefly.
+    /// Reads the state file that [`write_beside`](Self::write_beside) wrote under `name`, or returns `None`
+    /// if the file does not exist. Blocks briefly.
     ///
     /// # Errors
     /// Any I/O error, and [`io::ErrorKind::InvalidData`] for a file of more than `limit` bytes or one that is
@@ -144,11 +144,11 @@ impl IdentityFile {
         Ok(None)
     }
 
-    /// Atomically replaces the state file `PATH.NAME`, which persists across restarts and is readable only by
-    /// its owner. Blocks for two fsyncs.
+    /// Atomically writes `text` to a state file with the extension `name`, next to this identity's epoch
+    /// file. The file persists across restarts and is readable only by its owner. Blocks for two fsyncs.
     ///
     /// # Errors
-    /// Any I/O error. The old content then remains.
+    /// Any I/O error. The file then keeps its old content.
     pub fn write_beside(&self, name: &str, text: &str) -> io::Result<()> {
         self.state
             .iter()
@@ -228,9 +228,10 @@ fn is_read_only(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
 }
 
-/// Locks an identity whose key file is in a read-only folder, without writing anything. Other processes may
-/// be able to write to that folder, so this function locks their lock file if one exists. On Unix, it also
-/// locks the key file itself.
+/// Locks an identity whose key file is in a read-only folder, without writing anything.
+///
+/// Another process may have write access to that folder, and may have created a lock file there. This
+/// function locks that file if it exists. On Unix, it also locks the key file itself.
 fn lock_read_only(key: &Path) -> Result<Vec<File>, IdentityError> {
     // On Windows a locked key could not be read.
     let files = [Some(durable::beside(key, "lock")), cfg!(unix).then(|| key.to_owned())];

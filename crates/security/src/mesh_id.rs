@@ -43,9 +43,11 @@ pub fn resolver_key(mesh: &MeshId) -> [u8; 32] {
     blake3::derive_key(RESOLVER_KEY, mesh.as_bytes())
 }
 
-/// Returns the TLS exporter context from which the mesh tag is derived: the attempt number and the opener's
-/// id. The context omits the mesh id, which the responder does not know yet. It includes the opener's id, so
-/// that a tag that is reflected back to the opener matches no mesh.
+/// Returns the TLS exporter context for the mesh tag, the keyed hash by which an opener names a mesh.
+///
+/// The context consists of the admission's attempt number and the opener's id. It omits the mesh id, which
+/// the responder does not know yet. It includes the opener's id so that an attacker cannot send a tag back to
+/// the node that made it: the tag would match no mesh there.
 pub(crate) fn tag_context(attempt: u32, opener: &NodeId) -> [u8; 36] {
     let mut context = [0; 36];
     context[..4].copy_from_slice(&attempt.to_be_bytes());
@@ -53,9 +55,11 @@ pub(crate) fn tag_context(attempt: u32, opener: &NodeId) -> [u8; 36] {
     context
 }
 
-/// Returns the TLS exporter context for password proofs: (attempt, opener, mesh id). The opener's id prevents
-/// attempts in opposite directions from sharing a session id. This context is longer than that of the mesh
-/// tag, so the two never coincide.
+/// Returns the TLS exporter context from which the session id of a password key exchange is derived:
+/// (attempt, opener, mesh id).
+///
+/// The opener's id ensures that two admissions in opposite directions on one connection get different session
+/// ids. The context is longer than the one from `tag_context`, so the two are never equal.
 pub(crate) fn proof_context(attempt: u32, opener: &NodeId, mesh: &MeshId) -> [u8; 68] {
     let mut context = [0; 68];
     context[..36].copy_from_slice(&tag_context(attempt, opener));

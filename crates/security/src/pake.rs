@@ -51,7 +51,8 @@ pub(crate) enum Role {
     Responder,
 }
 
-/// The values that both sides know before a CPace exchange, and to which the exchange binds its key.
+/// The values that both sides know before a CPace exchange: the mesh, the two node ids and a secret of the
+/// TLS connection. The exchange yields equal keys only if both sides use the same values.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Binding<'a> {
     pub(crate) mesh: &'a MeshId,

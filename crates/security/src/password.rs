@@ -18,9 +18,11 @@ use crate::mesh_id::mesh_id;
 /// Maximum length of a password in UTF-8 bytes. This is far more than a six-word passphrase needs.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 
-/// Minimum password strength in bits (log2 of the estimated guesses). An attacker can only guess online, and
-/// each of its networks is subject to backoff (see [`Gate`](crate::Gate)). A botnet of 100,000 networks would
-/// need about 20 years for 2^40 guesses (protocol.md section 2).
+/// Minimum password strength in bits (log2 of the estimated number of guesses).
+///
+/// An attacker can test a guess only by attempting admission, and members limit the attempts from each
+/// network (see [`Gate`](crate::Gate)). Even a botnet that spans 100,000 networks would need about 20 years
+/// for 2^40 guesses (protocol.md section 2).
 pub const PASSWORD_BITS_MIN: f64 = 40.0;
 
 /// Maximum number of characters used to estimate strength. The cost of the estimate grows faster than
@@ -236,8 +238,9 @@ impl StretchedPassword {
         Ok(Self { mesh, key: stretch(&password.0)?, other_key, strong: password.check_strength().is_ok() })
     }
 
-    /// Wraps the stretched password that a member sent when it admitted this node by ticket. The result
-    /// counts as strong, because members send only strong passwords.
+    /// Wraps the stretched password that a member sent when it admitted this node by ticket. The password is
+    /// marked as having passed the strength check, because members issue admitting tickets only for strong
+    /// passwords.
     pub(crate) fn of_member(mesh: MeshId, key: &PasswordKey) -> Self {
         Self { mesh, key: Zeroizing::new(key.0), other_key: None, strong: true }
     }
@@ -256,8 +259,8 @@ impl StretchedPassword {
         keys(self).any(|own| keys(other).any(|key| own.ct_eq(&*key).into()))
     }
 
-    /// Returns whether the password passed [`Password::check_strength`]. Only such a password can safely be
-    /// exposed to offline guessing.
+    /// Returns whether the password passed [`Password::check_strength`]. Only a strong password may be used
+    /// to derive values, such as a ticket's grant, that let an attacker test guesses offline.
     pub(crate) const fn is_strong(&self) -> bool {
         self.strong
     }

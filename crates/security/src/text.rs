@@ -1,7 +1,9 @@
-//! Decoding of text files as editors and shells save them, for passwords, tickets, keys and configuration.
+//! Decoding of text files that hold passwords, tickets, keys or configuration, in the encodings that editors
+//! and shells produce.
 //!
-//! It accepts UTF-8 with or without a byte order mark, UTF-16 (what `>` writes in Windows PowerShell), and
-//! LF, CRLF or CR line ends. Other encodings cannot be detected reliably, so they are errors.
+//! The decoder accepts UTF-8 with or without a byte order mark, UTF-16 (what `>` writes in Windows
+//! PowerShell), and LF, CRLF or CR line ends. Other encodings cannot be detected reliably, so they are
+//! errors.
 
 use std::io::{self, Read};
 
@@ -48,7 +50,7 @@ pub enum TextError {
     /// UTF-16 that ends within a character, has an unpaired surrogate, or continues as UTF-8.
     #[error("it begins as UTF-16 but is not valid UTF-16: save the file as UTF-8")]
     NotUtf16,
-    /// UTF-32, or UTF-16 without a byte order mark.
+    /// The file has many zero bytes, which indicates UTF-32, or UTF-16 without a byte order mark.
     #[error("it contains zero bytes, as UTF-32 or UTF-16 without a byte order mark do: save it as UTF-8")]
     ZeroBytes,
     /// Longer than the caller accepts.
@@ -146,7 +148,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Zeroizing<String>, Te
     if text.starts_with('\0') { Err(TextError::ZeroBytes) } else { Ok(text) }
 }
 
-/// Converts line ends to LF. If the text has any LF, a CR within a line is treated as content.
+/// Converts line ends to LF. A CR that no LF follows counts as a line end only if the text contains no LF at
+/// all.
 fn unify_line_ends(text: &str) -> Zeroizing<String> {
     let end = if text.contains('\n') { '\n' } else { '\r' };
     let mut unified = Zeroizing::new(String::with_capacity(text.len()));

@@ -21,9 +21,9 @@ pub fn verify(node: &NodeId, transcript: &[u8], signature: &Signature) -> bool {
 
 /// Returns whether an encoded Ed25519 point may have small order or a non-canonical encoding.
 ///
-/// These are the only points on which AWS-LC and `verify_strict` can disagree: both check the same
-/// cofactorless equation, range of S and encoding of R. Signatures without such points are therefore verified
-/// with AWS-LC, which is faster.
+/// Only for such points can the verifiers of AWS-LC and `ed25519-dalek` (`verify_strict`) disagree. In all
+/// other cases they are equivalent, because both check the same cofactorless equation, range of S and
+/// encoding of R. Signatures without such points are therefore verified with AWS-LC, which is faster.
 #[cfg(feature = "aws-lc-rs")]
 fn is_edge_case(point: &[u8; 32]) -> bool {
     /// Bytes 1 to 8 of the two y-coordinates that points of order 8 have.

@@ -1,4 +1,4 @@
-//! Temporary bans, which apply regardless of a node's credential.
+//! Temporary bans of nodes. A banned node is refused admission even if its credential is valid.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use peerchannel_wire::NodeId;
 
-/// The set of banned nodes. A banned node is refused before its credential is checked, and this node does not
-/// open admissions to it. Clones share the set.
+/// The set of banned nodes. This node refuses a banned node before checking its credential, and does not
+/// request admission from a banned node. Clones share the set.
 ///
-/// Times use admission's clock, which has an arbitrary fixed origin. The caller must limit the number of
-/// bans. Expired bans are removed when the next one is added.
+/// All times are measured from the same arbitrary origin as the `now` that the admission state machines
+/// receive. The set has no size limit, so the caller must limit the number of bans. Expired bans are removed
+/// whenever a ban is added.
 #[derive(Debug, Clone, Default)]
 pub struct Bans(Arc<RwLock<BTreeMap<NodeId, Duration>>>);
 

@@ -1,23 +1,23 @@
 //! Rate limiting of inbound admissions: backoff after failures, and a concurrency limit.
 //!
 //! Each node has one rate limiter, called its gate. The gate slows down password guessing and keeps
-//! unauthenticated peers from exhausting the node. It never affects established links or outbound dials (an
-//! [`Opener`](super::Opener) does not consult it). See docs/protocol.md section 2.
+//! unauthenticated peers from exhausting the node's resources. It never affects established links or outbound
+//! dials (an [`Opener`](super::Opener) does not consult it). See docs/protocol.md section 2.
 //!
 //! Failures are counted per address prefix (/24 of IPv4, /48 of IPv6). A failure is:
 //!
-//! - a wrong key confirmation;
-//! - an attempt that ends, for any reason, after our confirmation was sent and before the peer's was verified
-//!   (our confirmation is enough to check one guess);
+//! - a wrong key confirmation (the value with which a side proves that it knows the password);
+//! - an attempt that ends, for any reason, after this node sent its key confirmation and before it verified
+//!   the peer's, because this node's confirmation lets the peer test one password guess;
 //! - a malformed frame;
-//! - silence until the admission deadline, or for 2 s before a hello;
+//! - silence until the admission deadline, or for 2 s before the `Hello` frame;
 //! - a protocol violation by an admitted node.
 //!
-//! If a node later authenticates, as opener or responder, its failed guesses for that mesh are forgiven. Such
-//! failures are harmless: either the user mistyped the password, or two nodes opened streams to each other
-//! simultaneously and one stream was dropped midway.
+//! If a peer later authenticates, as opener or responder, its failed guesses for that mesh are subtracted
+//! from the count. Such failures are harmless: either the user mistyped the password, or two nodes opened
+//! streams to each other simultaneously and one stream was dropped midway.
 //!
-//! All state is bounded, and the oldest entries are evicted first.
+//! All of the gate's state is bounded, and the oldest entries are evicted first.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,40 +29,47 @@ use super::ADMISSION_DEADLINE;
 use crate::network::{Prefix, fair_share};
 use crate::recent::Recent;
 
-/// Number of failed admissions that an address prefix may have before backoff starts. The value leaves a
-/// margin for many users who mistype the password, or many nodes that still have an old one. It is also the
-/// limit on a prefix's concurrent password guesses. 16 guesses are negligible against a 40-bit password.
+/// Number of failed admissions that an address prefix may have before backoff starts. It also limits how many
+/// password guesses from one prefix may be in progress at once.
+///
+/// The value leaves a margin for a network in which many users mistype the password, or many nodes still have
+/// an old password. An attacker gains almost nothing from 16 guesses at a 40-bit password.
 pub(super) const FREE_FAILURES: u32 = 16;
 
 /// Initial backoff for an address prefix that has used up its `FREE_FAILURES`. The backoff doubles with each
 /// further failed admission.
 const DELAY_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum backoff between password attempts from one address prefix. It allows the prefix 1,440 guesses per
-/// day. Guessing among 2^40 passwords is already infeasible at this rate, and a longer delay would lock out
-/// honest nodes that share the prefix.
+/// Maximum backoff between password attempts from one address prefix.
+///
+/// This backoff allows a prefix 1,440 guesses per day, far too few to search 2^40 passwords. A longer backoff
+/// would lock out honest nodes that share a prefix with an attacker.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// Time without a failure after which a prefix's failure count is reset.
+/// Time after an address prefix's last failed admission at which the prefix's failure count is reset.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
-/// Maximum number of address prefixes whose failed admissions the gate tracks. The gate tracks the failures
-/// of at most the same number of individual nodes (about 1 MB).
+/// Maximum number of address prefixes whose failed admissions are tracked. The same limit applies to the
+/// table of failures per node (about 1 MB).
 ///
-/// An attacker with more prefixes can evict entries, but gains nothing by it: every new prefix may fail a few
-/// times without backoff anyway.
+/// An attacker that controls more prefixes can cause entries to be evicted, which resets their backoff. The
+/// attacker gains nothing by this, because each unused prefix may fail a few times without backoff anyway.
 const PREFIXES_MAX: usize = 4096;
 
-/// How long a node that proved a mesh's password is exempt from backoff in that mesh. A failure ends the
-/// exemption early. The exemption lets a mesh recover immediately after an attack (protocol.md section 2).
+/// How long a node that proved a mesh's password is exempt from the admission backoff in that mesh. A failed
+/// admission of the node ends its exemption early.
+///
+/// The exemption lets members reconnect immediately even if an attacker has triggered backoff for their
+/// address prefix (protocol.md section 2).
 const EXEMPTION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Maximum number of (node, mesh) pairs that the gate remembers as admitted (about 2 MB). Equals the size of
-/// the member table.
+/// Maximum number of (node, mesh) pairs that the admission rate limiter remembers as recently authenticated
+/// (about 2 MB). The value equals the size of the member table.
 const ADMITTED_MAX: usize = 10_000;
 
-/// Maximum number of concurrent admissions of unauthenticated peers. Each takes a stream, a few hundred bytes
-/// and at most 0.3 ms of CPU time. At one round trip each, 64 slots allow hundreds of joins per second.
+/// Maximum number of concurrent inbound admissions of unauthenticated peers. Each admission takes a stream, a
+/// few hundred bytes and at most 0.3 ms of CPU time. An admission lasts about one round trip, so 64 at a time
+/// allow hundreds of joins per second.
 pub(super) const UNAUTHENTICATED_MAX: usize = 64;
 
 /// Maximum number of concurrent admissions, in total, from address prefixes that have recent failures. This
@@ -70,31 +77,35 @@ pub(super) const UNAUTHENTICATED_MAX: usize = 64;
 /// failures (protocol.md section 2).
 const SUSPECTS_MAX: usize = UNAUTHENTICATED_MAX / 2;
 
-/// Maximum number of concurrent admissions of previously admitted nodes, which have their own slots.
+/// Maximum number of concurrent inbound admissions of nodes that have recently authenticated. These
+/// admissions do not count towards the limit for unauthenticated peers.
 const KNOWN_MAX: usize = 64;
 
-/// Retry delay when all admission slots are taken: a few round trips.
+/// Retry delay suggested to a peer that is refused because too many admissions are in progress. It lasts a
+/// few round trips.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Age at which the gate frees the slot of an admission attempt that never returned its permit. The gate
-/// assumes that the permit's holder was dropped.
+/// Age at which an inbound admission attempt stops counting towards the concurrency limit, even if it never
+/// returned its `Permit`. By then the attempt is long past its deadline, so its responder was presumably
+/// dropped.
 const PERMIT_EXPIRES_AFTER: Duration = Duration::from_secs(2 * ADMISSION_DEADLINE.as_secs());
 
 const _: () = assert!(SUSPECTS_MAX >= FREE_FAILURES as usize);
 
-/// A node's rate limiter for inbound admissions: backoff after failures, and a concurrency limit. One per
-/// node, shared by all its [`Responder`](super::Responder)s.
+/// A node's rate limiter for inbound admissions: backoff after failures, and a concurrency limit. Each node
+/// has one, shared by all its [`Responder`](super::Responder)s.
 ///
-/// - **Failures** are counted per address prefix (/24 of IPv4, /48 of IPv6): a failed guess, a malformed
-///   frame, or silence until the deadline. The first 16 cause no delay. Password proofs from the prefix then
-///   wait 1 s, 2 s, 4 s and up to a minute between attempts, until an hour passes without a failure. Guesses
-///   in progress count too.
-/// - **Exemptions** apply to nodes that proved the mesh's password in the last 24 hours and have not failed
-///   since. A successful proof forgives the node's earlier failures. Open meshes have no backoff, and
-///   outbound dials bypass the gate.
-/// - **Concurrency** is limited to 64 slots for unauthenticated peers and 64 for recently authenticated
-///   nodes. Prefixes with failures share 32 of the slots for unauthenticated peers. One prefix gets at most
-///   half of the slots that other prefixes leave free.
+/// - **Failures** are counted per address prefix (/24 of IPv4, /48 of IPv6). A failure is a wrong password
+///   guess, a malformed frame, or silence until the admission deadline. The first 16 failures cause no delay.
+///   After that, the prefix must wait 1 s, 2 s, 4 s and up to a minute between password attempts, until an
+///   hour passes without a failure. Guesses in progress count as failures, so parallel guessing cannot bypass
+///   the backoff.
+/// - **Exemptions** from the backoff apply to nodes that proved the mesh's password in the last 24 hours and
+///   have not failed since. A successful proof also cancels the node's earlier failures. Open meshes have no
+///   backoff, and outbound dials bypass the gate.
+/// - **Concurrency** is limited to 64 admissions (slots) for unauthenticated peers and 64 for recently
+///   authenticated nodes. Prefixes with failures may together use only 32 of the slots for unauthenticated
+///   peers. One prefix gets at most half of the slots that other prefixes leave free.
 /// - **Memory** is bounded to 4,096 prefixes, 4,096 nodes with failures and 10,000 admitted nodes. The oldest
 ///   entries are evicted first.
 #[derive(Debug)]
@@ -108,7 +119,8 @@ pub struct Gate {
     next_permit: u64,
 }
 
-/// Permission for one admission attempt. Returned to the gate when the attempt ends.
+/// Permission from the rate limiter (`Gate`) to run one inbound admission. The responder returns the permit
+/// when the admission ends.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Permit {
     number: u64,
@@ -116,14 +128,14 @@ pub(super) struct Permit {
     prefix: Prefix,
 }
 
-/// How an attempt ended.
+/// The outcome of an inbound admission attempt, as reported to the rate limiter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AttemptOutcome {
-    /// The peer proved that it knows the password of this mesh.
+    /// The peer proved the credential (password or certificate) of the given mesh.
     Proven(MeshId),
-    /// The peer used up a password guess without success, or misbehaved.
+    /// The peer made a password guess that did not succeed, or violated the protocol.
     Failed,
-    /// The attempt ended with neither a proof nor a fault of the peer.
+    /// The peer neither proved a credential nor did anything that counts as a failure.
     Neutral,
 }
 
@@ -133,7 +145,8 @@ struct Failures {
     blocked_until: Duration,
 }
 
-/// The failed password guesses of one node, and the address prefix against which the gate counted them.
+/// The number of one node's failed password guesses, and the address prefix that they were counted against.
+/// The guesses are subtracted from the prefix's failures if the node later authenticates.
 #[derive(Debug, Clone, Copy)]
 struct Blame {
     prefix: Prefix,
@@ -144,7 +157,7 @@ struct Blame {
 struct Attempt {
     prefix: Prefix,
     known: bool,
-    /// The mesh whose password the peer is proving.
+    /// The mesh whose credential the peer is trying to prove. `None` until the proof has started.
     guess: Option<MeshId>,
     since: Duration,
 }
@@ -168,11 +181,12 @@ impl Gate {
         }
     }
 
-    /// Records that `peer` authenticated in `mesh`. The peer is exempt from that mesh's backoff for 24 h, and
-    /// its earlier failures are forgiven.
+    /// Records that `peer` authenticated in `mesh`. For 24 h, the peer is then exempt from the backoff that
+    /// follows failed admissions to that mesh. The peer's own earlier failures no longer count.
     ///
-    /// Call this when an [`Opener`](super::Opener) of a *password* mesh was admitted. Do not call it for an
-    /// open mesh, where admission proves nothing. [`Responder`](super::Responder)s call it themselves.
+    /// Call this when an [`Opener`](super::Opener) completes an admission to a *password* mesh. Do not call
+    /// it for an open mesh, where admission proves nothing. For inbound admissions, the
+    /// [`Responder`](super::Responder) makes this call itself.
     pub fn admitted(&mut self, now: Duration, peer: NodeId, mesh: MeshId) {
         self.admitted.put(now, (peer, mesh), ());
         let Some(blame) = self.blamed.remove(&(peer, mesh)) else { return };
@@ -187,8 +201,8 @@ impl Gate {
     }
 
     /// Records a protocol violation by `peer`, which was admitted to `mesh` and connected from `ip`. The peer
-    /// loses its exemption from backoff. The violation also counts as a wrong guess from the peer's prefix,
-    /// until the peer authenticates again.
+    /// loses the exemption from backoff that it gained by authenticating. The violation also counts as a
+    /// failed admission from the address prefix of `ip`, until the peer authenticates again.
     pub fn misbehaved(&mut self, now: Duration, peer: NodeId, ip: IpAddr, mesh: MeshId) {
         let prefix = Prefix::of(ip);
         self.admitted.remove(&(peer, mesh));
@@ -196,8 +210,8 @@ impl Gate {
         self.fail(now, prefix);
     }
 
-    /// Returns whether `peer` authenticated in any mesh of this node in the last 24 h and has not failed
-    /// to authenticate or violated the protocol since.
+    /// Returns whether `peer` authenticated in one of this node's meshes in the last 24 h. An authentication
+    /// no longer counts once the peer fails an admission to that mesh or violates the protocol in it.
     #[must_use]
     pub fn knows(&self, now: Duration, peer: NodeId) -> bool {
         let (first, last) = (MeshId::from_bytes([0; 32]), MeshId::from_bytes([0xff; 32]));
@@ -210,7 +224,8 @@ impl Gate {
         self.attempts.len()
     }
 
-    /// Issues a permit for an attempt, or returns the delay before a retry.
+    /// Issues a permit for an inbound admission of `peer` from `ip`. If too many admissions are in progress,
+    /// returns how long the peer should wait before it retries.
     pub(super) fn enter(&mut self, now: Duration, peer: NodeId, ip: IpAddr) -> Result<Permit, Duration> {
         self.attempts.retain(|_, attempt| now.saturating_sub(attempt.since) < PERMIT_EXPIRES_AFTER);
         let prefix = Prefix::of(ip);
@@ -236,7 +251,9 @@ impl Gate {
         Ok(Permit { number, peer, prefix })
     }
 
-    /// Allows the attempt to proceed to a password proof for `mesh`, or returns the delay before a retry.
+    /// Checks whether the admission that holds `permit` may start proving the credential of `mesh`. If the
+    /// peer's address prefix is in backoff or has too many proofs in progress, returns how long the peer
+    /// should wait.
     pub(super) fn guess(&mut self, now: Duration, permit: &Permit, mesh: &MeshId) -> Result<(), Duration> {
         if self.admitted.get(now, &(permit.peer, *mesh)).is_none() {
             self.check_delay(now, permit.prefix)?;

@@ -1,9 +1,11 @@
-//! Grants: the part of a ticket that admits its holder to a password mesh.
+//! Ticket grants. A grant is the part of a ticket that admits the ticket's holder to a password mesh.
 //!
-//! A grant's secret is derived from the mesh's password and the grant's terms. Every member can therefore
-//! compute it from the terms that the holder presents, and non-members can neither forge a grant nor change
-//! its terms. This module stores only what cannot be derived: the revocations, and the use counts of
-//! limited-use grants, which only the inviter tracks (docs/protocol.md section 2.9).
+//! A grant's secret is derived from the mesh's password and the grant's terms, such as its expiry time. Every
+//! member can therefore compute the secret from the terms that the holder presents. Non-members can neither
+//! forge a grant nor change its terms.
+//!
+//! This module stores only what cannot be derived: the revocations, and the use counts of limited-use grants.
+//! Only the node that issued a grant counts its uses (docs/protocol.md section 2.9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,38 +15,41 @@ use peerchannel_wire::limits::GRANT_LIFETIME_MAX;
 use peerchannel_wire::{AdmissionRefusal, GrantId, GrantTerms, NodeId, Revocation};
 use thiserror::Error;
 
-/// Maximum number of limited-use grants that one node tracks at a time (a guess).
+/// Maximum number of limited-use ticket grants whose uses one node counts at a time (a guess).
 const COUNTED_MAX: usize = 1024;
 
 /// Maximum number of uses of a limited-use grant. To invite more nodes, issue an unlimited grant.
 pub const GRANT_USES_MAX: u32 = 1000;
 
-/// Maximum number of stored revocations, including those received from other members (section 2.9).
+/// Maximum number of ticket revocations that a node stores, including those received from other members
+/// (protocol.md section 2.9).
 const REVOKED_MAX: usize = 1024;
 
-/// Maximum clock skew between members that is tolerated when a grant's expiry time is checked.
+/// Tolerated clock skew between the member that issues a ticket grant and the member that checks it. A grant
+/// is refused if its remaining lifetime exceeds the maximum grant lifetime by more than this skew.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The reason that a grant could not be issued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum GrantError {
-    /// The mesh is not a password-only mesh.
+    /// The mesh has no password, or requires certificates as well. Only a password-only mesh supports grants.
     #[error("only a ticket for a mesh with a password, and without certificates, can admit its holder")]
     NoPassword,
     /// This node joined with a ticket and has not been admitted yet, so it does not know the password.
     #[error("this node has not been admitted yet: wait until it is online")]
     NotAdmitted,
-    /// The password is weak enough for a ticket holder to guess it offline.
+    /// The mesh's password is too weak. A ticket's holder could use the grant to guess the password offline.
     #[error("the mesh's password is too weak: an admitting ticket would allow offline guessing")]
     WeakPassword,
-    /// The requested lifetime exceeds the limit.
+    /// The requested lifetime of the grant exceeds the limit of 30 days.
     #[error("an admitting ticket lasts at most 30 days")]
     TooLong,
     /// The requested number of uses is out of range.
     #[error("a ticket admits 1 to {GRANT_USES_MAX} nodes, or any number")]
     Uses,
-    /// Too many limited-use grants are outstanding.
+    /// This node already has the maximum number of limited-use grants that have neither expired nor been
+    /// revoked.
     #[error("{COUNTED_MAX} limited-use tickets are outstanding, which is the limit: revoke some first")]
     TooMany,
 }

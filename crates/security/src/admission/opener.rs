@@ -44,11 +44,12 @@ pub struct Opener {
 }
 
 enum State {
-    /// `Hello` was sent, in a mesh without a password.
+    /// The opener has sent `Hello` for a mesh without a password, and waits for `HelloReply`.
     AwaitReplyPlain,
-    /// `Hello` was sent with our CPace share.
+    /// The opener has sent `Hello` with its share of the password key exchange (CPace), and waits for
+    /// `HelloReply`.
     AwaitReply(Box<Exchange>),
-    /// Waiting for the responder's certificate, which precedes ours.
+    /// The opener waits for the responder's certificate, and sends its own only after verifying that one.
     AwaitCertificate { version: u32, features: Features },
     /// This node has proved that it holds a ticket, and waits for the responder to send the stretched
     /// password.
@@ -60,7 +61,8 @@ enum State {
     Done,
 }
 
-/// The state needed to finish the password proof when the responder's share arrives.
+/// The state that the opener needs to finish the password key exchange (CPace) when the responder's reply
+/// arrives.
 struct Exchange {
     // The inputs of our share, so that the exchange can be rerun for each share of the responder.
     secret: Zeroizing<[u8; 32]>,
@@ -73,12 +75,12 @@ struct Exchange {
 }
 
 impl Opener {
-    /// Starts an attempt. `now` is measured from any fixed origin. `attempt` must be unique among the control
-    /// streams that we opened on this connection. `seed` must be fresh from the operating system's RNG, or
-    /// from the simulator's.
+    /// Starts an outbound admission. `now` is measured from any fixed origin. `attempt` numbers the control
+    /// stream, and must be unique among the control streams that this node opened on the connection. `seed`
+    /// must be fresh from the operating system's RNG, or from the simulator's.
     ///
-    /// A connection to this node itself fails immediately with [`AdmissionRefusal::Duplicate`]. Costs one
-    /// scalar multiplication in password mode (about 0.1 ms).
+    /// If the peer is this node itself, the admission fails immediately with [`AdmissionRefusal::Duplicate`].
+    /// In a mesh with a password, this call costs one scalar multiplication (about 0.1 ms).
     #[must_use]
     pub fn new(
         now: Duration,
@@ -201,14 +203,14 @@ impl Opener {
         }
     }
 
-    /// Returns the maximum size of the next frame in bytes. Treat a longer frame as malformed without reading
-    /// it.
+    /// Returns the maximum size in bytes of the next frame from the responder. The caller must treat a longer
+    /// frame as malformed, without reading it.
     #[must_use]
     pub const fn frame_limit(&self) -> usize {
         frame_limit(matches!(self.state, State::AwaitCertificate { .. }))
     }
 
-    /// Handles input that is not a valid admission frame by refusing the attempt.
+    /// Refuses the admission because the responder sent bytes that are not a valid admission frame.
     pub fn handle_malformed(&mut self) {
         if !self.is_over() {
             self.refuse(AdmissionRefusal::Malformed);
@@ -233,7 +235,7 @@ impl Opener {
         (!self.is_over()).then_some(self.deadline)
     }
 
-    /// Returns whether the attempt has ended. Its last outputs may still be pending.
+    /// Returns whether the admission has succeeded or failed. Its last outputs may not have been polled yet.
     #[must_use]
     pub fn is_over(&self) -> bool {
         matches!(self.state, State::Done)
@@ -278,7 +280,8 @@ impl Opener {
         self.state = self.after_reply(reply);
     }
 
-    /// Returns whether the application's rule accepts the responder.
+    /// Returns whether the application's admission rule accepts the responder, whose certificate name (if
+    /// any) is `name`. Returns `true` if no rule is set.
     fn admits(&self, name: Option<MemberName>) -> bool {
         self.rule.as_ref().is_none_or(|rule| rule.admits(&Applicant::new(self.peer, name)))
     }
@@ -319,7 +322,8 @@ impl Opener {
     }
 }
 
-/// Starts CPace deterministically from `seed`, which must be used in one attempt only.
+/// Starts the opener's side of the password key exchange (CPace), with randomness derived from `seed`. A seed
+/// must never be reused in another admission.
 fn begin_pake(
     binding: &Binding<'_>,
     secret: &[u8; 32],

@@ -11,7 +11,8 @@ use zeroize::Zeroizing;
 
 use crate::password::StretchedPassword;
 
-/// The replaceable password of a mesh. Clones share it, so a change applies to all later admissions.
+/// A shared handle to the secrets with which this node authenticates in a password mesh. Clones share the
+/// secrets, so a password change applies to all later admissions.
 #[derive(Clone)]
 pub(crate) struct Passwords(Arc<RwLock<Accepted>>);
 
@@ -26,7 +27,7 @@ pub(super) struct Accepted {
     pub(super) ticket: Option<HeldTicket>,
 }
 
-/// A ticket that admits this node.
+/// The terms and the secret of the ticket with which this node requests admission.
 #[derive(Clone)]
 pub(super) struct HeldTicket {
     pub(super) terms: GrantTerms,
@@ -69,8 +70,9 @@ impl Passwords {
         accepted.newest.get_or_insert_with(|| StretchedPassword::of_member(*mesh, key));
     }
 
-    /// Switches the current password between its raw and its Unicode-normalized spelling, if `proven` is the
-    /// spelling that is not in use. Later proofs and grants are then derived from `proven`.
+    /// Switches the current password to the spelling that a peer has proved, given as `proven`. A password
+    /// can have two spellings: as typed, and Unicode-normalized. Does nothing unless `proven` is the spelling
+    /// that is not in use. Later proofs and grants are derived from the new spelling.
     pub(super) fn prefer(&self, proven: &StretchedPassword) {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let other = accepted.newest.as_ref().and_then(StretchedPassword::other_spelling);

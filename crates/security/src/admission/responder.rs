@@ -24,7 +24,8 @@ use crate::mesh_id::{mesh_tag, proof_context, tag_context};
 use crate::pake::{Binding, Role, SharedKey, respond};
 use crate::password::StretchedPassword;
 
-/// The node state that a responder needs at each step.
+/// The connection properties and node-wide state that the caller passes to a responder with each admission
+/// frame.
 #[derive(Debug)]
 pub struct Reception<'a> {
     /// The connection that carries the admission's control stream. Must be the same in every call to one
@@ -36,16 +37,19 @@ pub struct Reception<'a> {
     pub gate: &'a mut Gate,
 }
 
-/// Timeout for receiving the opener's complete `Hello` frame. The responder sees a new stream only when its
-/// first byte arrives, and a `Hello` fits in one packet. A peer that takes longer than this timeout is
-/// therefore only occupying an admission slot.
+/// Time within which an opener must send its complete `Hello` frame. If the stream is closed later than this
+/// without a `Hello`, the rate limiter counts a failed admission.
+///
+/// The time starts when the stream's first byte arrives, and a `Hello` fits in one packet. An honest opener
+/// therefore needs almost none of this time. A slower peer is only occupying an admission slot.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state machine of one inbound admission to one of this node's meshes.
 ///
 /// Poll [`poll_output`](Self::poll_output) until `None` after [`new`](Self::new) and after every other call.
-/// The attempt ends with an [`Output::Admitted`] or an [`Output::Refused`], and later input is ignored. If
-/// the connection is lost before the end, call [`close`](Self::close) to release the gate's permit.
+/// The admission ends with an [`Output::Admitted`] or an [`Output::Refused`], and later input is ignored. If
+/// the connection is lost before then, call [`close`](Self::close), so that the node's rate limiter stops
+/// counting the admission as in progress.
 pub struct Responder {
     state: State,
     // `None` in `Done`, when the permit has been returned to the gate.
@@ -64,8 +68,9 @@ pub struct Responder {
 enum State {
     /// Waiting for the opener's first frame.
     AwaitHello,
-    /// Waiting for the opener's key confirmation. The responder has sent its own CPace share and key
-    /// confirmation, so the opener can already test one password guess.
+    /// Waiting for the opener's key confirmation, which proves that the opener knows the password. The
+    /// responder has already sent its own CPace share and key confirmation. With those, the opener can test
+    /// one password guess, even if it never replies.
     AwaitConfirm(Box<Exchange>),
     /// Waiting for the opener's certificate. The responder has sent its own, after the password proof if the
     /// mesh has a password.
@@ -97,7 +102,7 @@ impl Proof {
     }
 }
 
-/// A refusal by this node.
+/// The reason for which this node refuses an admission, and the retry delay to suggest to the peer.
 struct LocalRefusal {
     reason: AdmissionRefusal,
     retry_after: Option<Duration>,
@@ -110,9 +115,9 @@ impl From<AdmissionRefusal> for LocalRefusal {
 }
 
 impl Responder {
-    /// Starts an attempt for a control stream that `peer` opened from `ip`. `now` is measured from any fixed
-    /// origin. `seed` must be fresh from the operating system's RNG, or from the simulator's. Refuses
-    /// immediately as busy if the gate has no free slot.
+    /// Starts an inbound admission on a control stream that `peer` opened from `ip`. `now` is measured from
+    /// any fixed origin. `seed` must be fresh from the operating system's RNG, or from the simulator's. If
+    /// `gate` allows no further concurrent admission, the peer is refused immediately as busy.
     #[must_use]
     pub fn new(now: Duration, peer: NodeId, ip: IpAddr, gate: &mut Gate, seed: [u8; 32]) -> Self {
         let mut outbox = Outbox::default();
@@ -128,8 +133,8 @@ impl Responder {
         Self { state, permit, seed, deadline, grant: None, proven: None, mesh: None, outbox }
     }
 
-    /// Handles a frame from the opener. Costs three scalar multiplications in password mode (about 0.2 ms),
-    /// but only after the gate has allowed the attempt.
+    /// Handles a frame from the opener. In a mesh with a password, this costs three scalar multiplications
+    /// (about 0.2 ms). That work is done only if the rate limiter allows the peer a password attempt.
     pub fn handle(&mut self, now: Duration, frame: &AdmissionFrame, reception: &mut Reception<'_>) {
         match (&self.state, frame) {
             (State::Done, _) => {}
@@ -176,14 +181,14 @@ impl Responder {
         }
     }
 
-    /// Returns the maximum size of the next frame in bytes. Treat a longer frame as malformed without reading
-    /// it.
+    /// Returns the maximum size in bytes of the next frame from the opener. The caller must treat a longer
+    /// frame as malformed, without reading it.
     #[must_use]
     pub const fn frame_limit(&self) -> usize {
         frame_limit(matches!(self.state, State::AwaitCertificate(_)))
     }
 
-    /// Handles input that is not a valid admission frame by refusing the attempt.
+    /// Refuses the admission because the opener sent bytes that are not a valid admission frame.
     pub fn handle_malformed(&mut self, now: Duration, gate: &mut Gate) {
         if !self.is_over() {
             self.refuse(now, AdmissionRefusal::Malformed, None, gate);
@@ -216,8 +221,9 @@ impl Responder {
         (!self.is_over()).then_some(self.deadline)
     }
 
-    /// Returns the mesh that the peer wants to join, once its hello has matched one of ours. The caller
-    /// reports the outcome to that mesh.
+    /// Returns the mesh that the peer wants to join. Returns `None` until the peer's `Hello` frame has
+    /// matched one of this node's meshes. The caller uses the id to report the admission's outcome to the
+    /// right mesh.
     #[must_use]
     pub const fn mesh(&self) -> Option<&MeshId> {
         self.mesh.as_ref()
@@ -229,7 +235,7 @@ impl Responder {
         self.grant.as_ref()
     }
 
-    /// Returns whether the attempt has ended. Its last outputs may still be pending.
+    /// Returns whether the admission has succeeded or failed. Its last outputs may not have been polled yet.
     #[must_use]
     pub fn is_over(&self) -> bool {
         matches!(self.state, State::Done)
@@ -338,8 +344,8 @@ impl Responder {
         true
     }
 
-    /// Admits an opener whose credential is valid, unless the application's rule or the grant check refuses
-    /// it.
+    /// Admits an opener that has proved its credential. Refuses the opener instead if the application's
+    /// admission rule declines it, or if its ticket is no longer valid.
     fn admit(
         &mut self,
         now: Duration,
@@ -360,12 +366,12 @@ impl Responder {
         self.outbox.admit(admitted);
     }
 
-    /// Consumes a use of the opener's grant, if it has one. Then sends the opener the password from which its
-    /// ticket was derived.
+    /// Redeems the opener's ticket, if it presented one: consumes one use of the ticket's grant, and sends
+    /// the opener the stretched password from which the grant was derived.
     ///
-    /// After a password change, that may be the previous password. Sending the current password instead would
-    /// be unsafe: a node that knows only the previous password could issue itself a ticket, and so learn the
-    /// current one.
+    /// After a password change, the grant may be derived from the previous password. Sending the current
+    /// password in that case would be unsafe: a node that knows only the previous password could issue itself
+    /// a ticket, and so learn the current one.
     fn redeem_grant(&mut self, mesh: &MeshId, reception: &Reception<'_>) -> Result<(), AdmissionRefusal> {
         let Some(terms) = self.grant else { return Ok(()) };
         // This node may have left the mesh during the handshake.
@@ -401,8 +407,9 @@ impl Responder {
         self.outbox.refuse(reason, retry_after);
     }
 
-    /// Returns the outcome to report to the gate if the attempt is aborted now. The attempt counts as a
-    /// failed guess if the peer has received our key confirmation but has not proved the password.
+    /// Returns the outcome to report to the rate limiter if the admission is aborted now. The outcome is a
+    /// failure if this node has sent its password proof and the peer has not, because that proof lets the
+    /// peer test one password guess.
     fn ending(&self) -> AttemptOutcome {
         match self.state {
             State::AwaitConfirm(_) => AttemptOutcome::Failed,
@@ -422,7 +429,7 @@ fn unix_ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the admission of `mesh`, if this node is a member.
+/// Returns this node's admission settings for `mesh`, or `None` if this node is not a member.
 fn admission<'a>(mesh: &MeshId, reception: &Reception<'a>) -> Option<&'a Admission> {
     reception.meshes.iter().copied().find(|admission| admission.mesh() == mesh)
 }
@@ -445,10 +452,11 @@ fn verify_certificate(
     )
 }
 
-/// Finds the mesh that matches `tag`, comparing tags in constant time.
+/// Finds the mesh that `tag` identifies. A tag is the keyed hash of a mesh id that an opener sends in its
+/// `Hello`.
 ///
-/// With a variable-time comparison, a peer could try many tags on one connection and learn the correct tag
-/// byte by byte. It could then guess the mesh name from that tag.
+/// Tags are compared in constant time. Otherwise, a peer could try many tags on one connection and learn the
+/// correct tag byte by byte from the timing. The peer could then guess the mesh name from that tag.
 fn find<'a>(tag: &[u8; 32], exporter: &[u8; 32], meshes: &[&'a Admission]) -> Option<&'a Admission> {
     meshes.iter().copied().find(|admission| mesh_tag(admission.mesh(), exporter).ct_eq(tag).into())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use peerchannel_wire::{MemberName, NodeId};
 
-/// A node that has proved the mesh's credential.
+/// A peer that has proved the mesh's credential, and that the application's admission rule may still decline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Applicant {
@@ -24,8 +24,8 @@ impl Applicant {
     }
 }
 
-/// An application callback that can decline a node with a valid credential. It runs inline during each
-/// admission, so it must be fast. A panic declines the node.
+/// An application callback that can decline a node even though its credential is valid. The callback runs
+/// synchronously during each admission, so it must be fast. If it panics, the node is declined.
 #[derive(Clone)]
 pub struct AdmissionRule(Arc<dyn Fn(&Applicant) -> bool + Send + Sync>);
 

@@ -30,7 +30,8 @@ fn password(mesh: &str, word: &str) -> Admission {
     Admission::password(StretchedPassword::danger_low_cost(&word, &name(mesh)).unwrap())
 }
 
-/// Returns a fake TLS exporter that is equal at both ends of a connection and unique to it.
+/// Returns a fake TLS exporter for the given connection number. Both ends of a connection get the same
+/// output, and different connections get different outputs.
 fn exporter(connection: u8) -> impl Fn(&[u8]) -> Option<[u8; 32]> {
     move |context| Some(blake3::keyed_hash(&[connection; 32], context).into())
 }

@@ -1,4 +1,5 @@
-//! The admission transcript: the identities and handshake fields that the key confirmations cover.
+//! The admission transcript: the node ids and handshake fields that both sides authenticate with their
+//! password proofs (key confirmations).
 
 use peerchannel_wire::{CredentialKind, Features, Hello};
 
@@ -6,7 +7,8 @@ use crate::pake::Binding;
 
 const LABEL: &[u8] = b"peerchannel/1 admission transcript";
 
-/// The responder's contribution to the transcript of a password admission.
+/// The values that the responder chooses in a password admission: the protocol version, the features and its
+/// CPace share. They are part of the handshake's transcript.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Choice {
     pub(crate) version: u32,
@@ -14,11 +16,12 @@ pub(crate) struct Choice {
     pub(crate) share: [u8; 32],
 }
 
-/// Builds the admission transcript that the key confirmations cover. Every part has a fixed length, so
-/// different field values never produce the same transcript.
+/// Builds the admission transcript: the bytes that both sides authenticate with their password proofs (key
+/// confirmations). Every part has a fixed length, so different field values never produce the same
+/// transcript.
 ///
-/// The transcript is built from the decoded fields, not from the received bytes. A later protocol version may
-/// add fields to those bytes that this version does not know.
+/// The transcript is built from the decoded fields, not from the received frames. The reason is that a later
+/// protocol version may add fields to the frames that this version does not know.
 pub(crate) fn transcript(
     binding: &Binding<'_>,
     hello: &Hello,

@@ -16,7 +16,8 @@ use super::subject::{self, Subject};
 use super::{CLOCK_SKEW, CertificateError, CertificateFault, Certified, DIRECTORY, Revocations, X509File};
 use crate::tls::provider;
 
-/// The signature schemes allowed for a delegation: those of a TLS 1.3 handshake (RFC 8446 section 4.2.3).
+/// The signature schemes with which a certificate's key may authorize a node to use the certificate (a
+/// delegation). They are the schemes of a TLS 1.3 handshake (RFC 8446 section 4.2.3).
 pub(super) const SCHEMES: &[SignatureScheme] = &[
     SignatureScheme::ED25519,
     SignatureScheme::ECDSA_NISTP256_SHA256,
@@ -70,8 +71,8 @@ impl Authorities {
         Ok(Self { roots, revocations, checker, algorithms: provider().signature_verification_algorithms })
     }
 
-    /// Adds CRLs, as [`Revocations::read`] accepts them. A CRL applies even after its `nextUpdate`, so
-    /// that an unavailable CA does not stop the mesh. To reload CRLs, use a
+    /// Adds the CRLs in `lists`, in any form that [`Revocations::read`] accepts. A CRL applies even after its
+    /// `nextUpdate` time, so that an unavailable CA does not stop the mesh. To reload CRLs, use a
     /// [`TrustStore`](super::TrustStore).
     ///
     /// # Errors
@@ -95,8 +96,8 @@ impl Authorities {
         self
     }
 
-    /// Adds the CRLs in `lists`, except those that belong only to `others`. A CRL is skipped if a CA in
-    /// `others` signed it and no CA in `self` did.
+    /// Adds the CRLs in `lists`, but skips each CRL that was signed by a CA in `others` and by no CA in
+    /// `self`.
     pub(super) fn revoke_unless_of(self, lists: &Revocations, others: &Self) -> Self {
         let is_signed_by = |authorities: &Self, crl: &Crl| {
             let hierarchy = Hierarchy::new(authorities.anchors(), &lists.certificates, &[]);
@@ -184,8 +185,8 @@ impl Authorities {
         Ok(Certified { name: subject.name, expires })
     }
 
-    /// Verifies the certificate of a directory whose node key TLS has authenticated. The caller must check
-    /// the returned name.
+    /// Verifies the certificate that a directory presented. TLS must already have authenticated the
+    /// directory's node id. The caller must check that the returned name is that of the expected directory.
     ///
     /// # Errors
     /// [`CertificateFault`] if these CAs have not certified the node as a directory.

@@ -1,4 +1,4 @@
-//! A certificate revocation list (RFC 5280 section 5): its entries, its scope and its age.
+//! Parsing and comparison of certificate revocation lists (CRLs, RFC 5280 section 5).
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ pub(super) struct Crl {
     pub(super) signer: Option<Vec<u8>>,
     /// The file that this CRL was read from, for error messages. Empty if the file is unknown.
     pub(super) path: PathBuf,
-    /// Ensures that the warning about members outside this CRL's scope is logged only once.
+    /// Ensures that a warning is logged only once if a member's certificate is outside this CRL's scope.
     pub(super) warned: Arc<Once>,
     authority_key_id: Option<Vec<u8>>,
     number: Option<BigUint>,
@@ -65,11 +65,12 @@ pub(super) struct Crl {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Entry {
     Revoked,
-    /// `certificateHold`, which a later CRL may release.
+    /// The certificate is suspended (reason `certificateHold`). A later CRL may reinstate it.
     OnHold,
 }
 
-/// The issuing distribution point extension (RFC 5280 section 5.2.5).
+/// The set of certificates that a CRL covers, as stated in its issuing distribution point extension (RFC 5280
+/// section 5.2.5).
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Scope {
     names: Vec<String>,

@@ -1,8 +1,8 @@
 //! The reader for files with certificates, CRLs and private keys, in PEM (RFC 7468), DER or PKCS#12.
 //!
-//! PEM libraries skip whatever they do not recognize as a block. If a CRL were skipped, revoked members would
-//! be admitted. This module therefore accounts for every line, and uses `rustls-pki-types` only to decode
-//! single blocks.
+//! PEM libraries silently skip whatever they do not recognize as a block. If a damaged CRL were skipped,
+//! revoked members would be admitted. This module therefore checks that every line is either part of a block
+//! or explanatory text. It uses `rustls-pki-types` only to decode single blocks.
 
 use std::fmt;
 

@@ -9,7 +9,8 @@ use x509_parser::prelude::{X509Name, X509Version};
 use super::{CertificateFault, subject};
 use crate::tls::provider;
 
-/// The trust anchors, followed by their known descendants and ancestors.
+/// A graph of CA certificates and their issuers. It lists the trust anchors first, then the known
+/// certificates below and above them.
 #[derive(Debug)]
 pub(super) struct Hierarchy {
     pub(super) certificates: Vec<Certificate>,
@@ -18,9 +19,10 @@ pub(super) struct Hierarchy {
 }
 
 impl Hierarchy {
-    /// Builds the CA hierarchy from the trust anchors and the certificates related to them. Both descendants
-    /// and ancestors of the anchors are taken from `others`. Only ancestors are taken from `former`, which
-    /// holds the certificates from before the files were reloaded.
+    /// Builds the CA hierarchy from the trust anchors and the certificates related to them. From `others`, it
+    /// takes the certificates below and above the anchors. From `former`, it takes only those above the
+    /// anchors. `former` holds the certificates that were known before the CA and CRL files were last
+    /// reloaded.
     pub(super) fn new(anchors: &[Certificate], others: &[Certificate], former: &[Certificate]) -> Self {
         let mut certificates = anchors.to_vec();
         let mut extend = |candidates: &[Certificate], related: fn(&Certificate, &Certificate) -> bool| {

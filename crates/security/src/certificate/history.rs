@@ -7,8 +7,9 @@ use peerchannel_wire::{MemberRecord, MeshId};
 
 use super::{Authorities, CertificateError, CertificateFault, Certified, Revocations, X509File};
 
-/// Certificates that are trusted only for verifying stored messages, not for admission. They are retired CAs,
-/// and revoked member certificates whose stored messages remain valid.
+/// Certificates that are trusted only for verifying stored messages, not for admission. There are two kinds:
+/// CAs that the mesh no longer uses (retired CAs), and individual member certificates whose stored messages
+/// remain valid despite a revocation.
 #[derive(Debug, Default)]
 pub struct HistoryTrust {
     retired: Vec<Authorities>,
@@ -16,9 +17,11 @@ pub struct HistoryTrust {
 }
 
 impl HistoryTrust {
-    /// Adds a file of retired CA certificates. The file's own CRLs and `revocations` apply to those CAs. If
-    /// the file has member certificates, only those certificates are added, and their issuers do not become
-    /// trusted.
+    /// Adds the certificates in a file as trusted for stored messages.
+    ///
+    /// If the file has only CA certificates, they are added as retired CAs. The file's own CRLs and
+    /// `revocations` apply to those CAs. If the file has member certificates, only those are added, and their
+    /// issuers do not become trusted.
     ///
     /// # Errors
     /// [`CertificateError`] if the file holds no certificate, or a damaged one.
@@ -40,11 +43,12 @@ impl HistoryTrust {
         Ok(())
     }
 
-    /// Checks the publisher of stored messages like [`Authorities::check_record`], but also accepts the
-    /// retired CAs and listed member certificates.
+    /// Checks the member record of a publisher of stored messages, like [`Authorities::check_record`]. In
+    /// addition to the mesh's current CAs, it accepts the retired CAs and the individual member certificates
+    /// that were added to `self`.
     ///
     /// # Errors
-    /// The [`CertificateFault`] that the current authorities found.
+    /// The [`CertificateFault`] from checking the record against the current CAs.
     pub fn check_record(
         &self,
         current: &Authorities,

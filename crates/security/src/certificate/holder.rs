@@ -12,7 +12,8 @@ use super::hierarchy::Certificate;
 use super::subject::Subject;
 use super::{CertificateError, DIRECTORY, X509File};
 
-/// A certificate with its private key, which signs delegations to nodes.
+/// A certificate with its private key. The key signs delegations, each of which authorizes one node to use
+/// the certificate.
 ///
 /// The TLS provider holds the key, and `Debug` does not show it.
 pub struct CertificateHolder {
@@ -80,12 +81,13 @@ impl CertificateHolder {
             .map_err(CertificateError::TooLong)
     }
 
-    /// Signs a delegation that lets `node` act as the directory with this certificate's name, until the
-    /// certificate expires. [`Authorities::check_directory`](super::Authorities::check_directory) verifies
-    /// it, and does not accept a member's delegation for a mesh.
+    /// Signs a delegation that lets `node` act as a directory under this certificate's name, until the
+    /// certificate expires. Clients verify the delegation with
+    /// [`Authorities::check_directory`](super::Authorities::check_directory). That function rejects the
+    /// delegations that members use in a mesh.
     ///
     /// # Errors
-    /// As [`delegate`](Self::delegate).
+    /// [`CertificateError::TooLong`] or [`CertificateError::Key`].
     pub fn delegate_directory(
         &self,
         node: &NodeId,

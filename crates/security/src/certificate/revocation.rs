@@ -13,9 +13,9 @@ use super::{CertificateError, CertificateFault};
 pub(super) struct RevocationChecker {
     pub(super) hierarchy: Hierarchy,
     pub(super) crls: Vec<Crl>,
-    /// The revocation status of each certificate, indexed like the certificates in `hierarchy`. A path from a
-    /// certificate to a root has the worst status of any certificate on it. A certificate with several such
-    /// paths gets the status of its best path.
+    /// The revocation status of each certificate, indexed like the certificates in `hierarchy`. A
+    /// certificate's status includes its issuers: it is the worst status on the path to a root. If there are
+    /// several paths to a root, the best path counts.
     statuses: Vec<Status>,
 }
 
@@ -78,9 +78,9 @@ impl RevocationChecker {
         }
     }
 
-    /// Checks that a known CA signed the CRL. A CRL from an unknown issuer also passes if that issuer could
-    /// be an intermediate CA. The reason is that a peer may later present that CA's certificate in its chain,
-    /// even though this node has not configured it.
+    /// Checks that a known CA signed `crl`, or that the signer may still become known. The latter applies if
+    /// the CRL's unknown issuer could be an intermediate CA, because a peer may later present that CA's
+    /// certificate in its chain.
     pub(super) fn check_issuer(&self, crl: &Crl) -> Result<(), CertificateError> {
         let (cas, name) = (|| self.hierarchy.cas(), &crl.signed.issuer);
         if crl.signer.is_some() {
@@ -98,8 +98,8 @@ impl RevocationChecker {
         self.hierarchy.cas().all(|ca| !self.crls_of(ca).is_empty())
     }
 
-    /// Returns the configured certificates that no CRL of their issuer covers, although the issuer has CRLs.
-    /// Each is paired with one of those CRLs.
+    /// Returns each configured certificate whose issuer has CRLs that all exclude the certificate from their
+    /// scope. Each certificate is paired with one of those CRLs.
     pub(super) fn out_of_scope(&self) -> impl Iterator<Item = (&Certificate, &Crl)> {
         let statuses = self.hierarchy.certificates.iter().zip(&self.statuses);
         statuses.filter_map(|(certificate, status)| match status {

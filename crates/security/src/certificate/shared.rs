@@ -1,4 +1,5 @@
-//! The replaceable certificate state that a mesh's admission and member table share.
+//! A member's own certificate and trusted CAs, which can be replaced at run time. A mesh's admission
+//! handshakes and its member table share them.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -18,7 +19,8 @@ struct Shared {
 }
 
 impl Certification {
-    /// Creates the state. `own` must be delegated to this node for this mesh and epoch.
+    /// Creates a `Certification` from this node's certificate and the trusted CAs. `own` must authorize this
+    /// node for the mesh and for the node's current epoch.
     #[must_use]
     pub fn new(own: MemberCertificate, authorities: Authorities) -> Self {
         let (own, authorities) = (RwLock::new(Arc::new(own)), RwLock::new(Arc::new(authorities)));

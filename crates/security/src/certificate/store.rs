@@ -28,7 +28,8 @@ pub struct TrustStore {
 pub struct TrustUpdate {
     /// The usable CAs and CRLs, including earlier CRLs that were not superseded.
     pub authorities: Authorities,
-    /// The files with CRLs that are unverifiable, out of scope, rolled back or missing.
+    /// The problems found, each with the path of its file: a CRL that cannot be verified, does not cover a
+    /// configured certificate, was replaced by an older CRL, or was removed.
     pub errors: Vec<(PathBuf, CertificateError)>,
     /// The files with CRLs that cannot be verified until a peer presents the issuer's certificate.
     pub deferred: Vec<PathBuf>,
@@ -41,7 +42,8 @@ impl TrustStore {
         Self { path, configured, own_chain: Vec::new(), former: Vec::new(), in_force: Vec::new() }
     }
 
-    /// Replaces the content of the CA file. Takes effect at the next update.
+    /// Replaces the configured CAs with `configured`, the new content of the CA file. The change takes effect
+    /// at the next call of `update`.
     pub fn set_authorities(&mut self, configured: Authorities) {
         self.configured = configured;
     }
@@ -52,7 +54,8 @@ impl TrustStore {
         self.own_chain.clone_from(&holder.certificates);
     }
 
-    /// Applies `files`, the content of all CRL files that the caller could read.
+    /// Reloads the CRLs from `files`, and returns the resulting CAs and CRLs with any errors. `files` holds
+    /// the path and content of every CRL file that the caller could read.
     #[must_use]
     pub fn update(&mut self, files: &[(&Path, Revocations)]) -> TrustUpdate {
         let (mut others, mut crls) = (self.own_chain.clone(), Vec::new());

@@ -8,7 +8,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::CertificateFault;
 
-/// The certificate fields that are needed in addition to webpki's verification.
+/// The fields of an X.509 certificate that this crate checks itself, after `webpki` has verified the chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Subject {
     /// The common name, or the first DNS name.

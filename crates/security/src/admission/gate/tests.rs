@@ -38,7 +38,7 @@ fn fail(gate: &mut Gate, now: Duration, from: &str) -> Result<(), Duration> {
     attempt(gate, now, node(99), from, AttemptOutcome::Failed)
 }
 
-/// Returns a gate that applies backoff to the prefix of `from`, after enough failures at time 0.
+/// Returns a gate in which the address prefix of `from` has failed often enough, at time 0, to be in backoff.
 fn gate_with_backoff(from: &str) -> Gate {
     let mut gate = Gate::new();
     for _ in 0..=FREE_FAILURES {

@@ -17,7 +17,8 @@ fn terms(inviter: NodeId, uses: u32) -> GrantTerms {
     GrantTerms { id, inviter, expires_ms: EXPIRES_MS, uses: NonZeroU32::new(uses) }
 }
 
-/// Returns the admission of a node that holds a ticket issued by the member `of`.
+/// Returns the admission settings of a node that holds a ticket. The ticket has the given `terms`, and is
+/// issued by the member whose settings are `of`.
 fn guest(of: &Admission, terms: GrantTerms) -> Admission {
     let grant = of.make_grant(&terms, 0).unwrap();
     Admission::ticket(&name("m"), terms, grant.secret)
