@@ -15,8 +15,9 @@ use tokio::time::timeout;
 use crate::lock;
 use crate::punch::QUIC_DATAGRAM;
 
-/// Retry settings for an echo request. `ATTEMPTS` is the number of attempts, and `ATTEMPT_TIMEOUT` is the
-/// timeout of each. With 10 % packet loss in each direction, all attempts fail for one request in 800.
+/// Retry settings for an echo request, which asks a remote endpoint for this endpoint's public address.
+/// `ATTEMPTS` is the number of attempts, and `ATTEMPT_TIMEOUT` is the timeout of each. With 10 % packet loss
+/// in each direction, all attempts fail for one request in 800.
 const ATTEMPTS: usize = 4;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -44,7 +45,8 @@ pub enum UdpReach {
         /// This endpoint's address as the remote endpoint sees it.
         observed: SocketAddr,
     },
-    /// No answer: UDP is blocked, or the other endpoint is down or runs an older release.
+    /// The remote endpoint did not answer. Either UDP is blocked, or that endpoint is down or runs a release
+    /// that does not support the test.
     Silent,
 }
 

@@ -1,4 +1,4 @@
-//! Dialing over UDP, with a WebSocket as the fallback if UDP gets no answer.
+//! A dial that tries UDP first, and falls back to a WebSocket if UDP gets no answer.
 
 use std::pin::pin;
 use std::time::Duration;

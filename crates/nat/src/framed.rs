@@ -10,8 +10,10 @@ use peerchannel_wire::{FrameDecoder, RelayFrame};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
-/// Maximum number of relay frames queued for writing to one stream. Further frames are dropped. A full queue
-/// holds about 300 KB, which is a few of quinn's send bursts, or 120 ms of traffic at 20 Mbit/s.
+/// Maximum number of relay frames queued for writing to one stream. Further frames are dropped.
+///
+/// A full queue holds about 300 KB. That is enough for a few of the packet bursts that quinn sends, or for
+/// 120 ms of traffic at 20 Mbit/s.
 pub(crate) const QUEUED_MAX: usize = 256;
 
 /// Batch sizes for stream I/O. `BATCH_MAX` is the maximum number of frames per write, and `READ_BYTES` is the

@@ -86,7 +86,7 @@ pub use tls_identity::TlsIdentity;
 pub use traversal::{PeerPath, ReachError, Traversal};
 pub use websocket::{WebSocketLink, WebSocketListener};
 
-/// Locks a mutex and ignores poisoning. The data must stay consistent across a panic.
+/// Locks a mutex and ignores poisoning. Use it only for data that a panic cannot leave inconsistent.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -19,7 +19,8 @@ use tokio::time::{sleep, timeout};
 /// process cannot release its mapping.
 const LEASE_SECONDS: u32 = 600;
 
-/// Minimum interval between renewals, regardless of the lease that the gateway grants.
+/// Minimum interval between renewals of a port mapping. It applies even if the gateway grants a very short
+/// lease.
 const RENEW_MIN: Duration = Duration::from_secs(10);
 
 /// Delay before a failed port mapping request is retried.
@@ -30,7 +31,7 @@ const RETRY: Duration = Duration::from_secs(120);
 const PCP_TIMEOUT: Duration = Duration::from_secs(1);
 const UPNP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum time by which releasing the mapping may delay shutdown.
+/// Timeout for asking the gateway to remove a port mapping. It bounds how long that request delays shutdown.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(150);
 
 const DESCRIPTION: &str = "peerchannel";
@@ -68,8 +69,8 @@ impl fmt::Display for MappingProtocol {
     }
 }
 
-/// Maintains an IPv4 mapping for one UDP port. If dropped without [`close`](Self::close), the mapping expires
-/// within ten minutes.
+/// A background task that keeps one UDP port mapped on the IPv4 NAT gateway. If the value is dropped without
+/// a call to [`close`](Self::close), the mapping expires within ten minutes.
 #[derive(Debug)]
 pub struct PortMapper {
     mapping: watch::Receiver<Option<Mapping>>,
@@ -78,8 +79,8 @@ pub struct PortMapper {
 }
 
 impl PortMapper {
-    /// Requests a mapping in the background, and again whenever `network` changes. Must be called within a
-    /// tokio runtime.
+    /// Starts a background task that asks the NAT gateway to forward `port`. The task asks again whenever
+    /// `network` signals a change of the local network. Must be called within a tokio runtime.
     #[must_use]
     pub fn start(port: NonZeroU16, network: watch::Receiver<u64>) -> Self {
         let ((report, mapping), (stop, stopped)) = (watch::channel(None), oneshot::channel());

@@ -1,5 +1,5 @@
-//! The probe exchange that validates a direct path, without IO (docs/protocol.md section 8.4).
-//!
+//! A sans-IO state machine that validates a direct path between two peers by exchanging hole-punching probes
+//! (docs/protocol.md section 8.4).
 //! ```text
 //!  A                                      B
 //!  challenge a ─────────────────────────▶          the probes also open both NATs
@@ -9,9 +9,11 @@
 //!  sends directly ◀────────────────────── response a, ready
 //! ```
 //!
-//! A challenge is bound to the address that it is sent to, so a response proves that the peer receives
-//! there. Only `ready` probes are padded to QUIC's minimum size. They prove that the path carries QUIC,
-//! and go to validated addresses alone.
+//! Each challenge is derived from the address that it is sent to. A correct response therefore proves that
+//! the peer receives datagrams at that address.
+//!
+//! Probes with the `ready` flag are padded to QUIC's minimum datagram size, to prove that the path can carry
+//! QUIC. They are sent only to addresses that are already validated. Other probes are not padded.
 
 use std::net::SocketAddr;
 
@@ -27,7 +29,7 @@ pub(crate) type ProbeKey = [u8; 32];
 /// This node's state in the hole-punching probe exchange with one peer.
 pub(crate) struct Punch {
     key: ProbeKey,
-    /// Key from which challenges are derived. Never leaves this node.
+    /// The secret key from which this node derives the challenges in its probes. It never leaves this node.
     secret: [u8; 32],
     peer_key: Option<ProbeKey>,
 }
@@ -50,7 +52,8 @@ impl Punch {
         self.key
     }
 
-    /// Returns the route id that the peer puts into its probes to this node.
+    /// Returns the id that the peer puts into its probes, by which this node finds the matching probe key.
+    /// The id is a hash of that key.
     pub(crate) fn route(&self) -> u64 {
         route(&self.key)
     }
@@ -59,7 +62,8 @@ impl Punch {
         self.peer_key = Some(key);
     }
 
-    /// Builds the first probe for an address. Returns `None` until the peer's key is known.
+    /// Builds the first hole-punching probe to send to the address `to`. Returns `None` until the peer has
+    /// sent its key for authenticating probes.
     pub(crate) fn probe(&self, to: SocketAddr) -> Option<Vec<u8>> {
         self.seal(self.challenge(to), 0, false)
     }

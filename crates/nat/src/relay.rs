@@ -1,9 +1,10 @@
-//! The relay server, which forwards path offers and encrypted datagrams between its clients.
+//! The relay server, which forwards encrypted datagrams between its clients. It also forwards path offers,
+//! the messages with which two clients exchange their addresses.
 //!
 //! # Invariants
 //! * A frame is forwarded only to a connected client of the sender's mesh, never to an arbitrary address.
 //! * The relay writes the sender's identity into every frame, so a client cannot impersonate another.
-//! * A slow client loses its own datagrams and delays no other client.
+//! * If a client reads slowly, the relay drops datagrams addressed to it. Other clients are not delayed.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,26 +23,30 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use crate::framed::{self, QUEUED_MAX, Reader};
 use crate::lock;
 
-/// Timeout for a client's `Hello`, equal to the admission timeout.
+/// Timeout for receiving a new relay client's `Hello` frame. It equals the timeout of the admission
+/// handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of relay sessions of one node in one mesh. The limit allows for one session per address
 /// family, plus stale sessions left by a crashed process.
 const SESSIONS_PER_NODE_MAX: usize = 4;
 
-/// Rate limit for the path offers and answers of one client: `OFFERS_MAX` is the burst size, and
-/// `OFFERS_WINDOW` is the time to refill it. The limit must allow for a joining node, which sends offers to
-/// 16 peers at once.
+/// Rate limit for the path offers and answers (connection setup messages) that one relay client sends.
+/// `OFFERS_MAX` is the burst size, and `OFFERS_WINDOW` is the time to refill it. The limit must allow for a
+/// joining node, which sends offers to 16 peers at once.
 const OFFERS_MAX: u32 = 256;
 const OFFERS_WINDOW: Duration = Duration::from_secs(4);
 
-/// Burst size of the bandwidth limit, expressed as sending time at the full rate.
+/// Burst allowance of the relay's bandwidth limits. A sender may get ahead of its permitted rate by the
+/// number of bytes that the rate allows in this time.
 const BURST: Duration = Duration::from_millis(100);
 
-/// Minimum bytes charged per frame, so that tiny frames are rate-limited too.
+/// Minimum number of bytes that each frame counts towards the relay's bandwidth limits. This minimum also
+/// limits the rate of tiny frames.
 const FRAME_COST_MIN: usize = 100;
 
-/// How often a client's address is checked for a change.
+/// Interval at which the relay checks whether a client's source address or the relay's own public
+/// reachability has changed.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Session and bandwidth limits of a [`Relay`].
@@ -74,13 +79,14 @@ pub struct RelayMetrics {
     pub clients: u64,
     /// Sessions refused because a limit was reached or the relay does not serve the mesh.
     pub clients_refused: u64,
-    /// Offers and answers forwarded.
+    /// Number of forwarded path offers and answers, the messages with which two clients set up a connection.
     pub offers: u64,
     /// Datagrams forwarded.
     pub packets: u64,
     /// Bytes of forwarded datagrams.
     pub bytes: u64,
-    /// Frames dropped: the receiver was slow or gone, or the sender made too many offers.
+    /// Number of frames that the relay dropped, because the receiving client was slow or had disconnected, or
+    /// because the sending client exceeded its rate limit for path offers.
     pub dropped: u64,
     /// Number of times that the relay paused a client because the per-client or the total bandwidth limit was
     /// exceeded.
@@ -124,8 +130,8 @@ struct Pacer {
 }
 
 impl Pacer {
-    /// Charges `bytes`. If the burst allowance is exceeded, returns the time until which the sender must
-    /// wait.
+    /// Counts `bytes` against a limit of `per_second` bytes per second. If the sender has exceeded its burst
+    /// allowance, returns the time until which it must wait.
     fn charge(&mut self, now: Instant, bytes: usize, per_second: u64) -> Option<Instant> {
         let cost = Duration::from_nanos(bytes as u64 * 1_000_000_000 / per_second.max(1));
         let paid_until = *self.paid_until.insert(self.paid_until.map_or(now, |until| until.max(now)) + cost);
@@ -231,7 +237,8 @@ impl Relay {
     }
 }
 
-/// A registered session. Dropping it unregisters.
+/// One client's session in the relay's table of clients. Dropping the value removes the session from the
+/// table.
 struct Client<'a> {
     relay: &'a Shared,
     connection: &'a Connection,

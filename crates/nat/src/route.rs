@@ -1,5 +1,6 @@
-//! The NAT traversal state for one peer, called a route. A route has a tunnel to the peer, uses relays to
-//! carry that tunnel, and searches for a direct path.
+//! The NAT traversal state for one peer, called a route. A route owns the tunnel (the fixed virtual address)
+//! through which QUIC reaches the peer. It sends the tunnel's datagrams through relays while it searches for
+//! a direct path.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -16,22 +17,26 @@ use crate::lock;
 use crate::punch::Punch;
 use crate::session::RelaySession;
 
-/// Delays between the rounds of hole-punching probes that follow a path offer. One round is not enough: the
-/// first probes usually reach the peer's NAT before the peer has sent the packets that open it.
+/// Delays between successive rounds of hole-punching probes to a peer. One round is not enough, because a NAT
+/// drops inbound probes until the peer behind it has sent probes of its own. The first round usually arrives
+/// before that.
 const ROUNDS: [Duration; 6] = [ms(100), ms(200), ms(400), ms(800), ms(1600), ms(1000)];
 
-/// Bounds of the exponential backoff between hole-punching attempts while a route is relayed, as
-/// `(initial, maximum)`.
+/// Initial and maximum delay between attempts to replace a relayed path with a direct one by hole punching.
+/// The delay doubles after each attempt.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 
-/// Idle timeout of a route. It is longer than the idle timeout of any QUIC connection that uses the route.
+/// Idle time after which the NAT traversal state for a peer (its route) is removed. It is longer than the
+/// idle timeout of any QUIC connection that uses the route.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
-/// Maximum number of a peer's addresses to probe. With this limit, one path offer makes this node send at
-/// most 48 small datagrams.
+/// Maximum number of a peer's addresses to which this node sends hole-punching probes. The peer chooses the
+/// addresses. With this limit, one address list from the peer makes this node send at most 48 small
+/// datagrams.
 const CANDIDATES_MAX: usize = 8;
 
-/// Maximum number of candidate ports per IP address: one from port mapping and one that a relay observed.
+/// Maximum number of ports to probe on each of a peer's IP addresses. The limit allows for one port from the
+/// peer's port mapping, and one that a relay observed.
 const CANDIDATES_PER_HOST_MAX: usize = 2;
 
 /// Rate limit for incoming hole-punching probes on one route: `PROBES_MAX` is the burst size, and
@@ -57,7 +62,8 @@ pub(crate) struct Leg {
     pub(crate) observed: SocketAddr,
 }
 
-/// Identifies a relay path by this node's session id and the peer's session id at that relay.
+/// The id of a path to a peer through one relay. It consists of the id of this node's session with the relay,
+/// and the id of the peer's session.
 pub(crate) type LegId = (u64, SessionId);
 
 impl Leg {
@@ -77,7 +83,7 @@ pub(crate) struct Route {
 
 struct State {
     punch: Punch,
-    /// Known relay paths. The last one carries outgoing datagrams.
+    /// The known paths to the peer through relays. Outgoing datagrams use the last path in the list.
     legs: Vec<Leg>,
     /// Ids of the relay sessions through which this node most recently sent path offers to the peer.
     asked: Vec<u64>,
@@ -115,7 +121,8 @@ impl Route {
         &self.tunnel
     }
 
-    /// Returns the route id that the peer's probes carry.
+    /// Returns the id of this route. The peer includes the id in its hole-punching probes, so that this node
+    /// can match them to the route.
     pub(crate) fn id(&self) -> u64 {
         lock(&self.state).punch.route()
     }
@@ -195,7 +202,8 @@ impl Route {
         evicted
     }
 
-    /// Handles a datagram that arrived through a relay. Replies go through the same relay.
+    /// Handles a datagram that arrived from the peer through the relay path `leg`. Later relayed datagrams to
+    /// the peer use the same path.
     pub(crate) async fn handle_packet(&self, leg: LegId, datagram: Bytes) {
         self.prefer(leg);
         self.tunnel.receive(datagram).await;
@@ -253,8 +261,10 @@ impl Route {
         }
     }
 
-    /// Runs hole punching for this route until the route is idle. Sends probes to the peer after each path
-    /// offer, and calls `offer` whenever a new path offer should be sent.
+    /// Runs hole punching for this route until the route's idle timeout expires.
+    ///
+    /// Each time the peer sends its addresses (in a path offer or answer), this function probes them through
+    /// `send`. It calls `offer` whenever this node should send its own addresses again.
     pub(crate) async fn maintain(
         &self,
         offer_signal: &mut watch::Receiver<()>,

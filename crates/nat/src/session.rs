@@ -54,7 +54,7 @@ pub enum SessionError {
     /// The relay refused, or the connection was lost.
     #[error("the relay ended the session: {0}")]
     Ended(#[from] StreamError),
-    /// The relay did not answer in time, or its answer was not a welcome.
+    /// The relay did not answer in time, or its first frame was not `Welcome`.
     #[error("the relay sent no welcome")]
     NoWelcome,
 }
@@ -115,13 +115,13 @@ impl RelaySession {
         self.inner.connection.peer()
     }
 
-    /// Whether the relay is a member of the mesh, not a directory service.
+    /// Returns whether the relay is run by a member of the mesh, rather than by a directory service.
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.inner.connection.protocol().as_deref() == Some(MEMBER_RELAY_ALPN)
     }
 
-    /// Whether the session runs over a WebSocket.
+    /// Returns whether the session runs over a WebSocket.
     #[must_use]
     pub fn is_websocket(&self) -> bool {
         matches!(self.inner.connection.path(), Path::Relayed { .. })
@@ -139,7 +139,7 @@ impl RelaySession {
         self.inner.welcome.borrow().reachable
     }
 
-    /// Whether the session is over.
+    /// Returns whether the session has ended.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.inner.connection.is_closed()

@@ -1,7 +1,8 @@
-//! NAT traversal for one endpoint: its relay sessions, its routes to peers, and their background tasks.
+//! NAT traversal for one endpoint: its relay sessions, its routes, and their background tasks. A route is the
+//! traversal state for one peer.
 //!
-//! One task receives hole-punching probes. Each relay session and each route has a task of its own. A route
-//! ends when it is idle.
+//! One task receives all hole-punching probes. Each relay session and each route has a task of its own. A
+//! route is removed when it has been idle for some time.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -24,14 +25,15 @@ use crate::route::{Leg, LegId, Route};
 use crate::session::{RelaySession, SessionError, WeakRelaySession};
 use crate::websocket::WebSocketLink;
 
-/// Maximum number of routes that peers may open to this node. It equals a node's connection limit.
+/// Maximum number of routes (NAT traversal states, one per peer) that peers can make this node create. It
+/// equals a node's connection limit.
 ///
 /// No subnet can take all routes. A subnet's peers may use at most half of the capacity that other subnets
 /// are not using.
 const ROUTES_MAX: usize = 1024;
 
-/// Rate limit for answering the path offers of one subnet: `OFFERS_MAX` is the burst size, and
-/// `OFFERS_WINDOW` is the time to refill it.
+/// Per-subnet rate limit for answering path offers, the messages with which peers request a connection
+/// through a relay. `OFFERS_MAX` is the burst size, and `OFFERS_WINDOW` is the time to refill it.
 const OFFERS_MAX: u32 = 256;
 const OFFERS_WINDOW: Duration = Duration::from_secs(8);
 
@@ -43,11 +45,12 @@ const OFFERS_WINDOW: Duration = Duration::from_secs(8);
 const PROBES_MAX: u32 = 256;
 const PROBES_WINDOW: Duration = Duration::from_secs(16);
 
-/// Delays in ms between the repeated path offers of one dial. Offers are repeated because the peer may not
-/// have connected to the relay yet.
+/// Delays in ms between the repetitions of a path offer, the message that asks a peer for a connection
+/// through a relay. The offer is repeated because the peer may not have connected to the relay yet.
 const OFFER_DELAYS_MS: [u64; 10] = [250, 250, 250, 250, 500, 500, 500, 500, 1000, 1000];
 
-/// Reaches peers through relays and moves the connections to direct paths.
+/// NAT traversal for one endpoint. It connects to peers through relays, and then moves the connections to
+/// direct paths by hole punching.
 ///
 /// Incoming connections arrive at [`Endpoint::accept`]. Dropping the `Traversal` breaks all of its
 /// connections.
@@ -55,7 +58,8 @@ pub struct Traversal {
     shared: Arc<Shared>,
 }
 
-/// A relayed path to a peer that has answered a path offer and can now be dialed.
+/// A path through a relay to a peer that has agreed to a connection. The peer can now be dialed over this
+/// path.
 pub struct PeerPath {
     route: Arc<Route>,
     endpoint: Endpoint,
@@ -65,7 +69,8 @@ pub struct PeerPath {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ReachError {
-    /// The peer is not a client of this relay, or does not accept path offers through it.
+    /// The peer did not answer. Either it is not a client of this relay, or it does not accept connections
+    /// through the relay.
     #[error("the peer does not answer through the relay")]
     NoAnswer,
     /// The session with the relay is over.
@@ -78,7 +83,7 @@ struct Shared {
     table: Mutex<Table>,
     networks: NetworkShares,
     started: Instant,
-    /// `None` once the traversal is closed.
+    /// The background tasks of NAT traversal. `None` after `Traversal::close` has been called.
     tasks: Mutex<Option<JoinSet<()>>>,
 }
 
@@ -134,9 +139,10 @@ impl Traversal {
         }
     }
 
-    /// Opens a session on a stream to a relay. The stream's connection must belong to this endpoint and must
-    /// not be used for anything else. The session keeps `websocket` open until it ends. Dropping the future
-    /// opens nothing.
+    /// Opens a relay session for `mesh` on `stream`, a control stream to the relay. The stream's connection
+    /// must belong to this endpoint and must not be used for anything else. If that connection runs over a
+    /// WebSocket, pass it as `websocket`: the session then keeps it open until the session ends. Dropping the
+    /// future opens nothing.
     ///
     /// # Errors
     /// [`SessionError`].
@@ -157,7 +163,8 @@ impl Traversal {
         Ok(session)
     }
 
-    /// Offers a peer a path through a relay, and waits up to 5 s for its answer. Cancel safe.
+    /// Asks `peer` for a connection through the relay of `session`, and waits up to 5 s for the peer's
+    /// answer. Returns the path over which the peer can be dialed. Cancel safe.
     ///
     /// # Errors
     /// [`ReachError`].
@@ -270,8 +277,8 @@ impl Shared {
         is_expired
     }
 
-    /// Resends a route's path offer. The offer goes through every relay that the route uses, and every relay
-    /// at which this node accepts offers.
+    /// Sends this node's addresses to the route's peer again, in a new path offer. The offer goes through
+    /// every relay that the route uses, and through every relay at which this node accepts connections.
     fn offer_again(&self, route: &Route) {
         let own: Vec<_> = lock(&self.table).sessions.iter().filter_map(WeakRelaySession::upgrade).collect();
         let mut sessions: Vec<_> = route.legs().into_iter().map(|leg| leg.session).collect();

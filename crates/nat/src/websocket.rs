@@ -25,7 +25,7 @@ pub use self::client::WebSocketLink;
 pub use self::listener::WebSocketListener;
 use crate::framed::QUEUED_MAX;
 
-/// The path of the upgrade request, for reverse proxies to route by.
+/// The URL path in the WebSocket's HTTP upgrade request. A reverse proxy can route requests by this path.
 const PATH: &str = "/peerchannel";
 
 /// Idle timeout of a WebSocket. It is longer than the idle timeout of any QUIC connection inside it.

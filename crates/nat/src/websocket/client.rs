@@ -27,7 +27,8 @@ use crate::WebSocketError;
 /// The HTTPS port, which firewalls usually leave open.
 const HTTPS_PORT: u16 = 443;
 
-/// Timeout for the proxy, TCP, TLS and upgrade steps combined, equal to the QUIC handshake timeout.
+/// Timeout for opening a WebSocket, including the proxy, TCP and TLS handshakes and the HTTP upgrade. It
+/// equals the QUIC handshake timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -78,7 +79,8 @@ impl WebSocketLink {
         Ok(Self { tunnel, _pump: task })
     }
 
-    /// Returns the tunnel to dial through.
+    /// Returns the tunnel (a virtual address) through which the local endpoint dials the directory service
+    /// over this WebSocket.
     #[must_use]
     pub fn tunnel(&self) -> &Tunnel {
         &self.tunnel
@@ -113,8 +115,9 @@ fn tls_config() -> Result<ClientConfig, rustls::Error> {
     Ok(config)
 }
 
-/// Accepts any certificate. The inner QUIC connection authenticates the service, so a middlebox that
-/// terminates this TLS gains no more than any on-path router.
+/// A TLS verifier that accepts any server certificate on a WebSocket. This is safe because the QUIC
+/// connection inside the WebSocket authenticates the server. A middlebox that intercepts the outer TLS sees
+/// only encrypted QUIC packets, as any router does.
 #[derive(Debug)]
 struct AnyCertificate(WebPkiSupportedAlgorithms);
 

@@ -16,7 +16,7 @@ use tokio_websockets::ServerBuilder;
 use super::{attach, limits, pump, tune};
 use crate::TlsIdentity;
 
-/// Timeout for the TLS handshake and the upgrade.
+/// Timeout for an inbound WebSocket's TLS handshake and HTTP upgrade.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum size of an upgrade request in bytes, as in common web servers.
@@ -30,7 +30,8 @@ const HANDSHAKES_WINDOW: Duration = Duration::from_secs(2);
 /// Delay after `accept` fails, for example when file descriptors run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Accepts WebSockets for an endpoint. Dropping it closes them all.
+/// A TCP listener that accepts WebSockets and passes the datagrams in them to an endpoint. Dropping the
+/// listener closes all of its WebSockets.
 #[derive(Debug)]
 pub struct WebSocketListener {
     local_address: SocketAddr,
