@@ -13,25 +13,26 @@ use crate::composite::late::Late;
 use crate::ended::without_result;
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
 
-/// Timeout for a call to one of the composite resolver's inner resolvers. It exceeds the directory client's 5
-/// s timeout, so that the directory client can still report its own error. It is also short enough for a user
-/// who is waiting to join a mesh.
+/// Timeout for a call to one of the composite resolver's inner resolvers. It exceeds the directory client's
+/// timeout of 5 s, so that the directory client can still report its own error. It is also short enough for a
+/// user who is waiting to join a mesh.
 const PART_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How long a resolve call waits for the remaining inner resolvers after one of them has found a node. This
 /// time is enough for an answer from the LAN or from a directory on another continent.
 const LINGER: Duration = Duration::from_millis(300);
 
-/// Initial delay before querying a resolver again after it found no nodes. The delay doubles with each retry.
+/// Initial delay before the composite resolver repeats a query to an inner resolver that found no nodes. The
+/// delay doubles with each retry.
 ///
-/// Retries happen only while other resolvers have not answered yet. They help when nodes start together and
-/// have not yet registered.
+/// Retries happen only while the call is still waiting for other inner resolvers. They help when nodes start
+/// together, because the other nodes may not have registered at the time of the first query.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The lease that the composite resolver returns if registration failed with some of its inner resolvers.
 ///
-/// The caller refreshes a registration after half of its lease, so the failed resolvers are retried after 30
-/// s. That matches the interval at which a node without neighbors retries discovery.
+/// The caller refreshes a registration after half of its lease. This lease therefore causes the failed
+/// resolvers to be retried after 30 s. A node without neighbors retries discovery at the same interval.
 const RETRY_LEASE: Duration = Duration::from_secs(60);
 
 /// Queries several resolvers concurrently and merges their results.
@@ -66,7 +67,7 @@ pub struct CompositeResolver {
 type Answer<T> = (usize, Result<T, ResolverError>);
 
 impl CompositeResolver {
-    /// Combines these resolvers. With none, no nodes are ever found.
+    /// Creates a resolver that combines `parts`. If `parts` is empty, the resolver never finds a node.
     #[must_use]
     pub fn new(parts: impl IntoIterator<Item = Arc<dyn Resolver>>) -> Self {
         Self { parts: parts.into_iter().collect(), late: Arc::default() }
@@ -244,7 +245,8 @@ impl Resolver for CompositeResolver {
 }
 
 /// A collector for the errors of the inner resolvers during one call. It logs every error, but retains only
-/// one for the caller. The retained error is that of the failed resolver that was configured first.
+/// one for the caller. If several resolvers fail, it retains the error of the one that comes first in the
+/// configuration.
 #[derive(Default)]
 struct Failures {
     first: Option<(usize, ResolverError)>,

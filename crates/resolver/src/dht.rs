@@ -1,9 +1,9 @@
-//! The DHT resolver: Internet-wide discovery without a server of one's own.
+//! The DHT resolver, which discovers nodes across the Internet without a dedicated server.
 //!
-//! It replaces the original Peer Channel's PNRP with the BitTorrent Mainline DHT (BEP 5), whose millions of
-//! nodes store small signed items for any client (BEP 44). The nodes of a mesh write their addresses into a
-//! few **slots**, which can be located only with the mesh key and its password. See `dht/slot.rs` and
-//! docs/protocol.md section 6.4.
+//! It uses the BitTorrent Mainline DHT (BEP 5) where the original Peer Channel used PNRP. The DHT's millions
+//! of nodes store small signed items for any client (BEP 44). The nodes of a mesh write their addresses into
+//! a few such items, called **slots**. Locating the slots requires the mesh key and the mesh's password, if
+//! it has one. See `dht/slot.rs` and docs/protocol.md section 6.4.
 
 mod network;
 mod observe;
@@ -109,7 +109,7 @@ pub struct DhtResolver {
     secret: Option<watch::Receiver<ResolverSecret>>,
     /// This process's own registrations, which are excluded from search results.
     registered: Mutex<BTreeMap<(MeshKey, NodeId), Registered>>,
-    /// The DHT nodes that answered the last call of [`observe`](Self::observe).
+    /// The DHT nodes that reported this node's public address in the last call of [`observe`](Self::observe).
     observers: Mutex<Vec<SocketAddr>>,
 }
 
@@ -150,16 +150,17 @@ impl DhtResolver {
         }
     }
 
-    /// Sets the secret of a mesh with a password, which is needed to find, read and write its entries.
-    /// Default: none, as for open meshes.
+    /// Sets the secret that is derived from a mesh's password. The resolver needs the secret to find, read
+    /// and write the DHT entries of that mesh. Default: none, which is correct for a mesh without a password.
     #[must_use]
     pub fn with_secret(self, secret: ResolverSecret) -> Self {
         // The last value outlives its sender.
         self.with_changing_secret(watch::Sender::new(secret).subscribe())
     }
 
-    /// Sets a secret that changes with the mesh's password. The latest value is used, and entries written
-    /// under an earlier one expire. Default: none.
+    /// Sets a watch channel that supplies the secret derived from the mesh's password, for meshes whose
+    /// password may change. The resolver always uses the channel's latest value. DHT entries that were
+    /// written with an earlier secret are left to expire. Default: none.
     #[must_use]
     pub fn with_changing_secret(mut self, secret: watch::Receiver<ResolverSecret>) -> Self {
         self.secret = Some(secret);
@@ -442,9 +443,9 @@ impl Registered {
     /// Returns the lease for a register or refresh call, depending on whether the call found this node's DHT
     /// entry current, outdated or missing.
     ///
-    /// The lease doubles with each consecutive call that finds the entry missing, up to `SETTLED_LEASE`. In a
-    /// large mesh, the entries do not all fit into the DHT items and keep displacing each other. Longer
-    /// leases make the nodes rewrite their entries less often.
+    /// The lease doubles with each consecutive call that finds the entry missing, up to `SETTLED_LEASE`. The
+    /// reason is that a large mesh has more entries than fit into its DHT items, so each write displaces
+    /// another node's entry. Longer leases make the nodes rewrite their entries less often.
     fn lease_after(&mut self, presence: Presence) -> Lease {
         let missing = std::mem::take(&mut self.missing);
         Lease::of(match presence {
@@ -466,7 +467,8 @@ impl Reading {
     }
 }
 
-/// Builds a node's entry, with only the addresses that are reachable from the DHT's network.
+/// Builds a node's DHT entry from its registration. Omits addresses that other hosts cannot reach, such as
+/// link-local ones.
 fn entry(
     registration: &Registration,
     caller: &DhtHandle,

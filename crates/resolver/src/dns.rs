@@ -64,8 +64,8 @@ const DETACHED_MAX: usize = 8;
 #[derive(Debug)]
 pub struct DnsResolver {
     name: DnsName,
-    /// The resolver's state. It is created lazily by the first call, because the `const` constructor cannot
-    /// create it.
+    /// The resolver's state, or `None` before the first call. It is created lazily because the resolver's
+    /// constructor is `const`.
     state: Mutex<Option<State>>,
 }
 
@@ -128,8 +128,9 @@ impl Resolver for DnsResolver {
     }
 }
 
-/// Waits until the cache holds a usable answer. An answer is usable within its TTL. An answer that arrived
-/// after its caller had stopped waiting may also be used once after its TTL.
+/// Waits until the DNS cache `latest` holds a usable answer, and returns the nodes in it. An answer is usable
+/// until its TTL expires. If an answer arrived too late for the call that requested it, one later call may
+/// use it even after its TTL.
 async fn cached_answer(latest: &watch::Sender<Option<Answer>>) -> Vec<Listed> {
     let mut changes = latest.subscribe();
     loop {

@@ -42,8 +42,9 @@ impl DnsName {
         &self.name
     }
 
-    /// Returns the port of all nodes, if one was given. With a port, each A or AAAA record of the name is a
-    /// node. Without one, hosts and ports come from the [service](Self::service) records.
+    /// Returns the port on which all nodes listen, if one was given. If so, each A or AAAA record of the name
+    /// is the address of one node. Otherwise, hosts and ports come from the SRV and TXT records of the
+    /// [service name](Self::service).
     #[must_use]
     pub const fn port(&self) -> Option<u16> {
         self.port
@@ -55,8 +56,9 @@ impl DnsName {
         self.server
     }
 
-    /// Returns the owner name of the SRV and TXT records. A name that begins with an underscore is already a
-    /// service name, such as `_gossip._udp.nodes.default.svc.cluster.local`.
+    /// Returns the DNS name whose SRV and TXT records list the nodes. This is normally the configured name
+    /// with the prefix `_peerchannel._udp`. If the configured name begins with an underscore, such as
+    /// `_gossip._udp.nodes.default.svc.cluster.local`, it is returned unchanged.
     #[must_use]
     pub fn service(&self) -> String {
         if self.name.starts_with('_') { self.name.clone() } else { format!("{SERVICE}.{}", self.name) }

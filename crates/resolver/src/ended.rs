@@ -1,14 +1,15 @@
-//! Handling of tasks that ended without a result.
+//! Error reporting for resolver tasks that ended without returning a result.
 //!
-//! Either the task panicked, which is a bug, or its runtime shut down while a caller was still waiting. The
-//! latter is normal when `main` returns early, and is not logged as an error.
+//! Such a task either panicked, or was cancelled because its runtime shut down while a caller was still
+//! waiting. A panic is a bug. A cancellation is normal when `main` returns early, and is not logged as an
+//! error.
 
 use tokio::task::JoinError;
 
 use crate::resolver::ResolverError;
 
-/// Converts a `JoinError` to a `ResolverError`. A panic is logged as an error, since the returned value has
-/// no details.
+/// Converts a task's `JoinError` to a `ResolverError`. If the task panicked, also logs an error, because the
+/// `ResolverError` omits the details of the panic.
 pub(crate) fn without_result(what: &'static str, error: &JoinError) -> ResolverError {
     let reason = if error.is_panic() {
         tracing::error!(%error, what, "a task panicked");
@@ -63,8 +64,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// Runs `future` while the runtime on which it spawns tasks is shut down before those tasks run. Returns
-    /// the future's output and the error messages that were logged.
+    /// Runs `future`, but has it spawn its tasks on a runtime that shuts down before they run. Returns the
+    /// future's output and the error messages that were logged.
     pub(crate) fn outlive_the_runtime<T>(future: impl Future<Output = T>) -> (T, Vec<String>) {
         let errors = Errors::default();
         let ended = tracing::subscriber::with_default(errors.clone(), || {

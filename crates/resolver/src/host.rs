@@ -55,7 +55,8 @@ impl HostPort {
         }
     }
 
-    /// Whether it is a loopback address or `localhost`. Other names are not looked up.
+    /// Returns whether the host is a loopback address or the name `localhost`. No DNS lookup is made, so any
+    /// other name yields `false`.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         match &self.0 {

@@ -18,7 +18,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// mesh must take at most 2 s in total.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The current addresses of a node, and a counter that triggers a refresh of its registrations.
+/// The input of `keep_registered`: a node's current addresses, and a counter whose changes trigger a refresh
+/// of the node's registration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Announcement {
     /// The node's current dialable addresses.
@@ -28,12 +29,12 @@ pub struct Announcement {
     pub wakes: u64,
 }
 
-/// Keeps a node registered until the sender of `announced` is dropped, then unregisters it (within 1.5 s) and
-/// returns.
+/// Keeps a node registered with a resolver until the sender of `announced` is dropped. Then unregisters the
+/// node (within 1.5 s) and returns.
 ///
 /// The node is first registered with the addresses in `registration`, and again whenever the addresses in
-/// `announced` change. When `wakes` changes, the next scheduled resolver call is made immediately. `report`
-/// receives the outcome of every call, for events and logs.
+/// `announced` change. When the `wakes` counter in `announced` changes, the next scheduled resolver call is
+/// made immediately. `report` receives the outcome of every resolver call, for events and logs.
 ///
 /// # Cancellation
 /// Dropping the future stops immediately; the registration then expires with its lease.

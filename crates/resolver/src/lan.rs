@@ -42,12 +42,13 @@ const FIRST_ANSWER: Duration = Duration::from_millis(1500);
 /// delay of an mDNS response (RFC 6762 section 6).
 const MORE_ANSWERS: Duration = Duration::from_millis(250);
 
-/// Timeout for sending the mDNS goodbye, a single packet sent by the daemon's thread.
+/// Timeout for sending an mDNS goodbye, the packet that withdraws an announcement. The mDNS daemon's thread
+/// sends it as a single packet.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of registrations that one LAN resolver announces. The limit is enough for all meshes of a
-/// process with a few identities. A limit is needed because each registration has an mDNS name that the
-/// responder must defend on the network.
+/// process with a few identities. A limit is needed because each registration claims an mDNS name, and the
+/// mDNS daemon must answer other hosts' queries and conflicting claims for every name.
 const REGISTRATIONS_MAX: usize = 256;
 
 /// Options for mDNS discovery.
@@ -60,7 +61,8 @@ pub struct LanOptions {
     /// processes on one machine find each other even without a network. Each address is announced only on an
     /// interface that is in the address's network.
     pub interfaces: Vec<String>,
-    /// The UDP port. Default: 5353 (RFC 6762), shared with other responders of the machine.
+    /// The UDP port for mDNS. Default: 5353 (RFC 6762). The port is shared with other mDNS responders on this
+    /// machine.
     pub port: u16,
     /// The local address on which the registered nodes listen. If it is set, the resolver announces each
     /// interface's own IP addresses with the port of this address, instead of the addresses in the
@@ -101,7 +103,8 @@ pub struct LanResolver {
     daemon: Mutex<Option<Daemon>>,
 }
 
-/// The `mdns-sd` thread and the browser that consumes its events.
+/// The running mDNS daemon (a thread of the `mdns-sd` crate), and the `Browser` that collects the
+/// announcements that it receives.
 struct Daemon {
     service: ServiceDaemon,
     browser: Arc<Browser>,

@@ -1,8 +1,9 @@
-//! Scheduling of registrations, refreshes and retries.
+//! Scheduling of a node's registration with a resolver, and of its refreshes and retries.
 //!
-//! The original Peer Channel refreshed at the moment of expiry and gave up permanently after the first
-//! timeout. Here a lease is refreshed before half of it has passed, failures are retried indefinitely with
-//! jittered exponential backoff, and a registration that the directory has lost is made again.
+//! The scheduler refreshes a lease before half of it has passed. It retries failures indefinitely, with
+//! jittered exponential backoff. If the directory has lost the registration, it registers the node again. In
+//! contrast, the original Peer Channel refreshed at the moment of expiry, and gave up permanently after the
+//! first timeout.
 //!
 //! ```text
 //!              poll                 completed(Ok)
@@ -81,7 +82,8 @@ pub struct Registrar {
     stale: bool,
     /// Consecutive failures.
     failures: u32,
-    /// Whether the last step failed with an error that requires the maximum backoff.
+    /// Whether the last resolver call failed with a quota or bad-request error. An early retry would fail
+    /// too, so the maximum backoff applies.
     asked_to_wait: bool,
 }
 
@@ -119,7 +121,8 @@ impl Registrar {
         self.registered
     }
 
-    /// Returns the step that is due, if any, and marks it as running until [`completed`](Self::completed).
+    /// Returns the resolver call that is due at `now`, if any. The call then counts as running until the
+    /// caller reports its result with [`completed`](Self::completed).
     #[must_use]
     pub fn poll(&mut self, now: Instant) -> Option<RegistrarStep> {
         match self.state {
@@ -132,8 +135,8 @@ impl Registrar {
         }
     }
 
-    /// Returns when [`poll`](Self::poll) has the next step, or `None` while a step is running or nothing
-    /// needs refreshing.
+    /// Returns the time at which [`poll`](Self::poll) will return the next resolver call. Returns `None`
+    /// while a call is running, or if the registration needs no refresh.
     #[must_use]
     pub const fn poll_timeout(&self) -> Option<Instant> {
         match self.state {
@@ -142,7 +145,8 @@ impl Registrar {
         }
     }
 
-    /// Reports how the running step ended. Without a running step, does nothing.
+    /// Records the result of the resolver call that `poll` last returned, and schedules the next call. Does
+    /// nothing if no call is running.
     pub fn completed(&mut self, now: Instant, result: &Result<Lease, ResolverError>) {
         let State::Running(step) = self.state else { return };
         self.asked_to_wait = result.as_ref().is_err_and(asks_to_wait);
@@ -196,8 +200,8 @@ impl Registrar {
         }
     }
 
-    /// Makes the scheduled step due now. Call this after a network change or resume from sleep, since the
-    /// lease may have expired unnoticed.
+    /// Makes the next scheduled resolver call due immediately. Use this after a network change or a resume
+    /// from sleep, because the registration's lease may have expired unnoticed.
     ///
     /// Does not shorten the backoff after a quota or bad-request error.
     pub fn wake(&mut self, now: Instant) {

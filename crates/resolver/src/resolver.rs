@@ -120,8 +120,9 @@ pub trait Resolver: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Returns whether nodes found through this resolver may send each other referrals. A directory that
-    /// controls the mesh topology forbids it. Returns the last known value without network access.
+    /// Returns whether nodes found through this resolver may send each other referrals (the addresses of
+    /// further nodes). A directory that is configured to control the mesh's topology forbids referrals. This
+    /// method returns the last known setting, without network access.
     fn can_share_referrals(&self) -> bool {
         true
     }
@@ -204,7 +205,8 @@ pub enum ResolverError {
         /// The underlying error.
         reason: String,
     },
-    /// The directory at the given address does not have the expected node key. No request was sent to it.
+    /// The directory at the configured address does not have the expected node key. No request was sent to
+    /// it.
     #[error("{what} failed authentication: its node key is not {expected}; ask its operator")]
     WrongDirectory {
         /// The directory that was dialed.
@@ -212,7 +214,8 @@ pub enum ResolverError {
         /// The expected node key.
         expected: NodeId,
     },
-    /// The directory at the given address did not prove the expected name. No request was sent to it.
+    /// The directory at the configured address did not present a valid certificate for the expected name. No
+    /// request was sent to it.
     #[error("{what} failed to authenticate as {expected:?}: {reason}")]
     Unproven {
         /// The directory that was dialed.

@@ -47,9 +47,10 @@ const WAITING_MAX: usize = 64;
 #[derive(Debug)]
 pub struct ServiceResolver {
     setup: Arc<Setup>,
-    /// The queue to the client task. Replaced if the task's runtime has shut down.
+    /// The queue of requests to the background task that talks to the directory. If that task's runtime has
+    /// shut down, the next call starts a new task with a new queue.
     jobs: Mutex<Option<mpsc::Sender<Job>>>,
-    /// One entry per mesh and node of this process.
+    /// The state of each registration that this process has made with the directory, keyed by mesh and node.
     registrations: Mutex<BTreeMap<(MeshKey, NodeId), Known>>,
 }
 
@@ -97,8 +98,9 @@ impl ServiceResolver {
         Self { setup: Arc::new(setup), jobs: Mutex::default(), registrations: Mutex::default() }
     }
 
-    /// Verifies directories that are identified by [name](crate::DirectoryProof::Name) against a mesh's
-    /// current CAs. Without this, all such directories are rejected.
+    /// Sets the CAs for verifying a directory that is identified by the [name](crate::DirectoryProof::Name)
+    /// in its certificate. The CAs that `certification` holds at the time of each connection are used. If
+    /// this method is not called, every directory that is identified by name is rejected.
     #[must_use]
     pub fn with_certification(mut self, certification: Certification) -> Self {
         // The `Arc` is still unique, because the task starts with the first call.
@@ -282,7 +284,8 @@ impl Resolver for ServiceResolver {
     }
 }
 
-/// Filters `addresses` to those that are usable from the directory's network.
+/// Returns those of `addresses` that other clients of the directory at `directory` could use. Link-local
+/// addresses are dropped. Loopback addresses are dropped unless the directory is on this machine.
 pub(crate) fn routable_addresses(addresses: &[SocketAddr], directory: SocketAddr) -> Vec<SocketAddr> {
     let here = directory.ip().to_canonical().is_loopback();
     let useful = |address: &&SocketAddr| match address.ip().to_canonical() {

@@ -16,13 +16,13 @@ const ADDRESSES_MAX: usize = 64;
 const FORMS: &str = "lan | static:HOST:PORT[,HOST:PORT...] | ticket:TICKET | dns:NAME[:PORT][@SERVER] | \
                      dht[:HOST:PORT,...] | service:[NODEKEY@]HOST:PORT[,...] | none";
 
-/// Minimum length at which the text before the `@` of a `service:` URI can count as a mistyped node key. If
-/// text of at least this length is mostly hexadecimal, the parser reports an error instead of treating the
-/// text as a certificate name.
+/// Minimum length of a mistyped node key in a `service:` URI. The text before the `@` may be either a node
+/// key or a certificate name. If that text is at least this long and mostly hexadecimal, but is not a valid
+/// key, the parser reports an error instead of treating it as a name.
 const KEY_DIGITS_MIN: usize = 32;
 
-/// Maximum number of non-hexadecimal characters with which the text before the `@` of a `service:` URI still
-/// counts as a mistyped node key, rather than as a certificate name.
+/// Maximum number of non-hexadecimal characters in a mistyped node key. If the text before the `@` of a
+/// `service:` URI has more, the parser treats it as a certificate name instead of reporting a mistyped key.
 const NON_HEX_CHARS_MAX: usize = 3;
 
 /// Which resolver to use, as given on a command line or in a configuration file.
@@ -45,7 +45,7 @@ pub enum ResolverUri {
     Lan,
     /// A fixed list of 1 to 64 addresses.
     Static(Vec<HostPort>),
-    /// An invitation.
+    /// The nodes that are listed in a ticket.
     Ticket(Box<Ticket>),
     /// A DNS name that lists nodes.
     Dns(DnsName),
@@ -53,7 +53,8 @@ pub enum ResolverUri {
     Dht(Vec<HostPort>),
     /// A directory service, at 1 to 64 addresses.
     Service(Vec<ServiceAddress>),
-    /// No discovery and no announcements. For a first node whose address the others know.
+    /// No discovery and no announcements. This suits the first node of a mesh, if the other nodes are
+    /// configured with its address.
     None,
 }
 

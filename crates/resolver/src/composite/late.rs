@@ -14,17 +14,19 @@ use tokio::time::Instant;
 use crate::composite::Answer;
 use crate::resolver::{Found, sample};
 
-/// How long a result is cached if it arrived after its resolve call had returned. A node without neighbors
-/// resolves again within this time.
+/// How long an inner resolver's result is cached if it arrived after the composite's `resolve` call had
+/// returned. A node without neighbors calls `resolve` again within this time, and so receives the result.
 const CACHE_TTL: Duration = Duration::from_secs(60);
 
-/// Maximum number of cached nodes. The oldest are evicted.
+/// Maximum number of nodes in the cache of late resolver results. The oldest are evicted first.
 const NODES_MAX: usize = 64;
 
-/// Maximum nodes cached from one answer, so that one resolver cannot evict the results of all others.
+/// Maximum number of nodes that are cached from one late answer of an inner resolver. The limit keeps one
+/// resolver from evicting the results of all others.
 const NODES_PER_ANSWER_MAX: usize = NODES_MAX / 4;
 
-/// Cached late results, and the tasks that await them. Dropping it aborts the tasks.
+/// A cache of the results that inner resolvers return after the composite's `resolve` call has ended, with
+/// the tasks that wait for such results. Dropping the cache aborts the tasks.
 #[derive(Debug, Default)]
 pub(super) struct Late {
     found: Mutex<Vec<(Instant, MeshKey, Found)>>,

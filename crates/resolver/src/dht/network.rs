@@ -1,8 +1,9 @@
-//! This process's DHT node, which is started on demand and stopped when idle.
+//! Management of this process's DHT node, which is started on demand and stopped when idle.
 //!
-//! `mainline` runs the node on its own thread, which wakes twenty times a second and generates traffic even
-//! without calls. A mesh queries the DHT only every few minutes, so the node stops a minute after the last
-//! call and saves its known peers to bootstrap the next one.
+//! The `mainline` crate runs the node on its own thread, which wakes twenty times a second and generates
+//! traffic even when unused. A mesh queries the DHT only every few minutes. The node is therefore stopped a
+//! minute after the last resolver call. The remote DHT nodes that it knew are saved, and used to bootstrap
+//! its next start.
 
 use std::future::poll_fn;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -42,8 +43,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shorter timeout for a request to a remote DHT node, used while this node leaves the mesh.
 ///
-/// A leaving node has 1.5 s to send the write that removes its entry. A lookup precedes that write, and waits
-/// for this timeout if any DHT node is unresponsive.
+/// A leaving node has only 1.5 s to remove its entry from the DHT. Before it can write, it must look up the
+/// nodes that store the entry. That lookup waits for this timeout if any DHT node is unresponsive.
 const SHORT_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of items that the local DHT node stores for other DHT users. The node begins to store such
@@ -65,7 +66,7 @@ pub(super) struct Network {
 #[derive(Debug, Default)]
 struct State {
     node: Option<Running>,
-    /// Peers of the previous DHT node, used to bootstrap the next.
+    /// The remote DHT nodes that the local DHT node knew when it last stopped. They bootstrap its next start.
     remembered: Vec<SocketAddrV4>,
 }
 
@@ -86,7 +87,8 @@ pub(super) struct DhtHandle {
 }
 
 impl Network {
-    /// Creates a network that bootstraps from these hosts, or from the public nodes if there are none.
+    /// Creates the manager of the local DHT node. The node will bootstrap from the hosts in `bootstrap`, or
+    /// from well-known public nodes if that list is empty.
     pub(super) fn new(bootstrap: Vec<HostPort>) -> Self {
         Self { bootstrap, state: Arc::default() }
     }
@@ -177,12 +179,14 @@ impl DhtHandle {
         start(replicas, SHORT_NODE_TIMEOUT).await
     }
 
-    /// Returns a stream of the item's versions as replicas answer.
+    /// Looks up the mutable DHT item with the public key `key`. Returns a stream that yields each replica's
+    /// version of the item as it arrives.
     pub(super) fn read(&self, key: &[u8; 32]) -> Versions {
         Versions(self.dht.get_mutable(key, None, None))
     }
 
-    /// Returns the nodes that store an item. Shares the lookup of a running [`read`](Self::read).
+    /// Returns the addresses of the DHT nodes that store the item with the public key `key`. If a
+    /// [`read`](Self::read) of that item is in progress, both calls share one DHT lookup.
     pub(super) async fn replicas(&self, key: &[u8; 32]) -> Vec<SocketAddrV4> {
         let closest = self.dht.get_closest_nodes(MutableItem::target_from_key(key, None)).await;
         closest.iter().take(REMEMBERED_MAX).map(Node::address).collect()
@@ -206,7 +210,7 @@ impl DhtHandle {
         others.chain([self.bootstrap_address]).collect()
     }
 
-    /// Whether any node of the DHT ever answered.
+    /// Returns whether any remote DHT node has ever answered the local DHT node.
     pub(super) async fn has_neighbors(&self) -> bool {
         !self.dht.to_bootstrap().await.is_empty()
     }

@@ -10,7 +10,8 @@ use std::time::Duration;
 use peerchannel_transport::Endpoint;
 use tokio::time::{Instant, timeout_at};
 
-/// Prefix of a ping response that reports an IPv4 address. Bencoded keys are sorted, so `ip` comes first.
+/// The first bytes of a DHT ping response that reports the requester's IPv4 address in its `ip` field. That
+/// field comes first, because bencoding sorts the keys of a dictionary.
 const RESPONSE_PREFIX: &[u8] = b"d2:ip6:";
 
 /// Retry settings for pinging one DHT node. `ATTEMPTS` is the number of pings, and `WAIT` is the timeout of

@@ -23,7 +23,8 @@ use zeroize::Zeroizing;
 /// packets to a search.
 const SLOTS: u8 = 3;
 
-/// Size of every item in bytes. The DHT allows 1000, including its length prefix (BEP 44).
+/// Size in bytes of every DHT item that this resolver writes. The DHT allows 1000 bytes, including the item's
+/// length prefix (BEP 44).
 const ITEM_LENGTH: usize = 992;
 
 const NONCE_LENGTH: usize = 24;
@@ -80,7 +81,8 @@ impl Slot {
     }
 }
 
-/// Derives the root key from which a mesh's slots are computed.
+/// Derives a mesh's root key from its mesh key and, if it has a password, its secret. The keys of all the
+/// mesh's DHT items are derived from the root key.
 pub(super) fn root(mesh: MeshKey, secret: Option<&ResolverSecret>) -> Zeroizing<[u8; 32]> {
     let mut hasher = Hasher::new_derive_key(ROOT);
     hasher.update(mesh.as_bytes());
@@ -90,8 +92,9 @@ pub(super) fn root(mesh: MeshKey, secret: Option<&ResolverSecret>) -> Zeroizing<
     Zeroizing::new(hasher.finalize().into())
 }
 
-/// Returns the slot (mutable DHT item) that a node writes to at `now_s`, in seconds since 1970 UTC. `lost` is
-/// the number of slots to skip because an attacker has blocked them.
+/// Returns the slot (mutable DHT item) that `node` writes to at `now_s`, in seconds since 1970 UTC. The
+/// node's id selects one of the day's slots. If an attacker has made slots unwritable, `lost` is the number
+/// of them to skip.
 pub(super) fn slot_of(root: &[u8; 32], node: &NodeId, now_s: u64, lost: u8) -> Slot {
     let index = node.as_bytes()[0].wrapping_add(lost) % SLOTS;
     Slot::new(root, now_s / SECONDS_OF_DAY, index)
@@ -110,7 +113,7 @@ pub(super) fn slots_at(root: &[u8; 32], now_s: u64) -> Vec<Slot> {
     slots.map(|(day, index)| Slot::new(root, day, index)).collect()
 }
 
-/// The state of a node's entry in a slot.
+/// The state of a node's entry in a slot, the mutable DHT item that lists some of a mesh's nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
     Current,
@@ -122,7 +125,7 @@ pub(super) enum Presence {
 }
 
 /// Age in minutes at which a node rewrites its own entry in the DHT. DHT nodes expire an item after two hours
-/// (BEP 44), so the node has three attempts to rewrite the entry before it expires.
+/// (BEP 44). Rewriting at this age gives the node three attempts before the entry expires.
 const REWRITE_MIN: u32 = 30;
 
 /// Age in minutes of a DHT entry at which the node that it lists is presumed gone. The value equals the
@@ -142,10 +145,11 @@ pub(super) fn presence(entries: &[DhtEntry], me: &DhtEntry) -> Presence {
     }
 }
 
-/// Returns the slot content with `me` first, followed by `others`.
+/// Returns the new content of a slot (a mutable DHT item that lists nodes): the writer's entry `me`, followed
+/// by `others`.
 ///
-/// If the entries do not all fit, `Slot::seal` later drops the oldest. The writer's own entry always stays,
-/// because the writer is the only node that is known to be alive.
+/// If the entries do not all fit, `Slot::seal` later drops the last ones, which are the oldest. The writer's
+/// entry comes first so that it always stays: the writer is the only node that is known to be alive.
 pub(super) fn with_entry(mut others: Vec<DhtEntry>, me: DhtEntry) -> DhtSlot {
     others.retain(|entry| entry.node.node() != me.node.node() && age(entry, me.written_min) < DROPPED_MIN);
     DhtSlot { entries: std::iter::once(me).chain(others).collect() }
@@ -166,7 +170,8 @@ pub(super) fn current(mut versions: Vec<(i64, DhtSlot)>) -> impl Iterator<Item =
     versions.into_iter().filter(move |(sequence, _)| *sequence >= common).map(|(_, content)| content)
 }
 
-/// Merges several versions or slots into the latest entry per node, newest first.
+/// Merges the entries of several slots (DHT items that list nodes), or of several versions of one slot.
+/// Returns the latest entry of each node, newest first.
 pub(super) fn merged(versions: impl IntoIterator<Item = DhtSlot>, now_min: u32) -> Vec<DhtEntry> {
     let entries = versions.into_iter().flat_map(|version| version.entries.into_iter().enumerate());
     let mut entries: Vec<(usize, DhtEntry)> = entries.collect();
@@ -178,8 +183,8 @@ pub(super) fn merged(versions: impl IntoIterator<Item = DhtSlot>, now_min: u32) 
     entries.into_iter().map(|(_, entry)| entry).collect()
 }
 
-/// Returns the absolute distance in minutes between an entry's timestamp and now, so that a future timestamp
-/// does not count as fresh.
+/// Returns the age of a DHT entry in minutes. The age is the absolute difference between the entry's
+/// timestamp and `now_min`, so that a timestamp far in the future does not count as fresh.
 pub(super) const fn age(entry: &DhtEntry, now_min: u32) -> u32 {
     entry.written_min.abs_diff(now_min)
 }

@@ -46,7 +46,7 @@ pub(super) type Progress = Option<Result<Vec<Listed>, ResolverError>>;
 
 pub(super) struct Query {
     name: DnsName,
-    /// The resolver's description, for errors.
+    /// A description of the DNS resolver, for use in error messages.
     what: String,
     servers: Arc<Servers>,
     answer: Mutex<Answer>,
@@ -181,8 +181,9 @@ impl Query {
         Ok(())
     }
 
-    /// Adds nodes to the answer and sends the answer to the caller, replacing any earlier negative result. If
-    /// the caller has stopped waiting, caches the answer for the next caller.
+    /// Adds nodes to this query's answer, and sends the updated answer to the waiting `resolve` call. The
+    /// answer replaces any negative result that was sent earlier. If that call has stopped waiting, the
+    /// answer is cached for the next call.
     fn add(&self, until: Instant, listed: impl IntoIterator<Item = Listed>) {
         let mut answer = self.answer();
         let before = answer.listed.len();

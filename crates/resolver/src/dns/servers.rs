@@ -18,16 +18,16 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::ended::without_result;
 
-/// Delay before also querying the next name server. If the earlier server still answers first, its answer is
-/// used.
+/// Time that a name server has to answer before the resolver also queries the next server. The first server's
+/// query keeps running, and its answer is used if it arrives first.
 const HEAD_START: Duration = Duration::from_secs(2);
 
 /// Minimum timeout for one DNS query to one server, equal to glibc's default. Within this time, hickory
 /// transmits the query three times.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout for one server to resolve a name, including the variants from the search list. It allows for two
-/// queries plus a margin.
+/// Timeout for one name server to resolve a name, including the variants of the name from the system's search
+/// list. It allows for two DNS queries plus a margin.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The name servers in the order of their configuration.

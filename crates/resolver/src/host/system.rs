@@ -28,7 +28,8 @@ pub(crate) const LATE_ANSWER_TTL: Duration = Duration::from_secs(60);
 /// answer's arrival time and addresses. The map is bounded, because only configured names are looked up.
 type Late = BTreeMap<(String, u16), (Instant, Vec<SocketAddr>)>;
 
-/// The cache of late answers. Global, like the system resolver.
+/// The cache of host name lookups that completed after their callers had stopped waiting. It is process-wide,
+/// as is the system resolver.
 static LATE: LazyLock<watch::Sender<Late>> = LazyLock::new(watch::Sender::default);
 
 /// Resolves a host. If the future is dropped, the lookup continues for the next caller.

@@ -5,12 +5,14 @@ use std::net::{IpAddr, SocketAddr};
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 use peerchannel_wire::{RelayAddress, is_dialable};
 
-/// The addresses of one announcement.
+/// A node's addresses in one mDNS announcement, grouped by the type of DNS record that carries them.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Announced {
-    /// Addresses that share one port and become A and AAAA records. Each is sent only on its own network.
+    /// The addresses that are announced as A and AAAA records. They all have the same port. Each address is
+    /// announced only on the network that it belongs to.
     pub(super) records: Vec<SocketAddr>,
-    /// Addresses for the TXT record, which is the same on every network.
+    /// The addresses that are announced in the TXT record. Unlike A and AAAA records, that record is the same
+    /// on every network.
     pub(super) further: Vec<SocketAddr>,
 }
 

@@ -1,8 +1,9 @@
-//! The bridge from the mDNS thread to tokio. One task updates the cache, and another repeats this process's
-//! announcements when a network interface comes up.
+//! The tokio tasks that handle events from the mDNS daemon's thread. One task caches the announcements of
+//! other nodes. Another repeats this process's announcements when a network interface comes up.
 //!
-//! The thread delivers events through bounded channels (1000 events). If a channel overflows, the daemon ends
-//! the subscription. The task then resubscribes, and the daemon replays its cache.
+//! Each task subscribes to events through a bounded channel (1000 events). If the channel overflows, the
+//! daemon ends the subscription. The task then subscribes again, and the daemon resends the announcements
+//! that it has cached.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,7 +21,7 @@ use crate::lan::record::{self, Tag};
 use crate::lan::{SERVICE_TYPE, machine};
 use crate::resolver::{Found, ResolverError};
 
-/// Delay before resubscribing after a subscription has ended.
+/// Delay before subscribing to the mDNS daemon's events again after the daemon has ended a subscription.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 
 /// Minimum interval between mDNS queries. RFC 6762 section 5.2 requires at least one second. Answers arrive
@@ -54,8 +55,8 @@ struct Tasks {
 }
 
 impl Browser {
-    /// Starts the tasks on the current runtime if they are not running, for example because their runtime has
-    /// shut down.
+    /// Starts the tasks that handle mDNS events on the current runtime, unless they are already running. They
+    /// must be restarted if, for example, their previous runtime has shut down.
     pub(super) fn ensure_running(&self, service: &ServiceDaemon) -> Result<(), ResolverError> {
         let mut tasks = lock(&self.tasks);
         if tasks.as_ref().is_some_and(|t| !t.browsing.is_finished() && !t.watching.is_finished()) {
@@ -106,7 +107,8 @@ impl Browser {
         lock(&self.shared.announced)
     }
 
-    /// Records addresses that this process is about to announce.
+    /// Records addresses that this process is about to announce by mDNS. They are used later to distinguish
+    /// its own announcements from those of another process with the same identity.
     pub(super) fn note_own(&self, addresses: &[std::net::SocketAddr]) {
         lock(&self.shared.own).add(addresses);
     }

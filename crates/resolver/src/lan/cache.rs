@@ -7,13 +7,15 @@ use lru::LruCache;
 use crate::lan::record::Tag;
 use crate::resolver::Found;
 
-/// Maximum number of cached mDNS instances. This is four times the number of nodes at a large LAN party.
+/// Maximum number of cached mDNS service instances, each of which is one node's announcement. The limit is
+/// four times the number of nodes at a large LAN party.
 ///
 /// Any host can announce unlimited names, which could fill the cache. A full cache therefore evicts the
 /// oldest instance instead of rejecting new ones.
 pub(super) const INSTANCES_MAX: usize = 1024;
 
-/// Instances by name, evicted in order of arrival.
+/// A cache of discovered mDNS service instances, keyed by instance name. When it is full, the instance that
+/// was added first is evicted.
 #[derive(Debug)]
 pub(super) struct Cache {
     // Anyone on the network chooses the names, so the hasher must resist hash flooding.
@@ -39,7 +41,7 @@ impl Cache {
         self.instances.put(name.to_owned(), (tag, found));
     }
 
-    /// Removes an instance after its goodbye or TTL expiry.
+    /// Removes an mDNS service instance that its node has withdrawn, or whose TTL has expired.
     pub(super) fn remove(&mut self, name: &str) {
         self.instances.pop(name);
     }

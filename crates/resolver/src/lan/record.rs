@@ -1,8 +1,8 @@
-//! Conversion between a registration and a DNS-SD instance.
+//! Conversion between a node's registration and the DNS-SD service instance that announces it by mDNS.
 //!
-//! An instance is `<instance>._peerchannel._udp.local.` with SRV, A and AAAA records for the addresses that
-//! share the first one's port, and a TXT record: `v=1`, `m=` mesh tag, `n=` node id, `a=` further addresses
-//! with other ports.
+//! An instance is named `<instance>._peerchannel._udp.local.`. Its SRV, A and AAAA records hold the node's
+//! first address, and all other addresses with the same port. Its TXT record holds `v=1`, the mesh tag in
+//! `m=`, the node id in `n=`, and the addresses with other ports in `a=`.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 
@@ -16,7 +16,8 @@ use crate::resolver::{Found, Registration, ResolverError};
 
 const VERSION: &str = "1";
 
-/// Longest `a=` value: one TXT string has 255 bytes (RFC 6763 section 6.1), key included.
+/// Maximum length in bytes of the address list (the `a=` value) in an mDNS TXT record. One TXT string holds
+/// at most 255 bytes, including its key (RFC 6763 section 6.1).
 const ADDRESSES_TEXT_MAX: usize = 250;
 
 /// A blinded mesh identifier for mDNS, derived from the mesh key. An observer cannot link it to a mesh name

@@ -35,10 +35,11 @@ const REUSED_REPLY_FAILOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// alive, so the server may merely be waiting for its database.
 const FIRST_REPLY_FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Request number of the settings request that starts each connection.
+/// The request number of the `Settings` request, which the client sends first on each connection to a
+/// directory.
 const SETTINGS: u64 = 0;
 
-/// A queued call.
+/// A request that waits to be sent to the directory by the client's background task.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) request: ResolverRequest,
@@ -100,9 +101,9 @@ enum Failed {
 }
 
 impl Client {
-    /// Sends a request on the open connection, or on a new one if that connection was lost. If the server
-    /// fails after accepting the request or reports being unavailable, retries once at another address.
-    /// Retrying is safe, because all requests are idempotent.
+    /// Sends a request to the directory on the open connection, or on a new one if that connection was lost.
+    /// If the directory accepts the request and then fails, or reports that it is unavailable, retries once
+    /// at another of its addresses. Retrying is safe, because all requests are idempotent.
     async fn ask(&mut self, request: ResolverRequest) -> Result<ResolverReply, ResolverError> {
         let mut failed = None;
         if self.open.is_some() {
@@ -268,7 +269,8 @@ impl Client {
         }
     }
 
-    /// Closes the connection, if any. Unless the reason is `Unused`, other addresses are preferred next time.
+    /// Closes the connection to the directory, if there is one. Unless `reason` is `Unused`, also marks the
+    /// connection's address as failed, so that the next dial prefers the directory's other addresses.
     fn close(&mut self, reason: CloseReason) {
         if let Some(address) = self.drop_connection(reason)
             && reason != CloseReason::Unused
@@ -305,7 +307,8 @@ const fn answers(request: &ResolverRequest, reply: &ResolverReply) -> bool {
     }
 }
 
-/// Returns the request with only the addresses that are usable from this directory's network.
+/// Returns a copy of `request` without the node addresses that other clients of `directory` could not use,
+/// such as link-local ones. Fails if that leaves a registration with no address.
 fn prepared(request: &ResolverRequest, directory: &Directory) -> Result<ResolverRequest, Failed> {
     let mut request = request.clone();
     if let ResolverRequest::Register { addresses, .. } | ResolverRequest::Update { addresses, .. } =

@@ -18,8 +18,9 @@ use crate::uri::{DirectoryProof, ServiceAddress};
 
 /// Delay between dials to successive addresses of a directory.
 ///
-/// Failover to another address should take at most 2 s, and two dials with this delay fit well within that
-/// time. A directory on the same continent answers in half of the delay, before the next dial starts.
+/// Failover to another address should take at most 2 s, and this delay leaves ample time for a second dial.
+/// The delay is also about twice the response time of a directory on the same continent. If such a directory
+/// works, no second dial starts.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Delay before dialing a directory address that earlier accepted a connection and then failed.
@@ -32,8 +33,8 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// of a resolver call's 5 s timeout remains to dial it.
 const HEAD_START_OVER_BAD: Duration = Duration::from_secs(3);
 
-/// How long to wait for the remaining host name lookups once one address is known. An answer that arrives
-/// later is used by the next connection attempt.
+/// How long the directory client waits for the directory's other host names to resolve, once one of them has
+/// yielded an address. A lookup that completes later is used by the next connection attempt.
 const LOOKUP_LINGER: Duration = Duration::from_secs(2);
 
 /// Maximum number of times to dial one address while the directory refuses the connection as busy.
@@ -64,7 +65,8 @@ pub(super) struct Directory {
     pub(super) address: SocketAddr,
     /// A description for error messages.
     pub(super) what: String,
-    /// The name that the directory must still prove with its certificate, if any.
+    /// The name that the directory is expected to have in its certificate. `None` if no name is expected, or
+    /// once the certificate has been verified.
     pub(super) name: Option<MemberName>,
     /// The WebSocket that carries the connection if UDP is blocked.
     _websocket: Option<WebSocketLink>,
@@ -81,7 +83,8 @@ pub(super) struct Connector {
     /// Number of directory addresses that were available to dial in the last connection attempt.
     places: usize,
     failures: u32,
-    /// The end of the current backoff, and the error to return until then.
+    /// The backoff after a failed connection attempt: the time at which it ends, and the error that calls
+    /// return until then.
     pause: Option<(Instant, ResolverError)>,
 }
 
@@ -272,8 +275,8 @@ impl Connector {
     }
 }
 
-/// Dials the hosts over WebSockets. Names are not resolved here, since only a proxy may be able to resolve
-/// them.
+/// Dials a directory's hosts over WebSockets. Host names are passed on unresolved, because on some networks
+/// only the proxy can resolve them.
 async fn race_websockets(endpoint: &Endpoint, services: &[ServiceAddress]) -> Option<Directory> {
     let mut dials = JoinSet::new();
     let remote = services.iter().filter(|service| !service.host.is_loopback());
