@@ -1,8 +1,8 @@
-//! Admission frames: the handshake that precedes membership.
+//! The frames of the admission handshake, in which a node proves that it may join a mesh.
 //!
-//! This module defines only the frames, and the security crate decides admission. The types enforce that
-//! password modes carry shares and confirmations of exactly 32 bytes, and that other modes carry none. See
-//! docs/protocol.md section 2.
+//! This module defines only the frames. The security crate runs the handshake. In a mesh with a password, the
+//! frames carry CPace shares and key confirmations, and the types ensure that each has exactly 32 bytes. In
+//! other meshes, the frames carry neither. See docs/protocol.md section 2.
 
 use std::fmt;
 use std::sync::Arc;
@@ -88,21 +88,22 @@ impl VersionRange {
 pub enum HelloCredential {
     /// An open mesh, which needs no credential.
     Open,
-    /// Password mode.
+    /// The mesh requires a password.
     Password {
         /// The opener's CPace share.
         share: [u8; 32],
     },
-    /// Certificate mode. The certificates follow the [`HelloReply`].
+    /// The mesh requires certificates. The two sides exchange them after the [`HelloReply`].
     Certificate,
-    /// Password mode, with a ticket instead of the password.
+    /// The mesh requires a password, and the opener presents a ticket instead.
     Ticket {
         /// The opener's CPace share, derived from the grant's secret.
         share: [u8; 32],
         /// The terms from which the responder derives the grant's secret.
         grant: GrantTerms,
     },
-    /// Password and certificate mode. The password is proved first.
+    /// The mesh requires both a password and certificates. The password is proved before the certificates are
+    /// exchanged.
     PasswordAndCertificate {
         /// The opener's CPace share.
         share: [u8; 32],
@@ -141,7 +142,7 @@ pub struct Hello {
     /// Identifies the requested mesh without revealing its id: a hash of the mesh id, keyed by a secret from
     /// the TLS exporter.
     pub mesh_tag: [u8; 32],
-    /// Distinguishes the attempts of one opener on one connection.
+    /// A number that distinguishes this admission from the opener's other admissions on the same connection.
     pub attempt: u32,
     /// The opener's credential fields.
     pub credential: HelloCredential,
@@ -164,7 +165,8 @@ pub enum ReplyCredential {
     },
 }
 
-/// A responder's share and confirmation for the mesh's previous password.
+/// A responder's second password proof, for the password that the mesh used before its last password change.
+/// It consists of a CPace share and a key confirmation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FormerProof {
     /// The responder's CPace share.
@@ -173,7 +175,8 @@ pub struct FormerProof {
     pub confirmation: [u8; 32],
 }
 
-/// Responder to opener: the negotiated version and features.
+/// The responder's answer to a `Hello` frame: the negotiated protocol version and features, and the
+/// responder's password proof if the mesh has a password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HelloReply {
     /// The negotiated version: one that the opener offered, and at least 1.
@@ -266,7 +269,8 @@ pub enum AdmissionFrame {
     /// The mesh's stretched password. The responder sends it before [`Admitted`](Self::Admitted) if the
     /// opener used a ticket instead of the password. With it, the opener becomes an ordinary member.
     PasswordKey(PasswordKey),
-    /// Responder to opener: the opener is a member; link frames follow.
+    /// The responder's notice that it has admitted the opener. From now on, the stream carries the frames of
+    /// the established link.
     Admitted,
     /// Sent by either side: admission failed.
     Refused {

@@ -50,9 +50,9 @@ impl ArchiveScope {
         proto::ArchiveScope { store: self.store.get(), channels: self.channels.iter().map(text).collect() }
     }
 
-    /// Decodes an archive's scope. An invalid scope yields `None` rather than an error. Older releases
-    /// forward member records without checking the scope, so the neighbor that sent the record may not be at
-    /// fault.
+    /// Decodes the archive scope in a member record. An invalid scope yields `None` rather than an error, so
+    /// that the neighbor that sent the record is not blamed. That neighbor may run an older release, which
+    /// forwards records without checking the scope.
     pub(crate) fn from_proto(message: &proto::ArchiveScope) -> Option<Self> {
         let parse = |text: &String| match text.as_str() {
             "" => Some(Channels::All),

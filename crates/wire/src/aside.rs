@@ -1,7 +1,8 @@
-//! Local (hop-limited) and volatile messages, which are not part of a stream's reliable sequence.
+//! Wire types for local (hop-limited) and volatile (best-effort) messages. This crate calls both kinds
+//! *asides*.
 //!
-//! Both kinds have their own ids and signature contexts, and never consume a sequence number of the reliable
-//! stream (docs/protocol.md section 4, lanes).
+//! Unlike reliable messages, asides never consume a sequence number of their stream. Each kind has its own
+//! numbering and its own signature context (docs/protocol.md section 4, lanes).
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::transcript::Transcript;
 const LOCAL_CONTEXT: &str = "peerchannel/1 local";
 const VOLATILE_CONTEXT: &str = "peerchannel/1 volatile";
 
-/// The kind of a message outside the reliable sequence.
+/// The kind of a message that is not delivered reliably: hop-limited or best-effort.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AsideKind {
     /// Hop-limited: reaches only nodes within a given number of links.
@@ -34,7 +35,7 @@ pub struct AsideContent {
     pub stream: StreamId,
     /// The message's number. Each stream counts its local and its volatile messages separately, from 1.
     pub number: Sequence,
-    /// The origin's wall clock in ms since 1970: advisory.
+    /// The publish time by the origin's wall clock, in ms since 1970. It is only informative.
     pub published_ms: u64,
     /// The key of a volatile message. For each key, only the message with the highest number is delivered.
     /// Always empty for local messages.
@@ -71,7 +72,7 @@ impl UnsignedAside {
         Self { kind, content, encoded: encoded.into() }
     }
 
-    /// Returns the transcript for the origin to sign.
+    /// Returns the bytes that the message's origin must sign.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
         transcript(self.kind, mesh, &self.encoded)
@@ -114,7 +115,7 @@ impl Aside {
         self.0.signature.as_ref()
     }
 
-    /// Returns the transcript that the signature must cover.
+    /// Returns the bytes that the origin's signature must cover.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
         self.0.unsigned.transcript(mesh)

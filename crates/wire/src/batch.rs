@@ -30,12 +30,13 @@ const BODIES_FIELD: u32 = 3;
 /// Field number of `BatchKeys.keys`.
 const KEYS_FIELD: u32 = 1;
 
-/// A message body, or its hash if it was withheld.
+/// A message body in a batch, or the body's hash if a forwarder has removed the body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
     /// The message as published.
     Payload(Bytes),
-    /// The BLAKE3 hash of a body that a forwarder withheld.
+    /// The BLAKE3 hash of a body that a forwarder has removed from the batch. The hash is enough to verify
+    /// the batch's signature.
     Withheld([u8; 32]),
 }
 
@@ -91,8 +92,9 @@ impl Header {
 }
 
 impl Header {
-    /// Returns the encoded `follows` field of the batch header, which names the batch's predecessor. The
-    /// field is decoded on demand, because few batches have it.
+    /// Returns the encoded `follows` field of the batch header. The field names the last message that the
+    /// publisher sent in this channel before it restarted. It is decoded on demand, because few batches have
+    /// it.
     fn follows(&self) -> Bytes {
         proto::BatchHeader::decode(self.encoded.clone()).map(|header| header.follows).unwrap_or_default()
     }
@@ -154,7 +156,8 @@ impl UnsignedBatch {
         self
     }
 
-    /// Sets the batch's predecessor. See [`Batch::follows`].
+    /// Sets the batch's predecessor: the last message that the publisher sent in this channel before it
+    /// restarted. See [`Batch::follows`].
     #[must_use]
     pub fn following(mut self, predecessor: Option<&Position>) -> Self {
         if let Some(predecessor) = predecessor {
@@ -165,7 +168,7 @@ impl UnsignedBatch {
         self
     }
 
-    /// Returns the transcript for the origin to sign.
+    /// Returns the bytes that the batch's origin must sign.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId, stream: &StreamId) -> Transcript {
         transcript(mesh, stream, &self.header.encoded, self.bodies.iter().map(Body::hash))
@@ -273,7 +276,8 @@ impl Batch {
         self.bodies.len()
     }
 
-    /// Returns the origin's wall clock in ms since 1970. It is advisory, and never orders a stream.
+    /// Returns the publish time by the origin's wall clock, in ms since 1970. The time is only informative:
+    /// messages within a stream are ordered by sequence number.
     #[must_use]
     pub const fn published_ms(&self) -> u64 {
         self.header.published_ms
@@ -332,7 +336,7 @@ impl Batch {
         self.signature.as_ref()
     }
 
-    /// Returns the transcript that the signature must cover.
+    /// Returns the bytes that the origin's signature must cover.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId, stream: &StreamId) -> Transcript {
         match self.manifest.get() {
@@ -515,8 +519,9 @@ fn split_bodies(encoded: &Bytes, body_max: usize) -> Result<(proto::Batch, Vec<B
     Ok((message, bodies))
 }
 
-/// Decodes the message keys of a batch. Invalid keys are ignored rather than rejected. Only the batch's
-/// origin is to blame for them, and the neighbor that forwarded the batch may not have parsed them.
+/// Decodes the message keys of a batch. Invalid keys are ignored instead of causing an error, because an
+/// error would blame the neighbor that forwarded the batch. Only the batch's origin is at fault, and the
+/// neighbor may not have parsed the keys.
 fn decode_keys(encoded: &Bytes, count: usize) -> Vec<(u32, Bytes)> {
     let few = |listed: usize| listed <= count && count <= KEYED_BATCH_MAX;
     if encoded.is_empty() || !count_field(encoded, KEYS_FIELD).is_ok_and(few) {

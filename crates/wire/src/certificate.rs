@@ -1,6 +1,7 @@
-//! Member certificates: an X.509 chain, and the delegation that binds a node to it.
+//! Wire types for member certificates. A member certificate consists of an X.509 chain and a *delegation*: a
+//! signature by the certificate's key that authorizes one node to use the certificate.
 //!
-//! This module defines the format and its limits, and the security crate verifies certificates. See
+//! This module defines the format and its limits. The security crate verifies certificates. See
 //! docs/protocol.md section 2.6.
 
 use bytes::Bytes;
@@ -14,9 +15,11 @@ use crate::transcript::Transcript;
 
 const CONTEXT: &str = "peerchannel/1 delegation";
 
-/// An X.509 certificate chain, and its holder's signed delegation to a node for one epoch of one mesh.
+/// An X.509 certificate chain with a *delegation*: a signature by the certificate's key that authorizes one
+/// node to use the certificate, in one mesh and for one epoch.
 ///
-/// Construction checks that it has 1 to 4 certificates and fits in a member record.
+/// Construction checks that the chain has 1 to 4 certificates, and that the whole value fits in a member
+/// record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberCertificate {
     // Invariant: 1 to CERTIFICATE_CHAIN_MAX.
@@ -26,8 +29,9 @@ pub struct MemberCertificate {
     signature: Bytes,
 }
 
-/// The terms under which a certificate's key authorizes a node. The node and the mesh are implicit: the
-/// verifier knows the node from TLS and the mesh from admission.
+/// The terms under which a certificate's key authorizes a node to use the certificate. The signature also
+/// covers the node and the mesh, but they are not stored here: the verifier knows the node from TLS and the
+/// mesh from admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Delegation {
     /// The epoch for which the delegation is valid.
@@ -37,7 +41,7 @@ pub struct Delegation {
 }
 
 impl Delegation {
-    /// Returns the transcript that the certificate's key signs.
+    /// Returns the bytes that the certificate's key signs to authorize `node` in `mesh` under these terms.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId, node: &NodeId) -> Transcript {
         let mut transcript = Transcript::new(CONTEXT, Some(mesh));
@@ -82,7 +86,7 @@ impl MemberCertificate {
         &self.chain[1..]
     }
 
-    /// Returns the terms of the delegation.
+    /// Returns the epoch and the expiry time for which the certificate's key has authorized the node.
     #[must_use]
     pub const fn delegation(&self) -> &Delegation {
         &self.delegation
@@ -94,7 +98,7 @@ impl MemberCertificate {
         self.scheme
     }
 
-    /// Returns the signature of the delegation.
+    /// Returns the signature with which the certificate's key authorized the node to use the certificate.
     #[must_use]
     pub const fn signature(&self) -> &Bytes {
         &self.signature

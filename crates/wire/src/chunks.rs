@@ -121,7 +121,8 @@ impl FromIterator<usize> for ChunkSet {
     }
 }
 
-/// Requests chunks of a large message as they become available. Replaces any earlier request for the message.
+/// A request for chunks of a large message. The receiver sends each requested chunk as soon as it has that
+/// chunk. The request replaces any earlier one for the same message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChunkPull {
     /// The message's stream.

@@ -34,7 +34,7 @@ pub enum LinkPurpose {
     Direct,
 }
 
-/// Requests a link. The opener's first frame after admission.
+/// A request for a link. It is the opener's first frame after admission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Connect {
     /// The sender's epoch.
@@ -62,7 +62,7 @@ pub struct Connect {
     pub member: MemberRecord,
 }
 
-/// Accepts a [`Connect`]: the link is up, data lanes may be used.
+/// The frame that accepts a [`Connect`] request. It establishes the link, whose data lanes may then be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Welcome {
     /// The sender's epoch.
@@ -88,14 +88,14 @@ pub enum RefuseReason {
     DuplicateNeighbor,
     /// Both nodes have the same id: a node dialed itself, or a key was copied.
     DuplicateNodeId,
-    /// A later join of the same node is known.
+    /// The refusing node knows a higher epoch of the requesting node than the one in the request.
     StaleEpoch,
     /// The node is leaving.
     LeavingMesh,
 }
 
-/// The reason that a link is closed. A [`Disconnect`] takes effect only after the QUIC streams of the data
-/// lanes have ended.
+/// The reason that a link is closed. The receiver of a [`Disconnect`] frame acts on it only after the QUIC
+/// streams of the link's data lanes have ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DisconnectReason {
     /// The sender is leaving the mesh.
@@ -121,7 +121,7 @@ pub enum DisconnectReason {
     OldPassword,
 }
 
-/// Rejects a [`Connect`].
+/// The frame that rejects a [`Connect`] request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refuse {
     /// The reason for the refusal.
@@ -130,7 +130,7 @@ pub struct Refuse {
     pub referrals: Vec<NodeAddress>,
 }
 
-/// Closes an established link.
+/// The frame that closes an established link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disconnect {
     /// The reason for closing the link.
@@ -154,7 +154,7 @@ pub enum ControlFrame {
     Ping(u64),
     /// Answers a [`ControlFrame::Ping`].
     Pong(Pong),
-    /// Asks whether a third node, a neighbor of the receiver, still answers.
+    /// Asks the receiver to check whether a third node, which is suspected to have failed, still answers.
     Probe {
         /// The node to probe.
         node: NodeId,
@@ -187,9 +187,10 @@ pub enum ControlFrame {
     Pull(Vec<StreamRange>),
     /// Reports messages that the sender no longer retains; at most 256 ranges.
     Gone(Vec<StreamRange>),
-    /// Reports messages that the receiver must pull from another neighbor; at most 256 ranges.
+    /// Lists pulled messages that the sender's propagation filter forbids it to serve. The receiver must pull
+    /// them from another neighbor. At most 256 ranges.
     NotFromMe(Vec<StreamRange>),
-    /// Acknowledged positions; at most 256.
+    /// Acknowledges the messages of each listed stream up to the given position; at most 256 positions.
     Ack(Vec<Position>),
     /// Reports that the sender's queue to the receiver is full, or has drained.
     Congestion {
@@ -198,7 +199,7 @@ pub enum ControlFrame {
     },
     /// Member records with their status; at most 256.
     Members(Vec<Member>),
-    /// Compares member tables.
+    /// A summary of the sender's member table, which the receiver compares with its own table.
     MemberDigest(MemberDigest),
     /// Requests the member records of the given nodes; at most 256.
     MemberPull(Vec<NodeId>),
@@ -223,7 +224,8 @@ pub enum ControlFrame {
     TreeProbes(Vec<TreeProbe>),
     /// Asks the receiver to push the messages of the given trees; at most 256. Requires `Features::TREES`.
     Graft(Vec<Tree>),
-    /// Prunes this link from the given trees; at most 256. Requires `Features::TREES`.
+    /// Asks the receiver to stop pushing the messages of the given broadcast trees over this link; at most
+    /// 256 trees. Requires `Features::TREES`.
     Cut(Vec<Tree>),
     /// Asks which messages of a channel the receiver retains. All history frames require
     /// [`Features::HISTORY`](crate::Features::HISTORY).
@@ -232,7 +234,7 @@ pub enum ControlFrame {
     HistoryList(HistoryList),
     /// Requests ranges from a `HistoryList`.
     HistoryPull(HistoryPull),
-    /// Lists the parts of a `HistoryPull` that will not be sent.
+    /// Answers a `HistoryPull` by listing the requested ranges that the sender will not send.
     HistoryAnswer(HistoryAnswer),
     /// Requests receipts for an origin's messages from all members. Requests and receipts require
     /// [`Features::RECEIPTS`](crate::Features::RECEIPTS).
@@ -248,7 +250,8 @@ pub enum ControlFrame {
     /// streams, the receiver then sends only its positions, not the messages. At most 256 streams. Requires
     /// [`Features::INTEREST`](crate::Features::INTEREST).
     Unwanted(Vec<StreamId>),
-    /// Cancels `Unwanted` for the given streams; at most 256. Requires `Features::INTEREST`.
+    /// Asks the receiver to resume sending the messages of streams that an earlier `Unwanted` frame listed;
+    /// at most 256 streams. Requires `Features::INTEREST`.
     Wanted(Vec<StreamId>),
     /// Revoked grants; at most 256. Requires [`Features::GRANTS`](crate::Features::GRANTS).
     Revocations(Vec<Revocation>),
@@ -259,10 +262,10 @@ pub enum ControlFrame {
     Introduced(Introduced),
 }
 
-/// Field 2, length-delimited: `ControlFrame.welcome`.
+/// The protobuf tag that starts an encoded `Welcome` frame: field 2 of `ControlFrame`, length-delimited.
 const WELCOME_TAG: u8 = 2 << 3 | 2;
 
-/// Field 4, length-delimited: `ControlFrame.disconnect`.
+/// The protobuf tag that starts an encoded `Disconnect` frame: field 4 of `ControlFrame`, length-delimited.
 const DISCONNECT_TAG: u8 = 4 << 3 | 2;
 
 impl ControlFrame {
@@ -298,14 +301,15 @@ impl ControlFrame {
         Self::from_kind(kind)
     }
 
-    /// Returns whether a frame's body is a [`Welcome`], after which data lanes may open. Does not decode it.
+    /// Returns whether a control frame's body is a [`Welcome`], without decoding it. A link's data lanes may
+    /// open only after that frame.
     #[must_use]
     pub fn is_welcome(body: &[u8]) -> bool {
         body.first() == Some(&WELCOME_TAG)
     }
 
-    /// Returns whether a frame's body is a [`Disconnect`], without decoding it. A link defers that frame
-    /// until its data lanes have ended.
+    /// Returns whether a control frame's body is a [`Disconnect`], without decoding it. The receiver needs to
+    /// know, because it handles that frame only after the link's data lanes have ended.
     #[must_use]
     pub fn is_disconnect(body: &[u8]) -> bool {
         body.first() == Some(&DISCONNECT_TAG)

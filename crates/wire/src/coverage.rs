@@ -1,11 +1,12 @@
 //! Archive coverage: a cursor's record of how far it has read each archive. With this record, the cursor can
 //! drop the positions of streams that were read to their end (docs/protocol.md section 9.6).
 //!
-//! The *time* of a stream is the latest of its epoch, its last publish time and its last storage time.
+//! In this module, the *time* of a stream is its latest activity: the maximum of its epoch, its last publish
+//! time and its last storage time.
 //!
-//! [`Cursor`] is a released struct with public fields, so it cannot gain a field for coverage. Coverage is
-//! therefore stored as extra entries in the cursor's map of positions. These entries use the highest possible
-//! epoch, which no real stream has. Older releases preserve them.
+//! [`Cursor`] has only public fields, so adding a field for coverage would break the released API. Coverage
+//! is therefore stored as extra entries in the cursor's map of stream positions. These entries use the
+//! highest possible epoch, which no real stream has. Older releases preserve them.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -21,8 +22,9 @@ const RESERVED: Epoch = Epoch::new(SEQUENCE_MAX).expect("the limit itself");
 /// entry's value is `Coverage::horizon_ms` plus one.
 pub(crate) const ARCHIVE_MARK: (NodeId, Epoch) = key([0; 32]);
 
-/// `HISTORY_END`, `WATERMARK`, `BACKFILL`, `VALUE_DATE` and `FORGOTTEN_DATE` are type codes for the entries
-/// of `Cursor::positions` that are not streams. An entry's code is the first word of its node id.
+/// `HISTORY_END`, `WATERMARK`, `BACKFILL`, `VALUE_DATE` and `FORGOTTEN_DATE` are type codes for the reserved
+/// entries of `Cursor::positions`, which hold metadata instead of a stream's position. The key of such an
+/// entry has a fake node id, whose first eight bytes are the type code.
 const HISTORY_END: u64 = 1;
 const WATERMARK: u64 = 2;
 const BACKFILL: u64 = 3;
@@ -35,8 +37,9 @@ const FORGOTTEN_DATE: u64 = 5;
 pub struct Coverage {
     /// A (watermark, time) pair for each archive. The watermark is how far the cursor has read that archive.
     ///
-    /// The time concerns streams whose positions the cursor has dropped although this watermark does not
-    /// cover them. It is the latest activity of any such stream, in ms since 1970.
+    /// To stay small, a cursor drops the positions of some streams. The watermark of one archive may not
+    /// cover all of those streams. The time is the latest activity (join, publish or storage) of any dropped
+    /// stream that this watermark does not cover, in ms since 1970.
     pub archives: Vec<(Watermark, u64)>,
     /// The latest activity time (join, publish or storage) of any stream whose position the cursor has
     /// dropped, in ms since 1970. Zero if the cursor has dropped none.
@@ -56,12 +59,14 @@ pub struct ValueDates {
     /// channel and the message key. It holds the value's publish time in ms, and a hash of the stream that
     /// carried the value.
     pub keys: BTreeMap<u64, (u64, u64)>,
-    /// The latest publish time among the entries that were evicted from `keys`, in ms.
+    /// The latest publish time among the entries that were evicted from `keys` to limit its size, in ms since
+    /// 1970.
     pub forgotten_ms: u64,
 }
 
 impl Cursor {
-    /// Returns whether a key of [`positions`](Self::positions) is a stream rather than a coverage entry.
+    /// Returns whether a key of [`positions`](Self::positions) identifies a stream. The other keys are
+    /// reserved for metadata, such as how far the cursor has read each archive.
     #[must_use]
     pub fn is_stream(key: &(NodeId, Epoch)) -> bool {
         key.1 != RESERVED
@@ -87,7 +92,8 @@ impl Cursor {
         coverage
     }
 
-    /// Replaces the coverage, and makes [`relies_on_archive`](Self::relies_on_archive) true.
+    /// Replaces the cursor's record of how far it has read each archive. Afterwards,
+    /// [`relies_on_archive`](Self::relies_on_archive) returns `true`.
     pub fn set_coverage(&mut self, coverage: &Coverage) {
         self.positions.retain(|key, _| Self::is_stream(key));
         self.positions.insert(ARCHIVE_MARK, position(coverage.horizon_ms.saturating_add(1)));
@@ -116,9 +122,10 @@ impl Cursor {
         dates
     }
 
-    /// Stores the publish times of the latest values that a subscription has delivered, replacing those in
-    /// the cursor. An entry that does not fit in the cursor is omitted, and `forgotten_ms` is raised to that
-    /// entry's publish time.
+    /// Stores in the cursor, for each message key, the publish time of the latest value that a subscription
+    /// has delivered. Replaces any such times that the cursor already has. If an entry does not fit in the
+    /// cursor, it is omitted, and the stored `ValueDates::forgotten_ms` is raised to that entry's publish
+    /// time.
     pub fn set_value_dates(&mut self, dates: &ValueDates) {
         self.take_value_dates();
         let mut forgotten_ms = dates.forgotten_ms;

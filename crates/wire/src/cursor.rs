@@ -1,4 +1,5 @@
-//! Cursors: how far a subscription was read, in a form that an application can store.
+//! Cursors, which record how far a subscription has been read, and their encoding for storage by an
+//! application.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,8 +20,8 @@ use crate::stream::channel;
 
 const PREFIX: &str = "pcc";
 const VERSION: u32 = 1;
-/// Format version of a cursor with more streams than version 1 allows. The encoding is the same as in version
-/// 1.
+/// Format version of a cursor that lists more streams than format version 1 allows (`CURSOR_STREAMS_MAX`).
+/// Apart from that limit, the two versions have the same encoding.
 const WIDE_VERSION: u32 = 2;
 /// Format version of a compacted cursor, which has dropped the positions of some streams. Only the cursor's
 /// [`Coverage`](crate::Coverage) records that those streams were read. The encoding is the same as in version
@@ -81,7 +82,8 @@ impl Cursor {
         self.positions.contains_key(&ARCHIVE_MARK)
     }
 
-    /// Makes [`relies_on_archive`](Self::relies_on_archive) true.
+    /// Marks the cursor as having been used with an archive, so that
+    /// [`relies_on_archive`](Self::relies_on_archive) returns `true`.
     pub fn rely_on_archive(&mut self) {
         self.positions.entry(ARCHIVE_MARK).or_insert(Sequence::ZERO.next());
     }

@@ -18,7 +18,8 @@ use crate::stream::{StreamId, StreamRange};
 pub struct DamagedBatch {
     /// The batch's messages: at most [`BATCH_MESSAGES_MAX`].
     pub range: StreamRange,
-    /// The stores that are known to lack the batch. At most [`DAMAGED_STORES_MAX`] are sent.
+    /// The ids of the archive stores that are known to lack the batch. At most [`DAMAGED_STORES_MAX`] ids are
+    /// encoded.
     pub stores: BTreeSet<NonZeroU64>,
     /// The lost batch's publish time, in ms since 1970; zero if unknown.
     pub published_ms: u64,

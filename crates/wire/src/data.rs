@@ -1,8 +1,8 @@
-//! Data frames. Floods and hop-limited messages use unidirectional QUIC streams (the data lanes), and
-//! volatile messages use datagrams.
+//! The frames that carry broadcast messages, and their encoding. Reliable and hop-limited messages use a
+//! link's data lanes, which are unidirectional QUIC streams. Volatile messages use QUIC datagrams.
 //!
-//! A lane sends the full id of a message stream once, and a small dictionary index afterwards. Each lane has
-//! its own dictionary: [`LaneEncoder`] fills it, and [`LaneDecoder`] mirrors it.
+//! To save space, a lane sends the full id of a message stream only once, and a small dictionary index
+//! afterwards. Each lane has its own dictionary: [`LaneEncoder`] fills it, and [`LaneDecoder`] mirrors it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use crate::limits::{DICTIONARY_MAX, HOP_COUNT_MAX, HOPS_MAX};
 use crate::stream::StreamId;
 use crate::tree::Route;
 
-/// A data lane of a link. The control lane is the bidirectional stream itself.
+/// One of a link's two lanes for broadcast messages. Each is a unidirectional QUIC stream, separate from the
+/// link's control stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DataLane {
     /// Messages of ordinary size.
@@ -41,8 +42,8 @@ pub struct LaneHeader {
 }
 
 impl LaneHeader {
-    /// Maximum size of an encoded header in bytes, excluding the length prefix: two small numbers and their
-    /// tags.
+    /// Maximum size of an encoded lane header in bytes, excluding the length prefix. The header holds only
+    /// two small numbers and their protobuf tags.
     pub const LIMIT: usize = 16;
 
     /// Encodes the header with its length prefix.
@@ -133,7 +134,8 @@ pub enum DataFrame {
 }
 
 impl DataFrame {
-    /// Returns the frame's lane. A volatile message is sent in a datagram regardless.
+    /// Returns the data lane on which this frame is sent. The result does not apply to a volatile message,
+    /// which is always sent in a datagram.
     #[must_use]
     pub fn lane(&self) -> DataLane {
         match self {
@@ -186,7 +188,8 @@ impl DataFrame {
 pub struct EncodedFrame {
     /// The per-link part: length, hop fields and stream index.
     pub head: Bytes,
-    /// The verbatim batch or content: shared, never copied.
+    /// The part of the frame that is the same on every link: the encoded batch or message. All links share it
+    /// without copying.
     pub body: Bytes,
 }
 
@@ -284,11 +287,11 @@ impl LaneEncoder {
     }
 }
 
-/// Field 15, length-delimited: `Flood.batch` and `Chunk.data`.
+/// The protobuf tag of `Flood.batch` and of `Chunk.data`: field 15, length-delimited.
 const BODY_TAG: u32 = 15 << 3 | 2;
-/// Field 1, length-delimited: `DataFrame.flood`.
+/// The protobuf tag of `DataFrame.flood`: field 1, length-delimited.
 const DATA_FLOOD_TAG: u32 = 1 << 3 | 2;
-/// Field 21, length-delimited: `DataFrame.chunk`.
+/// The protobuf tag of `DataFrame.chunk`: field 21, length-delimited.
 const DATA_CHUNK_TAG: u32 = 21 << 3 | 2;
 
 /// Encodes a data frame by hand so that `body`, which must be the last field, is shared instead of copied.

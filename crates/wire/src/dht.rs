@@ -7,16 +7,16 @@ use crate::address::NodeAddress;
 use crate::error::DecodeError;
 use crate::generated as proto;
 
-/// The plaintext of one of a mesh's DHT slots: the addresses of some of its nodes.
+/// The plaintext of a *slot*, one of the DHT items in which a mesh lists the addresses of some of its nodes.
 ///
-/// The resolver encrypts, signs and looks up slots.
+/// The resolver crate encrypts, signs and looks up slots.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DhtSlot {
     /// The nodes, in order of priority. Encoding drops those that do not fit.
     pub entries: Vec<DhtEntry>,
 }
 
-/// A node in a slot.
+/// One node's entry in a DHT item that lists the nodes of a mesh.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DhtEntry {
     /// The node's id and addresses.

@@ -28,7 +28,8 @@ pub enum DiagnosticsReply {
     Busy,
 }
 
-/// A member's report about itself. Counters start at its join. The content cannot be verified.
+/// A member's report about its own state. Its counters start at zero when the member joins the mesh. The
+/// receiver cannot verify the content.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Diagnostics {

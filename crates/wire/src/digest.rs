@@ -1,7 +1,8 @@
-//! Digests: comparing two nodes' positions by fingerprints over ranges of streams.
+//! Wire types for digests, with which two neighbors find the streams in which their positions differ.
 //!
-//! Streams are sorted by id. If the two fingerprints of a range agree, the range is in sync. Otherwise the
-//! range is split, or its positions are listed (range-based set reconciliation, Meyer 2022).
+//! Streams are sorted by id and grouped into ranges. The nodes compare a fingerprint (a hash) of their
+//! positions in each range. If the fingerprints agree, the range is in sync. Otherwise the range is split, or
+//! its positions are listed (range-based set reconciliation, Meyer 2022).
 
 use bytes::Bytes;
 
@@ -46,7 +47,7 @@ pub enum DigestContent {
     },
 }
 
-/// One range of a digest.
+/// One entry of a digest: a range of stream ids, and the sender's positions in those streams.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DigestRange {
     /// First stream of the range, inclusive. `None`: no lower bound.

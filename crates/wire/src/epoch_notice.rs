@@ -8,8 +8,8 @@ use crate::generated as proto;
 use crate::id::{Epoch, NodeId};
 use crate::member::MemberRecord;
 
-/// The state of one join (one epoch of a node), as the sender of an [`EpochNotice`] sees it. The state is not
-/// signed.
+/// Whether the process that joined a mesh with a given identity and epoch is still running, according to the
+/// sender of an [`EpochNotice`]. The state is not signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum JoinState {
@@ -21,7 +21,8 @@ pub enum JoinState {
     Running,
 }
 
-/// Describes one join (a node id and an epoch) to another process that uses the same identity.
+/// A notice to a node that another process has joined the mesh with the same identity. It gives the epoch of
+/// that other join, and whether the other process is still running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EpochNotice {
     node: NodeId,
@@ -38,7 +39,8 @@ impl EpochNotice {
         Self { node: record.facts().node, epoch: record.facts().epoch, state, record: Some(record) }
     }
 
-    /// Creates a notice without a signed record, for a join that has ended and whose record has expired.
+    /// Creates an epoch notice without a member record. Use it if the node has left or failed in that epoch
+    /// and its record has expired.
     #[must_use]
     pub const fn unsigned(node: NodeId, epoch: Epoch) -> Self {
         Self { node, epoch, state: JoinState::Ended, record: None }

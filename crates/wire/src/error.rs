@@ -23,7 +23,7 @@ pub enum DecodeError {
     /// The bytes are not the expected protobuf message.
     #[error("not a valid protobuf message: {0}")]
     Protobuf(String),
-    /// A field that must be there is absent, or an unknown frame kind was sent.
+    /// A required field is absent, or the frame is of an unknown kind.
     #[error("{0} is missing")]
     Missing(&'static str),
     /// A field has a value outside its domain.

@@ -1,8 +1,8 @@
-//! Extension frames: control frames that can be added without changing [`ControlFrame`].
+//! Extension frames: control frames that can be added to the protocol without changing [`ControlFrame`].
 //!
-//! Drivers match [`ControlFrame`] exhaustively, so a new variant would break them. An extension is therefore
-//! sent as a [`ControlFrame::Direct`] with a reserved nonce. Every driver already handles that variant. An
-//! extension is sent only on links that have negotiated its [feature](Extension::feature).
+//! Existing code matches [`ControlFrame`] exhaustively, so a new variant would break that code. An extension
+//! is therefore wrapped in the existing variant [`ControlFrame::Direct`], and marked by a reserved nonce. It
+//! is sent only on links that have negotiated its [feature](Extension::feature).
 
 use std::time::Duration;
 
@@ -22,11 +22,12 @@ use crate::stream::{
     ranges_to_proto,
 };
 
-/// A control frame of an optional feature. Lists name at most [`EXTENSION_STREAMS_MAX`] streams.
+/// A control frame that belongs to an optional protocol feature. Any list in the frame has at most
+/// [`EXTENSION_STREAMS_MAX`] streams.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Extension {
-    /// The sender's role and uptime.
+    /// The sender's uptime, and whether it is a custodian or is leaving.
     Status(PeerStatus),
     /// The sender's stream positions, with the ages of some of the messages.
     Timelines {
@@ -63,7 +64,7 @@ pub enum Extension {
     },
 }
 
-/// A neighbor's role and uptime.
+/// The status that a neighbor reports about itself, such as its uptime and whether it is a custodian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct PeerStatus {
@@ -76,7 +77,7 @@ pub struct PeerStatus {
     pub was_offline: bool,
     /// Time since the neighbor joined.
     pub uptime: Duration,
-    /// Age of the newest message, of any stream, that the neighbor has evicted.
+    /// Age of the newest message, of any stream, that the neighbor has evicted from its retention.
     pub forgotten_age: Option<Duration>,
 }
 
@@ -99,7 +100,8 @@ pub struct Checkpoint {
     pub age: Duration,
 }
 
-/// Searches for a custodian that holds the given messages. Nodes that are not custodians forward it.
+/// A request that searches for a custodian that holds the given messages. Nodes that are not custodians
+/// forward the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CustodyRequest {
     /// A random id of the request. Forwarders use it to route replies back along the request's path.

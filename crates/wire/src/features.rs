@@ -8,8 +8,9 @@
 use std::fmt;
 use std::ops::{BitAnd, BitOr, Not};
 
-/// A bit set of optional features. Unknown bits are preserved, so that an offer is authenticated exactly as
-/// it was sent.
+/// A bit set of optional protocol features. Bits that this release does not know are preserved. The admission
+/// handshake authenticates the features that a peer offered, and therefore needs them exactly as they were
+/// sent.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Features(u64);
 
@@ -34,8 +35,8 @@ impl Features {
     /// (docs/protocol.md section 4.11).
     pub const HISTORY: Self = Self(1 << 3);
 
-    /// Receipts: an origin learns the positions of all members in its streams, and how many hold a message
-    /// (docs/protocol.md section 4.6).
+    /// The feature for receipts. A publisher learns how far the members have received its streams, and how
+    /// many members hold a given message (docs/protocol.md section 4.6).
     pub const RECEIPTS: Self = Self(1 << 4);
 
     /// The feature for byte streams between two members. If the opener of a control stream offers only this
@@ -47,8 +48,8 @@ impl Features {
     /// section 4.14).
     pub const LARGE_MESSAGES: Self = Self(1 << 6);
 
-    /// Interest: a node reports the streams that no downstream node needs, and then receives only their
-    /// positions, not their messages (docs/protocol.md section 4.12).
+    /// The feature by which a node declines streams that neither it nor any node downstream of it needs. For
+    /// those streams, the node then receives only positions, not messages (docs/protocol.md section 4.12).
     pub const INTEREST: Self = Self(1 << 7);
 
     /// Grants: neighbors exchange ticket revocations (docs/protocol.md section 2.9).
@@ -66,8 +67,8 @@ impl Features {
     /// section 4.17).
     pub const STRIPES: Self = Self(1 << 11);
 
-    /// Epoch recovery: members notify a restored or cloned node of other joins with its identity
-    /// (docs/protocol.md section 3.12).
+    /// The feature by which members notify a node that another process has joined with the same identity.
+    /// That happens if the node was cloned or restored from a backup (docs/protocol.md section 3.12).
     pub const EPOCH_RECOVERY: Self = Self(1 << 20);
 
     /// Every feature this release knows.

@@ -33,7 +33,7 @@ pub struct FrameDecoder {
     failed: Option<DecodeError>,
 }
 
-/// A frame whose length is known.
+/// A partly received frame whose length prefix has been read.
 #[derive(Debug)]
 struct Partial {
     // Size of the length prefix.
@@ -106,7 +106,8 @@ impl FrameDecoder {
         rest.freeze()
     }
 
-    /// Changes the limit for the frames that follow, as when admission is over.
+    /// Sets the maximum length in bytes of the following frames. For example, a control stream allows longer
+    /// frames once admission has completed.
     pub fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }

@@ -18,7 +18,7 @@ use crate::transcript::Transcript;
 
 const CONTEXT: &str = "peerchannel/1 grant";
 
-/// The id of a grant: 16 random bytes. Knowing it is enough to revoke the grant.
+/// The id of a ticket's grant: 16 random bytes. A member needs only this id to revoke the grant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GrantId([u8; 16]);
 
@@ -89,9 +89,10 @@ impl GrantTerms {
     }
 }
 
-/// A grant as stored in a ticket. The remaining [terms](GrantTerms) come from the ticket itself.
+/// The part of a ticket that admits its holder without the mesh's password. The grant's inviter and expiry
+/// time are not stored here: these [terms](GrantTerms) are those of the ticket itself.
 ///
-/// Any holder of the ticket has the secret, which `Debug` does not show.
+/// Any holder of the ticket has the grant's secret, which `Debug` does not show.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Grant {
     /// The grant's id.

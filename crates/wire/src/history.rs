@@ -30,7 +30,7 @@ pub enum HistoryPart {
     Latest,
 }
 
-/// Asks which messages of a channel the receiver retains.
+/// A request for the list of a channel's messages that the receiver retains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryAsk {
     /// A number that identifies the request. Each `HistoryList` in reply echoes it.
@@ -41,7 +41,8 @@ pub struct HistoryAsk {
     pub part: HistoryPart,
 }
 
-/// Answers a [`HistoryAsk`], in several frames if need be.
+/// The answer to a [`HistoryAsk`], which lists the retained messages. A long answer is split over several of
+/// these frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryList {
     /// The nonce of the request.
@@ -55,7 +56,7 @@ pub struct HistoryList {
     pub last: bool,
 }
 
-/// Requests history messages; at most 256 ranges.
+/// A request for past messages that a neighbor retains; at most 256 ranges.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryPull {
     /// A number that identifies the pull. The `HistoryAnswer` echoes it.
@@ -64,7 +65,8 @@ pub struct HistoryPull {
     pub ranges: Vec<StreamRange>,
 }
 
-/// The parts of a [`HistoryPull`] that will not be sent. All lists together have at most 256 entries.
+/// The answer to a [`HistoryPull`], which lists the requested ranges that will not be sent. Its three lists
+/// together have at most 256 entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HistoryAnswer {
     /// The nonce of the pull.

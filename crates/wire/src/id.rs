@@ -101,7 +101,8 @@ impl fmt::Debug for MeshId {
     }
 }
 
-/// One join of one mesh by one node. A later join has a higher epoch (protocol.md section 4).
+/// The number that identifies one join of a mesh by a node. Each later join by the same node has a higher
+/// epoch (protocol.md section 4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(u64);
 

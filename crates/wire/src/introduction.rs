@@ -9,8 +9,8 @@ use crate::error::DecodeError;
 use crate::generated as proto;
 use crate::id::NodeId;
 
-/// Asks a member that cannot be dialed, such as one behind a NAT, to open a network path to the requesting
-/// node (docs/protocol.md section 5.11).
+/// A request that a member open a network path to the requesting node. It is used if that member cannot be
+/// dialed, for example because it is behind a NAT (docs/protocol.md section 5.11).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Introduce {
     /// A number that identifies the request. The `Introduced` reply echoes it.
@@ -21,7 +21,8 @@ pub struct Introduce {
     pub caller: NodeId,
     /// The caller's address. The caller's neighbor fills in the address that it observes.
     pub seen: Option<SocketAddr>,
-    /// Whether the caller claims to have accepted inbound connections.
+    /// Whether the requesting node claims to have accepted inbound connections before. If so, the target of
+    /// the request can dial it.
     pub dialable: bool,
 }
 

@@ -26,10 +26,11 @@ use crate::tree::Route;
 /// Size of a BLAKE3 hash or chaining value: 32 bytes.
 const HASH_BYTES: usize = 32;
 
-/// Field 3, length-delimited: `Batch.bodies`.
+/// The protobuf tag of `Batch.bodies`: field 3, length-delimited.
 const BODIES_TAG: u64 = 3 << 3 | 2;
 
-/// The header, signature and chunk hashes of a large message, which verify its chunks.
+/// The description of a large message without its body: the header, the origin's signature and a hash of each
+/// chunk. A receiver uses it to verify each chunk on arrival.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Manifest {
     pub(crate) header: Header,
@@ -58,7 +59,8 @@ impl Manifest {
         self.header.first
     }
 
-    /// Returns the origin's wall clock in ms since 1970. It is advisory, and never orders a stream.
+    /// Returns the publish time by the origin's wall clock, in ms since 1970. The time is only informative:
+    /// messages within a stream are ordered by sequence number.
     #[must_use]
     pub const fn published_ms(&self) -> u64 {
         self.header.published_ms
@@ -89,7 +91,8 @@ impl Manifest {
         self.signature.as_ref()
     }
 
-    /// Returns the transcript that the signature must cover, which equals that of the whole batch.
+    /// Returns the bytes that the origin's signature must cover. They are the same as for the complete batch
+    /// that holds the message.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId, stream: &StreamId) -> Transcript {
         crate::batch::transcript(mesh, stream, &self.header.encoded, [self.body_hash])
@@ -131,7 +134,8 @@ fn halves(hashes: &[u8], size: usize) -> ([u8; HASH_BYTES], [u8; HASH_BYTES]) {
     (subtree(first, left), subtree(second, size - left))
 }
 
-/// Computes a subtree's chaining value. Recurses at most 12 levels, for 4096 chunks.
+/// Computes the BLAKE3 chaining value of a subtree from the chaining values of its chunks. The recursion is
+/// at most 12 levels deep, because a message has at most 4096 chunks.
 fn subtree(hashes: &[u8], size: usize) -> [u8; HASH_BYTES] {
     if let Ok(one) = hashes.try_into() {
         return one;
@@ -245,7 +249,7 @@ impl Chunk {
     }
 }
 
-/// The result of adding a chunk to an assembly.
+/// The result of adding a chunk to the reassembly buffer of a large message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Put {
     /// The chunk was missing, and is now stored.

@@ -1,12 +1,13 @@
-//! Every size limit of the protocol, with the reason for its value.
+//! The size limits of the wire protocol, each with the reason for its value.
 //!
-//! A limit is checked before memory is allocated for the item. Sizes are bytes unless the name says
-//! otherwise.
+//! Decoders check a limit before they allocate memory for the limited item. Sizes are in bytes unless the
+//! constant's name says otherwise.
 
 use std::time::Duration;
 
-/// Maximum length of a mesh name in UTF-8 bytes. For comparison, WCF Peer Channel allowed 149 characters, the
-/// size of a PNRP classifier. 190 bytes are enough for a scoped name and still fit in a DNS name.
+/// Maximum length of a mesh name in UTF-8 bytes. 190 bytes are enough for a hierarchical name, and still fit
+/// in a DNS name. For comparison, WCF Peer Channel allowed 149 characters, the limit of its name resolution
+/// protocol (PNRP).
 pub const MESH_NAME_MAX: usize = 190;
 
 /// Maximum length of a channel name in UTF-8 bytes, so that the length takes one byte on the wire.
@@ -21,8 +22,9 @@ pub const MEMBER_METADATA_MAX: usize = 512;
 /// Maximum length of a member's certificate chain: its own certificate and three intermediates.
 pub const CERTIFICATE_CHAIN_MAX: usize = 4;
 
-/// Maximum size of a member's certificate with its chain and delegation. It is small because every member
-/// stores every record. Fits three elliptic-curve certificates, or one with an RSA key of 4096 bits.
+/// Maximum size in bytes of a member's certificate, including its chain and the signature that binds it to
+/// the node. The limit is low because the certificate is part of the member's record, which every other
+/// member stores. It fits three elliptic-curve certificates, or one with an RSA key of 4096 bits.
 pub const MEMBER_CERTIFICATE_MAX: usize = 2880;
 
 /// Maximum size of the signed content of a member record, in bytes. This release uses at most 1.1 KiB, plus a
@@ -31,8 +33,9 @@ pub const MEMBER_CERTIFICATE_MAX: usize = 2880;
 /// other member.
 pub const MEMBER_FACTS_MAX: usize = 4 * 1024;
 
-/// Maximum number of socket addresses that one node may advertise. PNRP registered at most 10 per cloud, and
-/// 16 covers dual-stack hosts with a few interfaces.
+/// Maximum number of socket addresses that one node may advertise. 16 addresses are enough for a dual-stack
+/// host with a few interfaces. For comparison, the original Peer Channel's resolver (PNRP) registered at most
+/// 10 per network scope.
 pub const NODE_ADDRESSES_MAX: usize = 16;
 
 /// Maximum number of referrals in one frame (Peer Channel's value: 10).
@@ -45,8 +48,9 @@ pub const SHUFFLED_NODES_MAX: usize = 16;
 /// a longer walk would not spread the advertised nodes more randomly. Every hop also costs bandwidth.
 pub const SHUFFLE_HOPS_MAX: u32 = 8;
 
-/// Maximum magnitude of each component of a network coordinate, in microseconds. The components predict
-/// round-trip times, and a connection with a longer round trip would time out.
+/// Maximum magnitude of each component of a network coordinate, in microseconds. The distance between two
+/// nodes' coordinates predicts their round-trip time. Larger values are not needed, because a connection with
+/// a longer round trip would time out.
 pub const COORDINATE_MAX_US: u32 = 10_000_000;
 
 /// Maximum size of a control frame in bytes. It fits [`POSITIONS_MAX`] positions if the channel names are of
@@ -82,7 +86,8 @@ pub const GRANT_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
 /// Maximum number of ticket revocations in one frame (a guess). A frame usually carries far fewer.
 pub const REVOCATIONS_MAX: usize = 256;
 
-/// Maximum number of nodes in a ticket: enough that one is likely up, and few enough to paste.
+/// Maximum number of nodes that a ticket lists. With this number, at least one listed node is likely to be
+/// running, and the ticket's text is still short enough to paste.
 pub const TICKET_NODES_MAX: usize = 8;
 
 /// Maximum length of a ticket's text: fits 8 nodes of 16 IPv6 addresses each in base32, with a margin.
@@ -92,8 +97,8 @@ pub const TICKET_TEXT_MAX: usize = 8 * 1024;
 /// size fit.
 pub const POSITIONS_MAX: usize = 256;
 
-/// Maximum number of streams in one [`Extension`](crate::Extension). The frame then fits in
-/// [`DIRECT_PAYLOAD_MAX`], even if every stream has the maximum number of message ages.
+/// Maximum number of streams in one [`Extension`](crate::Extension) frame. With this limit, the frame fits in
+/// [`DIRECT_PAYLOAD_MAX`] even if each stream has [`CHECKPOINTS_MAX`] checkpoints.
 pub const EXTENSION_STREAMS_MAX: usize = 64;
 
 /// Maximum number of checkpoints that a node reports for one stream. A checkpoint gives the minimum age of
@@ -121,11 +126,12 @@ pub const TREE_PROBES_MAX: usize = 64;
 /// line never waits behind a picture (protocol.md section 4, sizes).
 pub const INTERACTIVE_BODY_MAX: usize = 32 * 1024;
 
-/// Target limit for the total size of the bodies in one batch (protocol.md section 1: a guess).
+/// Target for the total size in bytes of the message bodies in one batch (protocol.md section 1: a guess). A
+/// publisher starts a new batch instead of exceeding it, but a single message may be larger.
 pub const BATCH_BYTES_MAX: usize = 64 * 1024;
 
-/// Maximum number of messages in one batch. Batching 64 small messages already cuts the cost of each by a
-/// factor of 15, and larger batches only delay the first message.
+/// Maximum number of messages in one batch. A batch of 64 small messages already reduces the cost per message
+/// by a factor of 15. Much larger batches would gain little, and would delay their first message.
 pub const BATCH_MESSAGES_MAX: usize = 1024;
 
 /// Maximum number of messages in a batch that has keyed messages.
@@ -135,23 +141,24 @@ pub const BATCH_MESSAGES_MAX: usize = 1024;
 /// kilobyte per retained message.
 pub const KEYED_BATCH_MAX: usize = 16;
 
-/// Upper bound in bytes for a mesh's `max_message` setting in this protocol version. By default, a member
-/// retains the same number of bytes of messages per mesh.
+/// Upper bound in bytes for a mesh's `max_message` setting in this protocol version. It equals the default
+/// size of a member's retention in one mesh.
 pub const MESSAGE_MAX: usize = 64 * 1024 * 1024;
 
-/// Maximum size in bytes of a body that is sent in one frame. Before the *large messages* feature was added,
-/// this was the largest message size that could be configured.
+/// Maximum size in bytes of a message body that is sent in one frame, rather than in chunks. Releases without
+/// the *large messages* feature support no larger message.
 pub const FRAMED_BODY_MAX: usize = 1024 * 1024;
 
-/// Size of a chunk of a large message, which is the unit of forwarding. It is a power-of-two multiple of
-/// BLAKE3's 1024-byte chunks, so that each chunk is a subtree of the body's hash.
+/// Size in bytes of one chunk of a large message. Nodes verify and forward each chunk separately. The size is
+/// a power-of-two multiple of BLAKE3's own 1024-byte chunks, so that each chunk corresponds to a subtree of
+/// the body's BLAKE3 hash tree.
 pub const CHUNK_BYTES: usize = 16 * 1024;
 
 /// Maximum number of chunks in a message: those of the largest message.
 pub const CHUNKS_MAX: usize = MESSAGE_MAX / CHUNK_BYTES;
 
-/// Maximum overhead of a batch beyond its bodies: header, signature, hop fields, and a tag and length per
-/// body.
+/// Maximum number of bytes that a batch's frame needs in addition to the message bodies. It covers the
+/// header, the signature, the fields that change at each hop, and a protobuf tag and length for each body.
 pub const BATCH_OVERHEAD_MAX: usize = 1024 + 8 * BATCH_MESSAGES_MAX;
 
 /// Maximum size of a frame on the interactive lane in bytes: a full batch plus one more body.
@@ -193,14 +200,15 @@ pub const RELAYED_DATAGRAM_MAX: usize = 1500;
 /// Longest frame between a relay and a client, in bytes: a datagram with its header fits.
 pub const RELAY_FRAME_MAX: usize = 2048;
 
-/// Maximum number of directory services in a ticket (a guess: a mesh usually has one, and the text stays
-/// short).
+/// Maximum number of directory services that a ticket lists (a guess). A mesh usually has one, and a low
+/// limit keeps the ticket's text short.
 pub const TICKET_DIRECTORIES_MAX: usize = 2;
 
 /// Longest URI of a directory service in a ticket, in bytes: a key and four IPv6 addresses fit.
 pub const TICKET_DIRECTORY_MAX: usize = 512;
 
-/// Maximum number of ranges in one replay read, so that the longest request fits in [`REPLAY_REQUEST_MAX`].
+/// Maximum number of message ranges in one `Read` request of a replay session. With this limit, the longest
+/// request fits in [`REPLAY_REQUEST_MAX`].
 pub const REPLAY_RANGES_MAX: usize = 4096;
 
 /// Maximum number of streams in one reply to an archive scan, or in one lookup by stream id. A cursor that

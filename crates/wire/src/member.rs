@@ -48,7 +48,7 @@ pub struct MemberFacts {
 }
 
 impl MemberFacts {
-    /// Creates facts with a name, but without addresses or metadata.
+    /// Creates the content of a member record with a name, but without addresses or metadata.
     #[must_use]
     pub const fn new(node: NodeId, epoch: Epoch, incarnation: u32, name: MemberName) -> Self {
         Self {
@@ -118,7 +118,8 @@ pub struct UnsignedMember {
 }
 
 impl UnsignedMember {
-    /// Adds an archive's scope, unless the record already has one. Omits the channel list if it does not fit.
+    /// Adds to the record the id of this archive's store and the channels that it stores. Does nothing if the
+    /// record already has them. Omits the channel list if it does not fit.
     #[must_use]
     pub fn with_scope(self, scope: &ArchiveScope) -> Self {
         for scope in [scope.clone(), ArchiveScope::new(scope.store, Vec::new())] {
@@ -134,7 +135,7 @@ impl UnsignedMember {
         self
     }
 
-    /// Returns the transcript for the node to sign.
+    /// Returns the bytes that the node must sign.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
         transcript(mesh, &self.encoded)
@@ -154,8 +155,8 @@ impl UnsignedMember {
     }
 }
 
-/// A node's facts with its signature. Immutable and cheap to clone: all tables and frames share one
-/// allocation.
+/// A member's description of itself (`MemberFacts`), with the member's signature. Immutable and cheap to
+/// clone: all tables and frames share one allocation.
 #[derive(Debug, Clone)]
 pub struct MemberRecord(Arc<Signed>);
 
@@ -225,7 +226,7 @@ impl MemberRecord {
         &self.0.signature
     }
 
-    /// Returns the transcript that the signature must cover.
+    /// Returns the bytes that the member's signature must cover.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
         transcript(mesh, &self.0.encoded)
@@ -287,7 +288,8 @@ pub enum MemberStatus {
     Alive,
     /// The member left gracefully.
     Left,
-    /// The member stopped responding. A record with a higher incarnation refutes this.
+    /// The member stopped responding. If it is in fact alive, it can refute this status by publishing a
+    /// record with a higher incarnation.
     Failed,
 }
 

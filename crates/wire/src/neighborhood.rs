@@ -1,5 +1,5 @@
-//! Frames for neighbor selection: counts of spare links, shuffles (random samples of nodes), and network
-//! coordinates.
+//! Wire types that nodes use to choose their neighbors. They describe how many links a node can spare, random
+//! samples of nodes (shuffles), and network coordinates that predict round-trip times.
 //!
 //! They belong to [`Features::NEIGHBORHOOD`](crate::Features::NEIGHBORHOOD) (docs/protocol.md section 3).
 

@@ -55,7 +55,8 @@ impl ChannelPattern {
         Ok(Self(text))
     }
 
-    /// Decodes a pattern from the wire, where it may also be a plain name with `+` or `#` within a level.
+    /// Decodes a channel pattern received from a peer. Unlike `new`, this also accepts a channel name that
+    /// has `+` or `#` as part of a level, provided that no level is a wildcard.
     pub(crate) fn decode(text: &str) -> Result<Self, PatternError> {
         let name = Self(ChannelName::new(text)?);
         if name.has_wildcards() { Self::new(text) } else { Ok(name) }
@@ -125,8 +126,9 @@ pub enum Channels {
 }
 
 impl Channels {
-    /// Selects a channel in all canonically equivalent spellings, such as its Unicode NFC and NFD forms. If a
-    /// level of the name is `+` or `#`, only the exact spelling is selected.
+    /// Creates a selection of one channel under all Unicode spellings of its name, such as the NFC and NFD
+    /// forms. As an exception, if a `/`-separated level of the name is `+` or `#`, only the exact spelling is
+    /// selected.
     #[must_use]
     pub fn named(name: ChannelName) -> Self {
         let pattern = ChannelPattern(name);

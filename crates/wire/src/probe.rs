@@ -14,16 +14,18 @@ use crate::error::DecodeError;
 use crate::generated as proto;
 use crate::relay::key;
 
-/// Tests whether a direct path to a peer works.
+/// A hole-punching datagram that tests whether a direct path to a peer works.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PathProbe {
-    /// Identifies the key with which the receiver verifies `mac`.
+    /// An id by which the receiver finds the key for verifying `mac`.
     pub route: u64,
-    /// A number to be echoed; 0 if no reply is wanted.
+    /// A number that the receiver should return in the `response` field of its reply, or 0 if no reply is
+    /// wanted.
     pub challenge: u64,
     /// The challenge that this probe answers, or 0.
     pub response: u64,
-    /// Whether the sender now accepts this connection's packets from the receiver's address.
+    /// Whether the sender has validated the receiver's address, and now accepts QUIC packets directly from
+    /// that address.
     pub ready: bool,
     /// Authenticates the other fields.
     pub mac: [u8; 32],

@@ -9,10 +9,12 @@ use crate::id::Sequence;
 use crate::stream::StreamRange;
 use crate::tree::Route;
 
-/// Requests a receipt from the receiver and from all nodes downstream of it.
+/// A request for acknowledgements (receipts) of a range of messages, from the receiver and from all nodes
+/// downstream of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RollCall {
-    /// A random id chosen by the origin. A node counts itself once per nonce, even if several neighbors ask.
+    /// A random id that the publisher chose for this roll call. A node may receive the same roll call from
+    /// several neighbors, and uses the id to count itself in only one receipt.
     pub nonce: u64,
     /// The messages for which receipts are requested.
     pub messages: StreamRange,
@@ -35,7 +37,7 @@ impl RollCall {
     }
 }
 
-/// Answers a [`RollCall`]. Sent again when there is progress to report.
+/// A node's answer to a [`RollCall`]. The node sends an updated receipt when it has progress to report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Receipt {
     /// The nonce of the roll call.

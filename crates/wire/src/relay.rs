@@ -20,7 +20,7 @@ pub const RELAY_ALPN: &[u8] = b"peerchannel-relay/1";
 /// The ALPN of a member's relay. Admission to the mesh precedes the first frame.
 pub const MEMBER_RELAY_ALPN: &[u8] = b"peerchannel-member-relay/1";
 
-/// One client's session at a relay. The relay assigns it.
+/// The id that a relay assigns to one client's session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct SessionId(pub u64);
 
@@ -40,7 +40,7 @@ pub enum RelayFrame {
         /// Whether other nodes can dial the relay, so that the client may advertise it.
         reachable: bool,
     },
-    /// An offer of a path, or the answer to one.
+    /// One client's request for a connection to another client of the relay, or the answer to such a request.
     Offer(PathOffer),
     /// A datagram of the QUIC connection between two clients.
     Packet {

@@ -1,8 +1,9 @@
 //! Encoding of a relay's address as an entry of an ordinary address list.
 //!
-//! Member records, referrals, registrations, tickets, DHT slots and anchors all carry lists of socket
-//! addresses, and released nodes and services store and forward them. A relay is therefore encoded as an IPv6
-//! address that is never routed, and all of these formats carry it unchanged (docs/protocol.md section 8.1):
+//! Member records, referrals, registrations, tickets, DHT items and stored anchors all carry lists of socket
+//! addresses. Older releases store and forward these lists, but know nothing about relays. A relay's address
+//! is therefore encoded as an IPv6 address that is never routed, which all of these formats carry unchanged
+//! (docs/protocol.md section 8.1):
 //!
 //! | relay | entry |
 //! |---|---|
@@ -14,10 +15,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::address::is_dialable;
 
-/// The 96-bit IPv6 prefix of an entry that encodes an IPv4 relay address.
+/// The 96-bit prefix of the unroutable IPv6 address that stands for an IPv4 relay in a node's address list.
+/// The relay's IPv4 address follows the prefix.
 const IPV4_PREFIX: u128 = 0x0100_0000_0000_0000_7265_6c79;
 
-/// XOR mask that maps an IPv6 relay address to its reserved range, and back.
+/// XOR mask that converts a relay's IPv6 address to the unroutable address that stands for the relay in a
+/// node's address list. Applying the mask again restores the real address.
 const IPV6_FLIP: u128 = 0x60 << 120;
 
 /// The address of a relay through which a node can be reached.

@@ -25,7 +25,7 @@ use crate::stream::{StreamId, StreamRange, channel, ranges_to_proto};
 /// Field number of `ReplayRanges.ranges`.
 const RANGES_FIELD: u32 = 1;
 
-/// The storage tier from which a member answers.
+/// The storage from which a member answers a request for past messages: its memory or its archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Tier {
     /// In-memory retention, which every member has.
@@ -34,7 +34,7 @@ pub enum Tier {
     Archive,
 }
 
-/// A request from the reading member.
+/// A request in a replay session, sent by the member that reads past messages from another member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReplayRequest {
@@ -53,8 +53,9 @@ pub enum ReplayRequest {
     /// Asks the archive to fetch the requesting member's own published messages from that member's in-memory
     /// retention.
     Pull,
-    /// Lists the streams that have new messages. A member that does not support scans answers as for
-    /// [`List`](Self::List). The memory tier may omit streams that have no message in the query's `window`.
+    /// Lists the streams that have received new messages since a watermark. A member that does not support
+    /// scans answers with a full listing, as if the request were [`List`](Self::List). If the request is for
+    /// the member's memory, the answer may omit streams that have no message in the query's `window`.
     Scan(Tier, Box<Scan>),
     /// Requests an archive's [`Values`](Self::Values), followed by reports of the values lost to corruption.
     /// Earlier releases omit those reports.
@@ -68,10 +69,12 @@ pub struct ReplayQuery {
     pub channels: Channels,
     /// The selected publisher; `None` for any.
     pub publisher: Option<NodeId>,
-    /// Excludes entries that have not changed since this revision of the store.
+    /// Selects only the streams or values that changed after this revision of the archive's store. An earlier
+    /// answer reports the store's revision in `ReplayEnd::revision`.
     pub changed_after: u64,
-    /// Selects the recent messages of interest, and so determines [`Listed::start`]. With [`Window::Since`],
-    /// the reply may omit older values.
+    /// The range of recent messages that the reader wants. For each listed stream, [`Listed::start`] is the
+    /// first message in this range. If the range is a [`Window::Since`], the reply may omit values that were
+    /// published earlier.
     pub window: Window,
     /// For pagination of values: resume after this channel and key.
     pub after: Option<(ChannelName, Bytes)>,
@@ -100,7 +103,7 @@ pub enum Window {
     Last(u32),
 }
 
-/// A reply from the serving member.
+/// A reply in a replay session, sent by the member that serves past messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReplayReply {
@@ -112,7 +115,7 @@ pub enum ReplayReply {
     Batch(LoggedBatch),
     /// The answer is complete.
     End(ReplayEnd),
-    /// The archive does not store the channel of a watched stream.
+    /// Declines a `Watch` request for this stream, because the archive does not store the stream's channel.
     Declined(StreamId),
     /// The serving member ends the replay session with an error. Holds its explanation, which is untrusted
     /// text.
@@ -140,9 +143,9 @@ pub struct Listed {
     pub expired: Sequence,
     /// The held messages, in at most [`REPLAY_SPANS_MAX`] ranges.
     pub held: SequenceSet,
-    /// The part of `held` in which messages may in fact be missing. It includes messages whose bodies were
-    /// withheld. It also includes holes that were filled in when ranges of `held` were merged to limit their
-    /// number.
+    /// The part of `held` in which messages may in fact be missing. It includes messages of which the member
+    /// has only the hash. Also, if `held` had too many ranges, some were merged, and this set includes the
+    /// holes between them.
     pub doubtful: SequenceSet,
     /// The publish time of the last batch, in ms since 1970.
     pub last_ms: u64,
@@ -215,7 +218,8 @@ pub struct LoggedBatch {
 pub struct ReplayEnd {
     /// Identifies the store across restarts; `None` if the answer came from memory.
     pub store: Option<NonZeroU64>,
-    /// The store's revision when the answer began.
+    /// The revision of the archive's store when the answer began. A later query can pass it as
+    /// `changed_after` to get only what has changed since.
     pub revision: u64,
     /// Whether the store archives all of the requested channels.
     pub archived: bool,

@@ -1,9 +1,9 @@
-//! The directory protocol: a node's requests to the resolver service, and its replies.
+//! The directory protocol: a node's requests to a directory service, and the service's replies.
 //!
-//! One bidirectional stream per client carries requests and replies, each a varint length and one message
-//! (docs/protocol.md section 6). A reply echoes the number that the client gave its request. The service
-//! identifies a mesh only by its [`MeshKey`], and a client only by the node key of its connection, so
-//! requests carry no sender id.
+//! Each client uses one bidirectional stream, on which every request and reply is a varint length followed by
+//! one message (docs/protocol.md section 6). A reply echoes the number that the client gave its request. The
+//! service identifies a mesh only by its [`MeshKey`]. It identifies a client by the node key that
+//! authenticated the connection, so requests carry no sender id.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -236,8 +236,9 @@ pub enum ResolverReply {
         /// The lifetime without a refresh: 1 s to 24 h, in whole milliseconds.
         lifetime: Duration,
     },
-    /// The renewed lifetime (1 s to 24 h, in whole milliseconds). `None` if the registration is unknown, and
-    /// the client must register again.
+    /// The answer to a `Refresh` request. Holds the registration's new lifetime (1 s to 24 h, in whole
+    /// milliseconds). Holds `None` if the directory does not know the registration, in which case the client
+    /// must register again.
     Refreshed(Option<Duration>),
     /// The registration no longer exists.
     Unregistered,

@@ -1,9 +1,10 @@
 //! Member digests, by which two nodes compare their member tables. A digest has a fingerprint for each of
 //! several ranges of node ids.
 //!
-//! As with [stream digests](crate::DigestRange), ranges with equal fingerprints are skipped, and other ranges
-//! are split or listed. In a member digest, the fingerprint is a *sum* of one hash per member. A table of
-//! thousands of members can therefore update it incrementally instead of rehashing.
+//! If the two nodes' fingerprints of a range are equal, the range is skipped. Otherwise it is split, or its
+//! members are listed. [Stream digests](crate::DigestRange) work the same way. In a member digest, however,
+//! the fingerprint is a *sum* of one hash per member. When one member changes, a node can therefore update
+//! the fingerprint without rehashing thousands of others.
 
 use bytes::Bytes;
 
@@ -67,11 +68,12 @@ impl MemberMark {
     }
 }
 
-/// An order-independent fingerprint of a set of marks (member versions and statuses). Adding or removing a
-/// mark takes one addition or subtraction.
+/// An order-independent fingerprint of a set of marks (member versions and statuses). It is the sum of the
+/// marks' hashes, so adding or removing a mark takes one addition or subtraction.
 ///
-/// 128 bits suffice to distinguish honest tables. A malicious member could search for ids whose marks cancel
-/// out, and so hide a difference. The next probe of the affected member reveals that difference.
+/// 128 bits suffice to distinguish the member tables of honest nodes. A malicious member could search for
+/// node ids whose hashes cancel out, and so hide a difference between two tables. The next liveness probe of
+/// an affected member would reveal that difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberSum {
     // One number as high and low halves. Tables hold a sum per member, and a `u128` would add padding for its
@@ -139,7 +141,8 @@ pub enum MemberContent {
     },
 }
 
-/// One range of a member digest.
+/// One entry of a member table's digest: a range of node ids, and the sender's view of the members in that
+/// range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRange {
     /// First node id of the range, inclusive. `None`: no lower bound.
@@ -150,7 +153,8 @@ pub struct MemberRange {
     pub content: MemberContent,
 }
 
-/// A comparison of member tables, or a part of one.
+/// A summary of the sender's member table, or of a part of it. The receiver compares the summary with its own
+/// table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberDigest {
     /// The sender's sampling level. The sender tracks only the members whose hash is in the lowest

@@ -24,9 +24,9 @@ const STREAMS_FIELD: u32 = 2;
 pub struct Watermark {
     /// The store.
     pub store: NonZeroU64,
-    /// A random id of the run (one execution) of the archive that issued this watermark. A store that was
-    /// restored from a backup does not know the ids of the runs after that backup. It therefore rejects their
-    /// watermarks.
+    /// A random id of the archive's run (one execution of the program) that issued this watermark. A store
+    /// accepts only watermarks from runs that it knows. If the store is restored from a backup, it therefore
+    /// rejects the watermarks that were issued after the backup was made.
     pub era: u64,
     /// The number of entries in the store's arrival log before this watermark.
     pub offset: u64,
@@ -35,7 +35,8 @@ pub struct Watermark {
     pub is_backfill: bool,
 }
 
-/// A request for one page of the streams that have new messages.
+/// A request that an archive list the streams for which it has stored new messages since a watermark. Each
+/// request yields one page of the list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Scan {
@@ -76,7 +77,8 @@ pub struct Growth {
     pub first_ms: u64,
     /// The publish time or the storage time of the message `through`, whichever is later, in ms since 1970.
     pub through_ms: u64,
-    /// The first message after `before` whose storage time lies in the scan's requested time span.
+    /// The first message after `before` that the archive stored within the time window of the scan's query.
+    /// `None` if there is no such message.
     pub stored_since: Option<Sequence>,
     /// The first message that the archive received by live broadcast, rather than by catching up, after the
     /// scan request's watermark. If the request has no watermark, only messages stored within the last

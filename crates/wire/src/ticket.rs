@@ -91,7 +91,7 @@ impl TicketFacts {
     }
 }
 
-/// The reason that the given facts do not make a valid ticket.
+/// The reason that a ticket cannot be created from a `TicketFacts` value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum TicketError {
@@ -115,7 +115,7 @@ pub struct UnsignedTicket {
 }
 
 impl UnsignedTicket {
-    /// Returns the transcript for the inviter to sign.
+    /// Returns the bytes that the ticket's inviter must sign.
     #[must_use]
     pub fn transcript(&self) -> Transcript {
         transcript(&self.encoded)
@@ -157,7 +157,7 @@ impl Ticket {
         &self.signature
     }
 
-    /// Returns the transcript that the signature must cover.
+    /// Returns the bytes that the inviter's signature must cover.
     #[must_use]
     pub fn transcript(&self) -> Transcript {
         transcript(&self.encoded)

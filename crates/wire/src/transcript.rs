@@ -1,8 +1,8 @@
 //! Transcripts: the unambiguous byte strings that signatures cover.
 //!
-//! Each begins with its own context string, so that a signature made for one purpose never verifies for
-//! another, and holds the mesh id, so that it never verifies in another mesh (protocol.md section 4,
-//! batches). Variable parts are preceded by their length.
+//! Each transcript begins with a context string that names its purpose, so a signature made for one purpose
+//! never verifies for another. It also includes the mesh id, so the signature never verifies in another mesh
+//! (protocol.md section 4, batches). Each part of variable length is preceded by its length.
 
 use std::fmt;
 

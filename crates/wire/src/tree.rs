@@ -108,7 +108,7 @@ pub struct TreeProbe {
     pub root: NodeId,
     /// Increases with each probe that the root sends.
     pub round: u64,
-    /// The sender's distance from the root in microseconds.
+    /// The latency from the tree's root to the sender of this probe, in microseconds.
     pub distance_us: u32,
     /// Identifies the branch of the tree that contains the sender. A branch is the subtree under one child of
     /// the root, so branches share no nodes. The value consists of the first bytes of that child's node id.

@@ -1,4 +1,5 @@
-//! The part of a diagnostics report that describes an archive's store. It has no paths or error texts.
+//! The part of a diagnostics report that describes an archive's store. It contains no file paths or error
+//! messages.
 
 use std::time::Duration;
 
