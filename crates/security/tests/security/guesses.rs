@@ -1,4 +1,4 @@
-//! Tests of password rate limiting, which count how many of 100,000 guesses a node answers.
+//! Tests of the rate limit on password guesses. They count how many of 100,000 guesses a node answers.
 
 use std::net::IpAddr;
 use std::time::Duration;
