@@ -11,8 +11,7 @@ pub enum IncompleteReason {
     StreamLimit,
     /// A neighbor announced messages and then disappeared, and no other neighbor has offered them.
     SourceLost,
-    /// This node was unreachable for so long that its neighbors may have discarded the state of streams that
-    /// it missed.
+    /// This node was unreachable for so long that other nodes have since expired messages that it missed.
     LongAbsence,
     /// A history request was not answered.
     HistoryUnanswered,

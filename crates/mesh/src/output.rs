@@ -28,8 +28,9 @@ pub enum Output {
     /// Send a small hole-punching packet to this address. The receiver ignores it, but this node's NAT then
     /// accepts packets from that address (docs/protocol.md section 5.11).
     Knock(SocketAddr),
-    /// Open the link's data lanes and accept the peer's. The node outputs this before it sends Welcome, or
-    /// after it receives Welcome.
+    /// Open the link's outgoing data lanes, and accept those that the peer opens. The node that accepts a
+    /// link outputs this action before it sends Welcome. The node that dialed outputs it after it receives
+    /// Welcome.
     Establish {
         /// The link.
         link: LinkId,
@@ -142,7 +143,8 @@ impl From<Farewell> for ControlFrame {
 /// The delivery mode of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeliveryLane {
-    /// In order, exactly once or reported as a gap.
+    /// Reliable delivery: each message is either delivered exactly once and in order, or reported as part of
+    /// a gap.
     Reliable,
     /// A best-effort message that travels only a limited number of hops.
     Local {
@@ -158,8 +160,9 @@ pub enum DeliveryLane {
 pub struct Delivery {
     /// The stream of the message: its publisher, epoch and channel.
     pub stream: StreamId,
-    /// The sequence number in the stream, counted separately for each lane. It is zero if this node published
-    /// the message and the propagation filter prevented sending it.
+    /// The message's sequence number in its stream. Each delivery mode (`lane`) has its own numbering. The
+    /// number is zero for a message that this node published but its propagation filter did not allow to be
+    /// sent.
     pub sequence: Sequence,
     /// The delivery mode.
     pub lane: DeliveryLane,
@@ -201,11 +204,13 @@ pub enum PastItem {
         last: Sequence,
         /// The reason why the messages are missing.
         reason: GapReason,
-        /// Whether the only evidence that the missing messages exist is a neighbor's list of its streams.
+        /// Whether the gap is unconfirmed: the only evidence that the missing messages exist is a neighbor's
+        /// list of its streams.
         ///
-        /// Such a gap is reported to the application, but not to the subscription's
-        /// [`Reader`](crate::Reader). The neighbor's list could be false. The reader would then move its
-        /// cursor past messages that have not been published yet, and skip them later.
+        /// Report such a gap to the application, but do not pass it to the subscription's
+        /// [`Reader`](crate::Reader). If the neighbor's list were false, the reader would move its cursor
+        /// past sequence numbers that have not been used yet. It would then skip those messages when they are
+        /// published.
         hearsay: bool,
     },
 }
@@ -219,8 +224,8 @@ pub enum GapReason {
     Filtered,
     /// No peer served the messages in time (`Config::repair_limit`).
     TimedOut,
-    /// The message exceeds `Config::hold_back_bytes`: this node is configured for smaller messages than the
-    /// origin.
+    /// The message is larger than this node's `Config::hold_back_bytes`. Its publisher is configured for
+    /// larger messages than this node can accept.
     TooLarge,
     /// The history, or the set of latest values, exceeds the subscription's size limit. The oldest messages
     /// were omitted.
@@ -317,13 +322,14 @@ pub enum Event {
     },
     /// A member joined with a new epoch, or returned after being declared failed.
     ///
-    /// A return is reported at least 10 s after the failure. An earlier sign of life could be an old record
-    /// that the member signed before it crashed.
+    /// A return is reported no sooner than 10 s after the failure. Within that time, an apparent return could
+    /// be caused by an old record that the member signed before it crashed.
     ///
-    /// In a mesh larger than `members_max`, this node stores only a sample of the members, and reports only
-    /// those. The sampled fraction changes as the mesh shrinks or grows. Members that enter or exit the
-    /// sample for that reason cause no event; `Node::members` lists the current sample. For five minutes
-    /// after the sample is enlarged, real joins of members in the added part are not reported either.
+    /// In a mesh larger than `members_max`, this node stores only a sample of the members, and emits this
+    /// event only for those. The node resizes the sample as the mesh shrinks or grows. Resizing causes no
+    /// events, but `Node::members` lists the current sample. For five minutes after the sample has grown, the
+    /// node cannot distinguish new members from newly sampled ones. During that time it reports only joins
+    /// that the smaller sample would have included.
     MemberUp {
         /// The node.
         node: NodeId,
@@ -378,7 +384,7 @@ pub enum Event {
         /// The reason for the refusal.
         reason: RefuseReason,
     },
-    /// Exactly this range of a stream's messages will never be delivered to this node.
+    /// A range of a stream's messages is lost, and will never be delivered to this node. The range is exact.
     Gap {
         /// The stream.
         stream: StreamId,
@@ -404,9 +410,9 @@ pub enum Event {
         token: u64,
         /// The number of members that have the message, excluding this node.
         members: usize,
-        /// The number of members that should have the message, excluding this node. It counts the members
-        /// that were present at the time of the query and are still present. It is an estimate if this node
-        /// stores only a sample of the members.
+        /// The number of members that are expected to receive the message, excluding this node. These are the
+        /// members that were in the mesh when the count was requested and still are. The number is an
+        /// estimate if this node stores only a sample of the members.
         of: usize,
     },
     /// This node has left the mesh, and no custodian acknowledged this range of the messages that it
@@ -445,7 +451,8 @@ pub enum Event {
     /// A ticket's grant was revoked. The driver must pass the revocation to its admission handshake, so that
     /// the ticket is refused.
     GrantRevoked(Revocation),
-    /// The named resource reached its limit, and an item was dropped. The statistics count every occurrence.
+    /// An internal table or queue reached its limit, and an item was dropped. The string names the resource.
+    /// Not every occurrence causes this event, but the node's statistics count them all.
     Overloaded(&'static str),
     /// The node has left: all links are closed.
     Left,
@@ -466,8 +473,8 @@ pub enum Event {
         /// The reason why messages may be missing.
         reason: IncompleteReason,
     },
-    /// Other members remember an earlier join of this node's identity, whose epoch is at least as high as the
-    /// current one.
+    /// This node's epoch is too low. Other members remember an earlier join with this node's identity, and
+    /// that join had the same or a higher epoch.
     ///
     /// The driver should store an epoch above `known` and pass it to [`Node::rejoin`](crate::Node::rejoin).
     /// Otherwise the node keeps its current epoch, and members may refuse its links.

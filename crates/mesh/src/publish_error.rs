@@ -8,8 +8,8 @@ use thiserror::Error;
 pub struct Published {
     /// The stream of the message: its publisher, epoch and channel.
     pub stream: StreamId,
-    /// The sequence number in the stream, counted separately for each lane. It is zero if the propagation
-    /// filter kept the message from being sent.
+    /// The message's sequence number in its stream. Reliable, hop-limited and volatile messages are numbered
+    /// separately. The number is zero if the propagation filter kept the message from being sent.
     pub sequence: Sequence,
 }
 
@@ -28,8 +28,9 @@ pub enum PublishError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// Backpressure: too many earlier messages are unacknowledged, or a neighbor's queue is full. Members
-    /// that are too slow do not count. `Event::PublishReady` signals when to retry.
+    /// The node applies backpressure, because too many earlier messages are unacknowledged or a neighbor's
+    /// send queue is full. Members that stay below the minimum rate do not cause this error.
+    /// `Event::PublishReady` signals when to retry.
     #[error("the publish window is full: try again when members have acknowledged earlier messages")]
     Busy,
     /// The node has no neighbor yet, and its offline buffer is full.
@@ -56,12 +57,14 @@ pub enum PublishError {
         /// The maximum hop limit.
         limit: u32,
     },
-    /// The number of channels with unacknowledged messages has reached `channels_per_origin_max`. If this
-    /// node has a neighbor, publishing a reliable message fails with [`Busy`](Self::Busy) instead.
+    /// This node has too many channels in use. The error has two possible causes.
     ///
-    /// This error has a second cause. Neighbors that run release 0.1.0 track fewer channels. The publish
-    /// fails if they are the only neighbors that can commit messages and they cannot track another channel.
-    /// In that case no `Event::PublishReady` follows.
+    /// The first is that the number of channels with unacknowledged messages has reached
+    /// `channels_per_origin_max`. If this node has a neighbor, a reliable message fails with
+    /// [`Busy`](Self::Busy) instead in that case.
+    ///
+    /// The second is that all neighbors that can commit messages run release 0.1.0, which tracks fewer
+    /// channels, and they cannot track another one. In that case no `Event::PublishReady` follows.
     #[error(
         "{0} channels are in use by this node, which is the limit: wait for acknowledgements, upgrade neighbors of release 0.1.0, or raise channels_per_origin_max at all members"
     )]

@@ -21,7 +21,8 @@ pub struct Stats {
     pub published: u64,
     /// Payload bytes of messages received for the first time.
     pub payload_bytes_in: u64,
-    /// Probe rounds that this node started to build or renew a broadcast tree of which it is the root.
+    /// Number of times that this node, as the root of a broadcast tree, flooded a probe to build or renew
+    /// that tree.
     pub tree_rounds: u64,
     /// Grafts: times this node chose a new parent in a broadcast tree.
     pub grafts: u64,
@@ -29,7 +30,8 @@ pub struct Stats {
     pub cuts: u64,
     /// Roll calls that this node started. A roll call asks all members to acknowledge this node's messages.
     pub roll_calls: u64,
-    /// Times a neighbor fell behind on forwarded messages and was excluded from flow control.
+    /// Number of times that a neighbor fell so far behind on forwarded messages that flow control stopped
+    /// waiting for it.
     pub left_behind: u64,
     /// Missing messages that this node fetched from neighbors.
     pub repairs: u64,
@@ -64,7 +66,8 @@ pub struct Stats {
     pub refused_trials: u64,
     /// Neighbors evicted to admit an isolated node.
     pub evicted_for_urgent: u64,
-    /// Neighbors dropped because they sent no messages, whether pushed or pulled.
+    /// Neighbors that this node dropped because they announced messages but repeatedly did not send them on
+    /// request.
     pub unhelpful_dropped: u64,
     /// Surplus neighbors dropped because neither end needed the link.
     pub pruned: u64,

@@ -21,12 +21,10 @@ use crate::output::GapReason;
 use crate::store::Newest;
 use crate::time::Time;
 
-/// Identifies a stream by its publisher and epoch. The channel is implied, because a history request covers
-/// only one.
+/// Identifies a stream within a history request's channel, by publisher and epoch.
 pub(crate) type Key = (NodeId, Epoch);
 
-/// Maximum number of streams that one history request tracks (a guess). Without a limit, neighbors could make
-/// the request grow indefinitely by listing more streams.
+/// Maximum number of streams that one history request tracks, however many the neighbors list (a guess).
 const PARTS_MAX: usize = 4096;
 
 /// Maximum number of keyed values that one request for the latest values (`Wanted::Latest`) fetches. This is
@@ -36,10 +34,8 @@ const VALUES_MAX: u64 = 16_384;
 /// Maximum number of ranges per pull.
 const PULL_RANGES_MAX: usize = 32;
 
-/// Maximum number of keyed values that one pull requests from a neighbor.
-///
-/// Each value is requested as its own sequence range. A neighbor's answer can list at most 128 ranges as
-/// deferred, so with this limit the neighbor can defer a whole pull.
+/// Maximum number of keyed values that one pull requests. Each value is requested as its own range. A
+/// neighbor's answer can list at most this number of ranges as deferred.
 const PULL_VALUES_MAX: usize = 128;
 
 /// Maximum number of positions that a resumed cursor keeps for streams that no neighbor knows. Such streams
@@ -57,8 +53,7 @@ pub(crate) enum Wanted {
     Latest,
 }
 
-/// The progress of a history request's first step, which asks the neighbors to list the messages that they
-/// retain.
+/// The progress of a history request in asking the neighbors which messages they retain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Listing {
     Unasked,
@@ -72,8 +67,7 @@ pub(crate) enum Listing {
 pub(crate) struct Pulling {
     pub(super) link: LinkId,
     pub(super) until: Time,
-    /// Whether the neighbor has answered the pull. The answer lists the ranges that the neighbor refuses or
-    /// defers.
+    /// Whether the neighbor has answered the pull with the list of ranges that it refuses or defers.
     pub(super) answered: bool,
     /// Whether any pulled batch has arrived.
     pub(super) received_any: bool,
@@ -101,8 +95,7 @@ impl Pulling {
 pub(crate) struct Fetch {
     pub(super) channel: ChannelName,
     pub(super) wanted: Wanted,
-    /// The start time of the fetch, both on the monotonic clock and in wall clock ms. `None` while the fetch
-    /// waits for this node to receive its baseline.
+    /// When the fetch began, as monotonic time and wall clock ms. `None` until this node has its baseline.
     pub(super) began: Option<(Time, u64)>,
     /// Stream positions at the start of the fetch. Later messages are delivered live.
     cut: BTreeMap<Key, Sequence>,
@@ -127,14 +120,12 @@ pub(crate) struct Fetch {
     /// with echo disabled, because live delivery then omits this node's messages too.
     excluded_origin: Option<NodeId>,
     pub(super) pulling: Option<Pulling>,
-    /// For each neighbor, the number of consecutive pulls that returned no message. A neighbor whose count
-    /// reaches `IDLE_MAX` gets no further pulls.
+    /// Per neighbor, the number of consecutive pulls that returned no message. `IDLE_MAX` is the limit.
     idle: BTreeMap<LinkId, u32>,
     pub(super) backoff_until: Time,
 }
 
-/// Number of consecutive pulls that a neighbor may answer without any message. A history fetch then stops
-/// pulling from that neighbor.
+/// Number of consecutive pulls without a message after which a history fetch stops pulling from a neighbor.
 const IDLE_MAX: u32 = 10;
 
 impl Fetch {
@@ -197,11 +188,8 @@ impl Fetch {
         matches!(self.wanted, Wanted::Latest)
     }
 
-    /// Returns whether the fetch is *exhaustive*, which means that it must report every missing message as a
-    /// gap. This is the case when it resumes from a cursor or requests the latest values.
-    ///
-    /// An exhaustive fetch waits for slow neighbors. Any other fetch may instead return a history that starts
-    /// at a later message.
+    /// Returns whether the fetch is *exhaustive*: it must report every missing message as a gap, and so waits
+    /// for slow neighbors. Any other fetch may instead return a history that starts at a later message.
     pub(super) const fn is_exhaustive(&self) -> bool {
         matches!(self.wanted, Wanted::From(_) | Wanted::Latest)
     }
@@ -212,8 +200,7 @@ impl Fetch {
         self.is_exhaustive() && self.listing == Listing::Asked
     }
 
-    /// Returns whether only transient members have answered the history request, and none of them listed any
-    /// message.
+    /// Returns whether only transient members have answered the request, and none listed any message.
     pub(super) fn is_answered_by_transients_only(&self) -> bool {
         self.listing == Listing::Answered
             && !self.enough
@@ -221,8 +208,7 @@ impl Fetch {
             && self.parts.is_empty()
     }
 
-    /// Returns whether the history may lack messages, without a gap to report them, because neighbors did not
-    /// answer the request.
+    /// Returns whether the history may lack messages, with no gap report, because neighbors did not answer.
     pub(super) fn is_unanswered(&self, others_exist: bool) -> bool {
         let unheard = self.listing == Listing::Asked || (self.listing == Listing::Unasked && others_exist);
         let unlisted = (unheard || !self.asked.is_empty() || self.coverage.lost_all_custodians())
@@ -241,8 +227,7 @@ impl Fetch {
         }
     }
 
-    /// Adds the message ranges that a node has listed as retained to the ranges that this fetch wants. A
-    /// neighbor argument of `None` means that the list comes from this node's own store.
+    /// Marks the ranges that a neighbor listed as wanted. With no neighbor, the list is this node's own.
     pub(super) fn add_listed_ranges(
         &mut self,
         neighbor: Option<LinkId>,
@@ -291,8 +276,7 @@ impl Fetch {
         self.enough |= matches!(self.wanted, Wanted::Last(count) if listed >= u64::from(count));
     }
 
-    /// Marks the keyed values at the sequence numbers in `named` as wanted. Skips values that lie beyond the
-    /// stream's position at the start of the fetch, because those are delivered live.
+    /// Marks the keyed values in `named` as wanted, except those that arrive live after the fetch began.
     fn want_values(&mut self, neighbor: Option<LinkId>, key: Key, mut named: Vec<Span>) {
         let cut = self.cut.get(&key).copied();
         named.retain(|(first, _)| cut.is_none_or(|cut| *first <= cut));
@@ -337,11 +321,8 @@ impl Fetch {
         }
     }
 
-    /// Marks as wanted the last messages of the streams that this node knows but no neighbor has listed. A
-    /// neighbor may have skipped such a stream, and can then fetch its messages on demand.
-    ///
-    /// Applies only to a request for the last N messages, and only once per fetch. Returns whether any
-    /// messages were marked.
+    /// Marks as wanted the last messages of known streams that no neighbor listed, since a neighbor may still
+    /// fetch them on demand. Acts only once per fetch. Returns whether any messages were marked.
     pub(super) fn want_unlisted(&mut self) -> bool {
         let Wanted::Last(count) = self.wanted else { return false };
         if self.enough || std::mem::replace(&mut self.unlisted_wanted, true) {
@@ -397,10 +378,8 @@ impl Fetch {
         while (self.bytes > self.bytes_max || self.evicted_through_ms > 0) && self.evict_oldest() {}
     }
 
-    /// Evicts the fetch's oldest batch if necessary, and returns whether it did.
-    ///
-    /// Eviction is necessary if the fetch exceeds its memory limit. It is also necessary if a newer batch was
-    /// already evicted, because keeping the older one would leave a hole in the history.
+    /// Evicts the oldest batch if the fetch exceeds its memory limit. Also evicts it if a newer batch was
+    /// already evicted, which would leave a hole in the history. Returns whether a batch was evicted.
     fn evict_oldest(&mut self) -> bool {
         // Clamp publish times, so that a future-dated message cannot cause others to be evicted.
         let latest = self.began.map_or(u64::MAX, |(_, wall_ms)| wall_ms.saturating_add(CLOCKS_DIFFER_MS));
@@ -470,8 +449,7 @@ impl Fetch {
         }
     }
 
-    /// Ends the outstanding pull, which returned no message. Adds `weight` to the number of unproductive
-    /// pulls counted for that neighbor.
+    /// Ends a pull that returned no message, and adds `weight` to the neighbor's count of such pulls.
     pub(super) fn count_idle(&mut self, weight: u32) {
         if let Some(pulling) = self.pulling.take() {
             let times = self.idle.entry(pulling.link).or_default();
@@ -479,9 +457,8 @@ impl Fetch {
         }
     }
 
-    /// Resets each neighbor's count of pulls that returned no message, so that busy or silent neighbors are
-    /// tried again. Does nothing unless the fetch must report every missing message as a gap. Returns whether
-    /// any count was reset.
+    /// Resets the neighbors' counts of pulls that returned no message, so that they are tried again. Does
+    /// nothing unless the fetch must report every gap. Returns whether any count was reset.
     pub(super) fn reset_idle_counts(&mut self) -> bool {
         self.is_exhaustive() && !std::mem::take(&mut self.idle).is_empty()
     }
@@ -608,10 +585,8 @@ impl Fetch {
     }
 }
 
-/// Returns the last sequence number of a stream that `cursor` counts as read.
-///
-/// If the cursor does not list the stream and the publisher joined after the cursor was made, the whole
-/// stream is unread and the result is zero. For any other unlisted stream, the result is `None`.
+/// Returns the last sequence number of a stream that `cursor` counts as read. For a stream that the cursor
+/// does not list, the result is zero if the publisher joined after the cursor was made, and otherwise `None`.
 fn read_through(cursor: &Cursor, key: Key) -> Option<Sequence> {
     let joined_later = key.1.get() >= cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS);
     cursor.positions.get(&key).copied().or(joined_later.then_some(Sequence::ZERO))

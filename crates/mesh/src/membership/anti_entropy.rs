@@ -37,9 +37,9 @@ use crate::time::Time;
 
 /// Interval between member table comparisons with a neighbor whose table matched last time.
 ///
-/// A comparison is not sent on its own when it falls due, but together with the next digest of stream
-/// positions. The interval is shorter than the longest interval between those digests, to allow for that
-/// wait.
+/// A comparison that falls due is not sent on its own, but together with the next digest of stream positions.
+/// This interval is shorter than the longest interval between those digests, so that a comparison is due at
+/// each digest on an idle link.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(22);
 
 /// Interval between member table comparisons with a neighbor whose table differed last time.

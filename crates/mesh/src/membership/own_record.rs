@@ -136,8 +136,9 @@ impl Membership {
         cx.push_output(Output::Sign { job, transcript });
     }
 
-    /// Schedules the signing of a new version of this node's member record, after a delay of about `within`.
-    /// The new record includes every change made before it is signed.
+    /// Schedules the signing of a new version of this node's member record. It is signed after the delay
+    /// `within`, or sooner if a signing is already scheduled, but never less than `RECORD_CHANGE_INTERVAL`
+    /// after the last change. The new record includes every change made until then.
     pub(crate) fn change_own_record(&mut self, cx: &mut Context, now: Time, within: Duration) {
         let at = (now + within).max(self.own_changed + RECORD_CHANGE_INTERVAL);
         cx.timers.set_by(Timer::OwnRecord, at);

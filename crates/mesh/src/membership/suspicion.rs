@@ -46,60 +46,60 @@ const PROBE_TIMEOUT_FULL_MESH: Duration = Duration::from_millis(300);
 /// travel several hops.
 const PROBE_TIMEOUT_FLOODED: Duration = Duration::from_secs(1);
 
-/// Maximum time to wait for replies to a probe of a suspected member, before scaling by the local health
-/// factor. With this cap, all members learn of a crash within 15 s, even if the link to the crashed member
-/// took 9.5 s to time out.
+/// Cap on the wait for replies to a probe of a suspected member, before the wait is multiplied by the local
+/// health factor. A link to a crashed member can take 9.5 s to time out. With this cap, all members still
+/// learn of the crash within 15 s.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
-/// How long a node that has lost all its links waits before it declares its former neighbors failed.
+/// Time that a node waits after losing all its links before it declares its former neighbors failed.
 ///
-/// The cause may be an outage of the node's own network. If the node gains a new neighbor during the wait, it
-/// probes the former neighbors through that one. The wait is multiplied by the local health factor, which
-/// grows when this node is overloaded.
+/// The node waits because its own network may be down. If it gains a new neighbor during the wait, it probes
+/// the former neighbors through the new one. The wait is multiplied by the local health factor, which grows
+/// when the node is overloaded.
 const ISOLATED_SUSPICION: Duration = Duration::from_secs(3);
 
-/// Delay before a suspected member is probed again after another member reported a link to it. The delay
-/// exceeds the slowest link timeout (9.5 s), so the reported link has timed out by then if it was dead.
+/// Delay before a suspected member is probed again, after another member has reported a link to it. That link
+/// may already be dead. The delay exceeds the 9.5 s that a dead link can take to time out.
 const VOUCHED_AGAIN: Duration = Duration::from_secs(12);
 
 /// Delay before the third and last probe of a suspect. It applies when other members answered both earlier
 /// probes by reporting a link to the suspect.
 const VOUCHED_LAST: Duration = Duration::from_secs(300);
 
-/// Number of vouches (reports of a link to the suspect) after which the suspect must refute the suspicion
-/// itself. Vouches are unsigned, and may be mistaken or malicious.
+/// Number of vouches after which a suspected member must itself prove that it is alive. A vouch is another
+/// member's report of a link to the suspect. Vouches are unsigned, and may be mistaken or malicious.
 const VOUCHES_MAX: u8 = 3;
 
 /// Maximum number of members for which this node counts vouches (reports of a link to a suspect). At the
 /// limit, one member's count is dropped.
 const VOUCHES_KEPT_MAX: usize = 1024;
 
-/// How long a suspected member has to prove that it is alive. The timeout starts once this node stops
-/// accepting other members' reports of a link to it.
+/// Time within which a suspected member must itself prove that it is alive. This node demands that proof once
+/// it has stopped trusting other members' reports of a link to the suspect.
 ///
-/// The value covers a round trip across the mesh, plus a process pause that is too short to break a link (6
-/// s). The member delays its reply randomly, and that jitter is added to the timeout.
+/// The value covers a round trip across the mesh, plus a pause of the suspect that is too short to break its
+/// links (6 s). The suspect delays its reply randomly, so the longest such delay is added to this timeout.
 const SUMMONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long this node remembers a probe of a suspected member, in order to route replies back to the probe's
 /// sender.
 const PROBE_LIFETIME: Duration = Duration::from_secs(5);
 
-/// Maximum number of other nodes' probes of suspected members that this node tracks.
+/// Maximum number of failure detection probes from other nodes that this node tracks at once.
 ///
-/// The limit suffices if a third of a thousand members crash together. At the limit, new probes are not
-/// forwarded. At worst, a live member is then declared failed and has to refute the report.
+/// The limit suffices even if a third of a thousand members crash together. At the limit, this node does not
+/// forward new probes. At worst, a live member is then declared failed and has to refute the report.
 ///
-/// One exception ensures fairness. A new probe from a neighbor with few tracked probes evicts a probe from
-/// the neighbor that has the most.
+/// There is one exception, for fairness. If a new probe comes from a neighbor with few tracked probes, it
+/// replaces a probe from the neighbor with the most.
 const PROBES_MAX: usize = 1024;
 
 /// Time in which a neighbor's token bucket for probes refills completely. The bucket holds `PROBES_MAX`
 /// tokens. Probes are rate limited because each one reaches the whole mesh.
 const PROBES_WINDOW: Duration = Duration::from_secs(60);
 
-/// Maximum number of neighbors that can wait for the reply to one probe. Probes are flooded, so every
-/// neighbor may have sent the same one.
+/// Maximum number of neighbors that can wait for this node's reply to one probe. Probes are flooded, so the
+/// same probe may arrive from every neighbor.
 const ASKERS_MAX: usize = NEIGHBORS_MAX;
 
 /// Identifies a probe by its nonce and target. Including the target stops a peer from suppressing a probe by
@@ -110,17 +110,17 @@ type ProbeKey = (u64, NodeId);
 enum Stage {
     /// The suspected member has not been probed yet. It is probed when its suspicion timer fires.
     Doubted,
-    /// The link to the suspected member was lost while this node was paused or changed networks, so the loss
-    /// is no evidence of failure. When the suspicion timer fires, the member is probed only if this node has
-    /// no neighbors.
+    /// The link to the suspected member was lost while this node was paused or changing networks. The loss is
+    /// therefore no evidence that the member failed. When the suspicion timer fires, this node probes the
+    /// member only if this node has no neighbors left.
     Excused,
     /// A probe for the suspected member is outstanding. Without a reply before the suspicion timer fires, the
     /// member is declared failed.
     Asking,
     /// Another member has a link to the suspect.
     Vouched,
-    /// Other members have reported a link to the suspected member too often for such reports to be trusted.
-    /// The member is declared failed when the suspicion timer fires, unless it refutes the suspicion itself.
+    /// The suspected member must now refute the suspicion itself, because other members have vouched for it
+    /// too often to be trusted. If it does not, it is declared failed when the suspicion timer fires.
     Summoned,
 }
 
@@ -131,8 +131,8 @@ enum Asked {
     First,
     /// Other members have reported a link to the suspected member once.
     Again,
-    /// The final probe: one more report of a link to the suspected member clears the suspicion. This state
-    /// follows two such reports. The probe of a member that was not a neighbor starts in this state.
+    /// The last probe of a suspect: one more report of a link to it clears the suspicion. A former neighbor
+    /// reaches this state after two such reports. Any other suspect starts in this state.
     Last,
 }
 
@@ -160,7 +160,7 @@ struct PendingProbe {
 pub(crate) struct Suspects {
     table: BTreeMap<NodeId, Suspect>,
     /// For each member, how often other members have reported a link to it while it was suspected. Each count
-    /// is stored with the epoch and incarnation to which it applies. Bounded by `VOUCHES_KEPT_MAX`.
+    /// is stored with the member's epoch and incarnation. The map has at most `VOUCHES_KEPT_MAX` entries.
     vouches: BTreeMap<NodeId, ((Epoch, u32), u8)>,
     probes: BTreeMap<ProbeKey, PendingProbe>,
     // Invariant: the number of probes that first arrived on each link; no entry is zero.
@@ -224,7 +224,7 @@ impl Suspects {
         !self.table.contains_key(&node)
     }
 
-    /// Returns whether a probe is being tracked.
+    /// Returns whether this node is tracking the probe of `node` with the given nonce.
     pub(super) fn asks(&self, nonce: u64, node: NodeId) -> bool {
         self.probes.contains_key(&(nonce, node))
     }
@@ -394,9 +394,8 @@ impl Membership {
         cx.timers.cancel(&Timer::Probe(nonce, node));
     }
 
-    /// Repeats the outstanding probes of suspected members on a new link, and extends their timeouts. During
-    /// a partition, the neighbors asked so far may have been unable to reach those members, while the new
-    /// neighbor can.
+    /// Repeats the outstanding probes of suspected members on the link `new`, and extends their timeouts. If
+    /// the mesh is partitioned, the new neighbor may reach suspects that the earlier neighbors cannot.
     pub(crate) fn resume_suspicions(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         let asking = |suspect: &Suspect| suspect.stage == Stage::Asking;
         let suspects: Vec<NodeId> =
@@ -540,10 +539,10 @@ impl Membership {
         }
     }
 
-    /// Stops suspecting members that the member table no longer samples after a change of its sampling level.
+    /// Stops suspecting the members that a change of the sampling level has left outside the stored sample.
     ///
-    /// In a large mesh, this node reports failures only for the sample of members that it stores. The other
-    /// suspects were in the table only as former neighbors.
+    /// In a large mesh, this node reports failures only for the sample of members that it stores. Suspects
+    /// outside the sample were in the table only because they had been neighbors.
     pub(super) fn level_changed(&mut self, env: &mut Env<'_>) {
         let suspects = self.suspects.table.keys().copied();
         let outside: Vec<NodeId> = suspects.filter(|node| !self.members.is_inside(*node)).collect();

@@ -1,8 +1,9 @@
 //! Storage for the member table: a vector of rows, sorted by node id.
 //!
-//! Every node holds a row per member, so the mesh's total memory for rows grows quadratically. A vector is
-//! more compact than a tree: a row takes 72 bytes, and a lookup reads only a few rows. An insert moves at
-//! most 20,000 rows, in tens of microseconds. Hash sums over ranges of ids are sequential scans.
+//! Every node holds a row for every member, so the memory used across a mesh grows quadratically with its
+//! size. A vector was chosen because it is more compact than a tree: a row takes 72 bytes. It is also fast
+//! enough. A lookup reads only a few rows, and an insert moves at most 20,000 rows, which takes tens of
+//! microseconds. A hash sum over a range of ids is a sequential scan.
 
 use std::ops::Range;
 
@@ -10,8 +11,8 @@ use peerchannel_wire::{Member, MemberStatus, MemberSum, NodeId};
 
 use crate::time::Time;
 
-/// Divisor for the vector's growth: a full vector grows by `len / GROWTH_SHARE` rows. Doubling would leave
-/// half of the memory unused.
+/// Divisor that sets how much the member table's vector grows when it is full: by `len / GROWTH_SHARE` rows.
+/// The usual doubling would leave up to half of the memory unused.
 const GROWTH_SHARE: usize = 8;
 
 /// The table entry of one member.
@@ -27,8 +28,8 @@ pub(crate) struct Row {
     pub(crate) place: u64,
     /// The cached hash of the member's id, version and status.
     pub(crate) sum: MemberSum,
-    /// Whether the member is a neighbor. A neighbor's row is retained even if the table holds only a sample
-    /// of the members that excludes it.
+    /// Whether the member is a neighbor of this node. In a large mesh, the table stores only a sample of the
+    /// members, but it retains a neighbor's row even outside that sample.
     pub(crate) linked: bool,
     /// Whether the member table's running hash sum includes this row.
     pub(crate) counted: bool,
@@ -112,10 +113,12 @@ impl Table {
         self.rows.get(range).unwrap_or_default()
     }
 
-    /// Finds the index of a node's row by interpolation followed by a galloping search.
+    /// Returns the index of a node's row, or the index at which to insert it. Estimates the index by
+    /// interpolation, then refines it with a galloping search.
     ///
-    /// Node ids are uniformly distributed, so the search reads a few adjacent rows, where a binary search
-    /// would read a dozen scattered ones. With adversarial ids, it costs twice as much as a binary search.
+    /// Node ids are uniformly distributed, so the estimate is usually close and only a few adjacent rows are
+    /// read. A binary search would read a dozen scattered rows. With ids chosen by an attacker, this search
+    /// costs twice as much as a binary search.
     fn find(&self, node: NodeId) -> Result<usize, usize> {
         let head = head(&node);
         let order = |row: &Row| row.head.cmp(&head).then_with(|| row.node().cmp(&node));

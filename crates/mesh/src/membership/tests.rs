@@ -40,8 +40,8 @@ fn suspect_is_reported_as_failed_if_no_member_links_to_it() {
     assert!(!membership.members().is_alive(node));
 }
 
-/// The member table stores only a sample of the members. The suspected member is not in that sample, and was
-/// stored only because it was a neighbor.
+/// Covers a member table that stores only a sample of the members. The suspected member is outside that
+/// sample, and was stored only because it was a neighbor.
 #[test]
 fn member_outside_the_sample_is_removed_when_its_suspicion_ends() {
     let mut lower = lower();

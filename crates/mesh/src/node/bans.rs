@@ -1,4 +1,5 @@
-//! Handling of bans and expulsions, which are passed to every component that has state for the affected node.
+//! Handling of bans and expulsions. This module notifies every component that holds state for the banned or
+//! expelled node.
 
 use std::time::Duration;
 

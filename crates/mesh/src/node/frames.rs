@@ -175,11 +175,10 @@ impl Node {
         self.links.get(id).is_some_and(Link::opened_by_us)
     }
 
-    /// Handles a frame that is meant for neighbors but arrived on a direct link.
+    /// Handles a frame that is meant for neighbor links but arrived on a direct link.
     ///
-    /// Earlier releases send one kind of such frames. When they forward a membership report to the member
-    /// that the report is about, they use any link, including a direct one. They never send broadcast
-    /// messages on a direct link.
+    /// Older releases do this in one case. They forward a membership report to the member that it concerns
+    /// over any available link, even a direct one. They never send broadcast messages on a direct link.
     fn on_neighbor_frame_on_direct_link(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
         match frame {
             ControlFrame::Members(mut members) => {

@@ -1,7 +1,10 @@
-//! Checks of the invariants that hold between any two calls into a `Node`, whatever peers send.
+//! Invariant checks for a `Node`. The invariants must hold between any two calls into the node, whatever its
+//! peers send.
 //!
 //! Debug builds run the checks after every call that changes the node, so every test and simulation exercises
-//! them. Release builds omit them. Checks that cost more than one pass over the links run on every 64th call.
+//! them. Release builds omit them. Checks that cost more than one pass over the links run only on every 64th
+//! call.
+//!
 //! The invariants are the rules of docs/protocol.md section 3, and the limits on the node's tables and
 //! queues. A failed check is a bug in this crate, never a peer's fault.
 

@@ -1,9 +1,13 @@
-//! The state machine of one node in one mesh: the components, and the routing between them.
+//! The `Node` type, which is the state machine of one node in one mesh. It consists of components and the
+//! routing between them.
 //!
-//! `Node` holds one value of each component and no protocol tables of its own. It passes each input, frame
-//! and timer to its owner, together with the lower components that the owner needs. A component reaches a
-//! higher one only through an event, which `events` routes after the call has returned. Sequences that
-//! involve many components (link setup and teardown, leaving, suspending) are spelled out here.
+//! `Node` holds one instance of each component, and no protocol tables of its own. It passes each input,
+//! frame and timer to the component that handles it.
+//!
+//! The components form layers. A component may call the lower-layer components, which `Node` lends to it for
+//! each call. It can reach a higher-layer component only by emitting an event, which the `events` module
+//! routes after the call has returned. Procedures that involve many components (link setup and teardown,
+//! leaving, suspending) are implemented in the submodules of this module.
 //!
 //! # Invariants
 //! - No component is called while another call into it is in progress.
@@ -64,8 +68,8 @@ pub struct Node {
     publish: Publisher,
     history: Histories,
     direct: Direct,
-    /// Whether the node still needs a link to announce its leave. Set when it starts to leave while
-    /// suspended.
+    /// Whether the node must first get a link so that it can announce that it is leaving. This is the case if
+    /// it started to leave while it was suspended, and so had no links.
     leave_needs_link: bool,
     /// Counts calls in debug builds, to pace the expensive invariant checks.
     calls: u32,
@@ -138,8 +142,8 @@ impl Node {
         outputs.extend(&mut self.cx.outputs);
     }
 
-    /// Like [`take_outputs`](Self::take_outputs), but a batch that arrived in order is one item instead
-    /// of one per message.
+    /// Appends all pending outputs to `outputs`, as [`take_outputs`](Self::take_outputs) does. However, a
+    /// batch of messages that arrived in order becomes a single item, rather than one item per message.
     pub fn take_batched(&mut self, outputs: &mut VecDeque<Batched>) {
         self.on_outputs_taken();
         self.cx.outputs.move_to(outputs);

@@ -1,4 +1,5 @@
-//! Rejoining of a mesh in a higher epoch, which updates the link, publishing and membership components.
+//! The procedure by which a node rejoins its mesh in a higher epoch. It updates the link, publishing and
+//! membership components.
 
 use std::sync::Arc;
 
@@ -16,9 +17,10 @@ impl Node {
     /// Execute all earlier outputs before calling this method. In a mesh with certificates, `certificate`
     /// must be delegated for the new epoch.
     ///
-    /// The node closes and reopens its links. Uncommitted messages move to the new epoch and are renumbered
-    /// from 1. A message's new sequence is its old sequence minus the sequence in the last
-    /// [`Event::Committed`](crate::Event::Committed) of its channel.
+    /// The node closes and reopens its links. It moves its uncommitted messages to the new epoch, and
+    /// renumbers them from 1 in each channel. For example, if a channel's last
+    /// [`Event::Committed`](crate::Event::Committed) reported sequence 7, the message that had sequence 8
+    /// gets sequence 1.
     ///
     /// Returns `false`, and changes nothing, if `epoch` is not higher than the current epoch or the node has
     /// left.

@@ -82,11 +82,11 @@ impl Node {
             }
         }
     }
-    /// Returns whether this node must finish its outgoing handshakes before it suspends.
+    /// Returns whether this node must wait for its outgoing handshakes to finish before it suspends.
     ///
-    /// It must wait if a handshake is in progress, and every current neighbor is also the peer of such a
-    /// handshake. The wait ends when the new links fail, or when they come up and can carry the announcement
-    /// of the suspension.
+    /// The node needs a link on which to announce the suspension. It waits if a handshake is in progress and
+    /// it has no other usable link. A link is not usable if the node is also opening a new link to the same
+    /// peer. The wait ends when the handshakes succeed or fail.
     fn awaits_resume_handshakes(&self) -> bool {
         let asked = |link: &Link| link.counts() && link.state == LinkState::Connecting;
         let asks = |peer: NodeId| self.links.iter().any(|link| link.peer == peer && asked(link));

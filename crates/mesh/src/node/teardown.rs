@@ -185,8 +185,8 @@ impl Node {
         }
     }
 
-    /// Closes the older of two links to `peer`, once the newer link that replaces it has come up or has
-    /// failed.
+    /// Closes an old link to `peer` that a newer link was opened to replace. The old link is closed only once
+    /// the newer link has come up or has failed.
     pub(super) fn sweep_replaced(&mut self, now: Time, peer: NodeId) {
         if let Some(id) = self.links.replaced_link(peer) {
             self.on_link_closed(now, id, NeighborLoss::Disconnected(DisconnectReason::DuplicateNeighbor));

@@ -22,8 +22,9 @@ pub struct NeighborView {
     pub rtt: Duration,
     /// Whether this node dialed the neighbor, rather than accepting the link.
     pub opened_by_us: bool,
-    /// Whether this is a far link. For a far link, the dialing node picks the peer uniformly at random from
-    /// all known nodes, or picks a past member to heal a partition.
+    /// Whether the link to this neighbor is a far link. A far link goes to a peer that the dialing node
+    /// picked uniformly at random from all nodes that it knows. A link dialed to a past member in order to
+    /// heal a partition is a far link too.
     pub far: bool,
     /// The optional protocol features that both this node and the neighbor support. The base protocol of the
     /// first release is implied.
@@ -101,8 +102,8 @@ impl Node {
 
     /// Returns the records of all other members, so that the caller can verify them again.
     ///
-    /// Members that have left or failed are included, for two reasons. Their messages may still arrive, and a
-    /// neighbor could falsely report that it has left.
+    /// Members that have left or failed are included, for two reasons. First, their messages may still
+    /// arrive. Second, a neighbor could falsely report that it has left.
     pub fn records(&self) -> impl Iterator<Item = &MemberRecord> {
         self.membership.members().iter().map(|member| &member.record)
     }

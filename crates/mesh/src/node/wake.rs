@@ -14,23 +14,24 @@ use crate::membership::membership_env;
 use crate::output::{CloseCause, NeighborLoss, Output};
 use crate::time::Time;
 
-/// Lower bound on the timeout of a link check. The node checks each link with a ping after a process pause or
-/// a network change.
+/// Minimum time that this node waits for its neighbors to answer the pings with which it checks its links.
+/// The node sends these pings after a process pause or a network change.
 const CONFIRM_MIN: Duration = Duration::from_secs(1);
 
-/// Upper bound on the timeout of a link check. The node checks each link with a ping after a process pause or
-/// a network change. The bound lets a paused node recover within 5 s.
+/// Maximum time that this node waits for its neighbors to answer the pings with which it checks its links.
+/// The node sends these pings after a process pause or a network change. The value is low enough for a paused
+/// node to recover within 5 s.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
 /// Minimum length of a process pause after which this node pings all neighbors to check its links.
 ///
-/// After a shorter pause, the connections are still open at both ends, because their idle timeout is 6.3 s.
-/// The node then leaves the detection of dead links to the idle timeout. A ping would be less reliable,
-/// because a live peer that is paused too would not answer it in time.
+/// Connections have an idle timeout of 6.3 s, so they survive a shorter pause at both ends. After such a
+/// pause, the node relies on the idle timeout to detect dead links. A ping could close a healthy link,
+/// because a peer that is briefly paused too would not answer in time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(6);
 
-/// How long this node refrains from suspecting members after it has checked its links following a pause. The
-/// delay lets membership gossip arrive first.
+/// Additional time for which this node suspects no member, after it has resumed from a pause and checked its
+/// links. The delay lets the node catch up on membership gossip first.
 const SUSPICION_DELAY: Duration = Duration::from_secs(2);
 
 impl Node {

@@ -1,7 +1,8 @@
-//! Bootstrap: a joining node gets its first links quickly, with few handshakes.
+//! The rules by which a joining node gets its first links quickly and with few handshakes.
 //!
-//! Nodes often join together, and a handshake costs more than thousands of messages. So a new node leaves
-//! some of its links to inbound dials, and in a small mesh only one node of each pair dials.
+//! Nodes often join at the same time, and one handshake costs more than thousands of messages. A new node
+//! therefore dials fewer peers than it needs, and expects other nodes to dial it. In a small mesh, only one
+//! node of each pair dials the other.
 
 use std::time::Duration;
 
@@ -13,25 +14,30 @@ use crate::context::{Context, Timer};
 use crate::links::Links;
 use crate::time::Time;
 
-/// Time after joining during which a node dials fewer peers than usual. Once it has a neighbor, it aims for
-/// one link fewer than `neighbors_low`.
+/// Grace period after joining, during which a node dials fewer peers than usual. Once the node has a
+/// neighbor, it aims for one link fewer than `neighbors_low` until the period ends.
 ///
-/// Other joining nodes dial the new node meanwhile, so it would otherwise end up with too many links. It also
-/// does not know the mesh size yet, and would dial as many peers as in a small mesh.
+/// There are two reasons. First, other joining nodes dial the new node meanwhile, so it would end up with too
+/// many links. Second, the node does not know the mesh size yet. It would assume a small mesh, and dial every
+/// member that it knows.
 ///
-/// In the simulation `churn-10` with 300 nodes, each departure causes 12 new links with this delay, and 15
-/// without it.
+/// In the simulation `churn-10` with 300 nodes, each departure causes 12 new links with the grace period, and
+/// 15 without it.
 const JOIN_GRACE: Duration = Duration::from_secs(6);
 
-/// Time for which a node in a small mesh waits before it dials a peer with a smaller id.
+/// Time for which a node in a small mesh waits for a peer with a smaller id to dial it, before it dials that
+/// peer itself.
 ///
-/// Two unlinked nodes learn of each other at the same time, and would otherwise both dial. The value equals
-/// `HEDGE`, the time after which a node treats an unanswered dial as unlikely to succeed.
+/// Two unlinked nodes learn of each other at the same time, so without the wait both would dial. The value
+/// equals `HEDGE`, the time after which a node treats an unanswered dial as unlikely to succeed.
 pub(super) const DIAL_DEFERRAL: Duration = HEDGE;
 
 impl Overlay {
     /// Returns the end of the grace period after joining, during which this node aims for fewer links than
-    /// usual. Returns `None` if the node has no link yet, or knows all members of a small mesh.
+    /// usual.
+    ///
+    /// Returns `None` if the grace period does not apply. This is the case while the node has no link, and
+    /// once it has a complete member table that shows a small mesh.
     pub(super) fn join_grace_until(&self, env: &Env<'_>) -> Option<Time> {
         let knows_few = env.membership.is_synced() && env.membership.is_small(env.cx);
         (self.is_linked(env.links) && !knows_few).then(|| env.cx.started + JOIN_GRACE)
@@ -70,8 +76,9 @@ impl Overlay {
     /// Returns whether this node should wait for the member `other` to dial it. In a small mesh, the node
     /// with the smaller id dials.
     ///
-    /// Returns `false` while all of this node's neighbors are still joining. In that case `other` may have
-    /// earlier messages, and may not know that this node exists.
+    /// Returns `false` while all of this node's neighbors are still joining. `other` may then be an
+    /// established member that has never heard of this node, and so would not dial. It may also hold earlier
+    /// messages that this node needs.
     pub(super) fn expects_dial_from(&self, env: &Env<'_>, other: NodeId) -> bool {
         env.membership.is_small(env.cx)
             && self.is_linked(env.links)

@@ -16,10 +16,10 @@ use crate::time::Time;
 pub(crate) enum Source {
     /// Another member.
     Referral,
-    /// A resolver. The candidate is retained however often its dials fail.
+    /// The candidate came from a resolver. It stays in the passive view however often dials to it fail.
     Resolver,
-    /// An earlier run of this node. The candidate is retained, and dialed first when the node has no
-    /// neighbors.
+    /// The candidate was a neighbor in an earlier run of this node. It stays in the passive view, and is
+    /// dialed first when this node has no neighbors.
     Anchor,
 }
 
@@ -39,16 +39,17 @@ pub(crate) struct Entry {
     pub(super) vouched: bool,
     pub(super) failures: u32,
     pub(super) not_before: Time,
-    /// The end of the backoff after a link was pruned or refused because one end had too many links. This
-    /// node ignores the backoff while it has too few links.
+    /// The time before which this node avoids redialing the candidate. It is set when a link to the candidate
+    /// is pruned or refused because one end has too many links. This node ignores it while it has too few
+    /// links.
     pub(super) spared_until: Time,
     /// The dial in progress, and its start time.
     pub(super) dialing: Option<(DialId, Time)>,
     pub(super) source: Source,
     /// When this node last learned that the candidate was alive, either directly or from a peer's report.
     pub(super) seen: Time,
-    /// How long before `seen` the candidate was actually observed alive. Nonzero if the information came from
-    /// a peer's report.
+    /// The age of the latest sighting of the candidate, as of the time `seen`. It is zero if this node
+    /// observed the candidate itself, and otherwise the age given in a peer's report.
     pub(super) seen_age: Duration,
     pub(super) coordinate: Option<Coordinate>,
     /// The measured RTT, which takes precedence over any prediction.

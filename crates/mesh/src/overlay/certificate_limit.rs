@@ -1,14 +1,15 @@
-//! A limit on neighbors per certificate, which stops one certificate holder from eclipsing a node.
+//! A limit on the number of neighbors that share a certificate. It stops one certificate holder from
+//! eclipsing a node.
 //!
-//! A certificate is valid for any number of nodes, so a stolen one allows a Sybil attack. Neighbors with the
-//! same certificate name form a *crowd* if they number more than half of the neighbor target. Neighbors with
-//! this node's own name never form a crowd, so machines that share a certificate can still link to each
-//! other.
+//! Any number of nodes may use the same certificate, so a stolen certificate allows a Sybil attack. Neighbors
+//! with the same certificate name form a *crowd* if they number more than half of the neighbor target.
+//! Neighbors that share this node's own certificate name never form a crowd, so machines that share a
+//! certificate can still link to each other.
 //!
-//! While there is a crowd, this node dials other nodes. It first tries known members with another certificate
-//! name. It then tries nodes known only from resolvers, because the crowd may advertise only its own nodes.
-//! The crowd may fill unused neighbor slots, but must give them up to any other node (docs/protocol.md
-//! section 3.5).
+//! While this node has a crowd, it dials nodes outside the crowd. It first tries known members with another
+//! certificate name. The crowd may have advertised only its own nodes, so this node then also tries nodes
+//! that it knows only from resolvers. The crowd may fill unused neighbor slots, but must give them up to any
+//! other node (docs/protocol.md section 3.5).
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -23,12 +24,13 @@ use crate::links::Link;
 use crate::membership::is_present;
 use crate::time::Time;
 
-/// Initial and maximum interval of a `SearchBackoff`. The interval grows by a quarter after each dial that
-/// adds no neighbor (guesses). The maximum equals the default resolver interval.
+/// The initial and the maximum interval between dials while this node searches for a specific kind of
+/// neighbor (see `SearchBackoff`). The interval grows by a quarter after each dial that adds no neighbor.
+/// These values are guesses. The maximum equals the default interval between resolver queries.
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(300));
 
 /// Delay before this node queries the resolvers in search of better neighbors, such as nodes with a different
-/// certificate. The query is delayed because it costs other nodes more than a dial does.
+/// certificate. A resolver query puts more load on other nodes than a dial does, so it is not sent at once.
 pub(super) const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Backoff between dials in a search for a specific kind of neighbor, such as a node with a different
@@ -94,9 +96,10 @@ impl Overlay {
         crowd.is_some() && self.foreign_holder(env, link.peer) == crowd
     }
 
-    /// Picks a link to evict in favor of a node with the certificate name `name`. If one certificate holder
-    /// has too many of this node's links, returns the newest of them. Returns `None` if there is no such
-    /// holder, or if the holder is `name` itself.
+    /// Picks a link to evict in order to admit a node with the certificate name `name`.
+    ///
+    /// If one certificate holder has too many of this node's links, the result is that holder's newest link.
+    /// Returns `None` if no holder has too many links, or if that holder is `name` itself.
     pub(super) fn crowd_link_to_evict(
         &self,
         env: &Env<'_>,
@@ -110,18 +113,19 @@ impl Overlay {
         able.max_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Returns how many neighbors should have other certificates while one certificate holder has too many of
-    /// this node's links. The result is half of the neighbor limit, but at most the neighbor target.
+    /// Returns the number of neighbors with other certificates that this node aims for when one certificate
+    /// holder has too many of its links. The result is half of the neighbor limit, but at most the neighbor
+    /// target.
     fn wanted_outside_crowd(&self, env: &Env<'_>) -> usize {
         let most = self.neighbors_max_now(env.cx, env.membership);
         env.cx.config.neighbors_target.min(most - most / 2)
     }
 
-    /// Returns whether to dial a node with another certificate now, because one certificate holder has too
-    /// many of this node's links.
+    /// Returns whether to dial a node with another certificate now. This node looks for such nodes while one
+    /// certificate holder has too many of its links.
     ///
-    /// Failed searches back off, because the imbalance may be harmless. For example, if most members are
-    /// undialable, the few dialable ones are neighbors of every node.
+    /// The dials back off if they add no neighbor, because the imbalance may be harmless and permanent. For
+    /// example, the holder may run the only dialable members, which are then neighbors of every node.
     pub(super) fn wants_outside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         let Some(crowd) = self.crowd(env) else {
             self.neighborhood.beside = SearchBackoff::default();

@@ -1,4 +1,5 @@
-//! Dials further members when no current neighbor can take custody of this node's messages.
+//! The search for a custodian. A node dials further members when none of its neighbors can take custody of
+//! its messages.
 
 use peerchannel_wire::{LinkKind, NodeId};
 
@@ -9,8 +10,8 @@ use crate::membership::is_present;
 use crate::time::Time;
 
 impl Overlay {
-    /// Queries the resolvers and dials further nodes in search of a custodian. The search is needed because
-    /// transient members can fill all of each other's neighbor slots.
+    /// Queries the resolvers and dials further nodes in search of a custodian. Normal neighbor maintenance
+    /// may never find one, because transient members can fill all of this node's neighbor slots.
     pub(crate) fn discover_custodians(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_closing() || env.cx.is_suspended() {
             return;

@@ -1,4 +1,5 @@
-//! Updates of the passive view after dials and link changes: backoff and referrals.
+//! Handling of dial results and link changes. This module updates the candidates in the passive view and
+//! their backoff, and selects the referrals to send to peers.
 
 use std::time::Duration;
 

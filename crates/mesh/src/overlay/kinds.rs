@@ -1,9 +1,12 @@
-//! Far and near links: how many of each, and which candidate to dial for them.
+//! Selection of far and near links: how many of each kind a node needs, and which candidate it dials for
+//! each.
 //!
-//! Far links go to a uniform sample of all known nodes and keep the mesh connected. Near links go to the
-//! nodes with the lowest RTT and reduce latency. Half of a node's target number of links are far. The node
-//! dials at least half of those itself, so inbound links cannot eclipse it (docs/protocol.md section 3.5).
-//! None of this applies below ten members, where the mesh is a complete graph.
+//! Far links go to a uniform sample of all known nodes, and keep the mesh connected. Near links go to the
+//! nodes with the lowest RTT, and reduce latency. A node aims for half of its links to be far. It dials at
+//! least half of its far links itself, so an attacker cannot eclipse it through inbound links alone
+//! (docs/protocol.md section 3.5).
+//!
+//! A mesh of fewer than ten members is a complete graph, and does not distinguish the two kinds.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -28,8 +31,9 @@ use crate::time::Time;
 /// its far links, and expects peers to open the rest.
 const SETTLED: Duration = Duration::from_secs(60);
 
-/// Maximum number of far links into one /24 (IPv4) or /48 (IPv6) network, so that the hosts of one owner
-/// cannot eclipse a node (Marcus et al. 2018, section 2.3 of the literature on eclipses).
+/// Maximum number of far links that this node opens into one /24 (IPv4) or /48 (IPv6) network. The limit
+/// keeps an attacker with many hosts in one network from eclipsing the node (Marcus et al. 2018, section 2.3
+/// of the literature on eclipses).
 const FAR_PER_PREFIX: usize = 2;
 
 /// Number of anchors: neighbors that are saved and dialed first after a restart (Bitcoin Core keeps two).
@@ -39,8 +43,9 @@ const ANCHORS: usize = 2;
 #[derive(Debug)]
 pub(crate) struct Neighborhood {
     pub(super) sampler: Sampler,
-    /// Whether a peer has dialed this node and become its neighbor since the join. If so, this node is
-    /// dialable, and undialable nodes depend on it for their links.
+    /// Whether a peer has dialed this node and become its neighbor since this node joined. If so, this node
+    /// is known to accept inbound connections. Nodes that do not accept them depend on such nodes for their
+    /// links.
     pub(super) dialable: bool,
     /// When to dial the next additional neighbor. Applies while this node has at least `neighbors_low` links,
     /// but fewer than its target.
@@ -62,8 +67,8 @@ pub(crate) struct Neighborhood {
     /// Backoff between dials in search of better neighbors. This node makes such dials while too few of its
     /// neighbors deliver messages.
     pub(super) deliverers: SearchBackoff,
-    /// Preferred dial targets, oldest first. Each was recommended by a neighbor with a record of delivering
-    /// messages.
+    /// Nodes that this node prefers to dial, oldest first. Each was recommended by a neighbor that has proved
+    /// to deliver messages.
     pub(super) named: VecDeque<NodeAddress>,
     /// Whether this node still has no baseline because all its neighbors are joining too.
     pub(super) awaits_baseline: bool,
@@ -172,9 +177,9 @@ impl Overlay {
 
     /// Returns whether a link may be replaced by one with a lower RTT. Near links are always replaceable.
     ///
-    /// An inbound far link is replaceable only if this node has more far links than its neighbor target. The
-    /// threshold is high because the peer must dial a replacement for the dropped link. With a threshold a
-    /// quarter lower, one node in three would reach it by chance.
+    /// An inbound far link is replaceable only if this node's far links alone exceed its neighbor target.
+    /// Dropping such a link forces the peer to dial a replacement, so it should be rare. If the threshold
+    /// were a quarter lower, one node in three would exceed it by chance.
     pub(super) fn is_replaceable(&self, env: &Env<'_>, link: &Link) -> bool {
         match link.kind {
             LinkKind::Near => true,

@@ -1,11 +1,12 @@
 //! Liveness checks, which detect a member that failed together with all its neighbors.
 //!
-//! No surviving node sees a link fail in that case. So each node periodically checks one random member among
-//! its non-neighbors.
+//! In such a failure, no surviving node loses a link to the member. Each node therefore periodically checks
+//! one random member that is not its neighbor.
 //!
 //! If the member is known to be dialable, the node dials it. If the dial fails, the node suspects the member
-//! and floods a probe, which the member's neighbors can answer. For an undialable member, the node floods a
-//! probe without dialing. The whole mesh floods about one such probe per minute, whatever its size.
+//! and floods a probe, which any neighbor of the member can answer. For an undialable member, the node floods
+//! a probe without dialing. Probes for undialable members are limited to about one per minute in the whole
+//! mesh, whatever its size.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -23,9 +24,11 @@ use crate::time::Time;
 /// because each probe is flooded to every member.
 const FLOODED_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Factor by which liveness probes become more frequent after a partition or mass failure. Some members may
-/// then have failed together with all their neighbors. In a mesh of 20, each node then checks a member every
-/// 30 s, and a probe is flooded every 6 s.
+/// Factor by which liveness checks become more frequent after a partition or mass failure.
+///
+/// Such an event may have taken down a member together with all its neighbors, which only a liveness check
+/// can detect. With this factor, each node in a mesh of 20 checks a member every 30 s, and the mesh floods a
+/// probe every 6 s.
 const SPEEDUP: u32 = 10;
 
 impl Overlay {
@@ -104,10 +107,11 @@ impl Overlay {
         (env.cx.config.audit_interval * u32::try_from(crowd).unwrap_or(1) / speedup, speedup)
     }
 
-    /// Returns whether a quarter of the members recently failed and have not returned.
+    /// Returns whether at least a quarter of the members were recently reported as failed and have not
+    /// returned.
     ///
-    /// Failure reports are unsigned and may be false. Once the affected members have refuted false reports,
-    /// the result is `false` again.
+    /// Failure reports are unsigned and may be false. False reports affect the result only until the reported
+    /// members refute them.
     fn had_mass_failure(&self, membership: &Membership, now: Time) -> bool {
         let failed =
             || membership.members().iter().filter(|member| member.status == MemberStatus::Failed).count();

@@ -1,7 +1,8 @@
-//! Neighbor maintenance: when to dial, and when to query the resolvers.
+//! Periodic neighbor maintenance, which decides when to dial peers and when to query the resolvers.
 //!
-//! Small meshes are complete graphs. Larger ones keep each node's degree between the low and the high limit
-//! (docs/protocol.md section 3). Each run starts dials and schedules the next run, without waiting for them.
+//! In a small mesh, every node links to every other. In a larger mesh, each node keeps its number of
+//! neighbors between the low and the high limit (docs/protocol.md section 3). A maintenance run starts dials
+//! and schedules the next run. It does not wait for the dials to finish.
 
 use std::time::Duration;
 
@@ -43,14 +44,16 @@ const TOP_UP_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between dials while a node has more than `neighbors_low` links, but fewer than its target.
 const TOP_UP_INTERVAL_ABOVE_LOW: Duration = Duration::from_secs(60);
 
-/// Maximum number of times that the dial interval doubles after failed dials, once a node has at least
-/// `neighbors_low` links. Without this backoff, the node would keep dialing peers with no free slot.
+/// Maximum number of times that the interval between dials doubles after failed dials. This backoff applies
+/// while a node has at least `neighbors_low` links but wants more. Without it, the node would keep dialing
+/// peers that have no free neighbor slot.
 const TOP_UP_DOUBLINGS: u32 = 3;
 
-/// Time that a node must have fewer than `neighbors_low` links before it reports a shortage when dialing.
+/// Time for which a node must have had fewer than `neighbors_low` links before it reports a shortage of links
+/// to the peers that it dials.
 ///
-/// A peer accepts a node with a shortage even above the peer's `neighbors_high`. A joining node usually finds
-/// enough neighbors before this time is up.
+/// A peer accepts a node that reports a shortage even if the peer already has `neighbors_high` links. The
+/// delay keeps a joining node from claiming that privilege, since it usually finds enough neighbors sooner.
 const LACKING: Duration = Duration::from_secs(5);
 
 /// Time after joining until the `isolated_retries` statistic starts counting. The statistic counts dials made
@@ -127,8 +130,8 @@ impl Overlay {
         env.cx.config.neighbors_low.min(env.membership.members().alive()).max(1)
     }
 
-    /// Counts the neighbors, excluding those that dialed this node to heal a partition. Any peer can claim to
-    /// be healing a partition, so such neighbors are not trusted.
+    /// Counts the neighbors, excluding those that dialed this node to heal a partition. They are excluded
+    /// because any peer, including an attacker, can obtain a link by claiming to heal a partition.
     fn own_neighbors(&self, links: &Links) -> usize {
         links.flooding().filter(|link| !link.opened_to_heal).count()
     }

@@ -1,9 +1,11 @@
-//! The passive view: candidates for new links, each with its dial backoff.
+//! The passive view, which holds the candidates for new links and the dial backoff of each.
 //!
-//! Entries from resolvers are kept however often their dials fail. Entries learned from peers (referrals,
-//! shuffles, member records) form a bounded sample with random replacement. Some previously linked candidates
-//! are always protected from eviction by new entries. The design is HyParView's (section 4.2), extended with
-//! last working addresses, ages and network coordinates.
+//! Candidates from resolvers are kept however often dials to them fail. Candidates learned from peers
+//! (through referrals, shuffles or member records) are limited in number, and a new one replaces a random old
+//! one. Some candidates that were once neighbors are always protected from such replacement.
+//!
+//! The design follows HyParView (section 4.2). In addition, each entry stores the last address that worked,
+//! the time since the node was last seen, and its network coordinate.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,11 +26,12 @@ const BACKOFF_FIRST: Duration = Duration::from_millis(500);
 /// Maximum dial backoff while the node has neighbors.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Maximum dial backoff of an isolated node with up to ten candidates (docs/protocol.md section 3.9).
+/// Cap on the dial backoff of a node without neighbors, if it has at most ten candidates. With more
+/// candidates, the cap grows up to `BACKOFF_ISOLATED_MAX` (docs/protocol.md section 3.9).
 const BACKOFF_ISOLATED_MIN: Duration = Duration::from_secs(5);
 
-/// Maximum dial backoff of an isolated node with sixty or more candidates. With sixty, the node then makes
-/// about two dials a second.
+/// Cap on the dial backoff of a node without neighbors, if it has sixty or more candidates. A node that
+/// retries each of sixty candidates at this interval makes about two dials per second.
 const BACKOFF_ISOLATED_MAX: Duration = Duration::from_secs(30);
 
 /// Backoff after a permanent refusal, or after this node dialed itself.
@@ -38,14 +41,17 @@ const BACKOFF_LASTING: Duration = Duration::from_secs(60);
 /// the passive view.
 const FAILURES_MAX: u32 = 6;
 
-/// Number of failed dials after which a referral is removed if it has never answered.
+/// Number of failed dials after which a referred node is removed from the passive view if it has never
+/// answered a dial.
 ///
-/// The limit applies only if there are plenty of other candidates. It is low because an unanswered dial costs
-/// more than a link.
+/// This limit applies only if the view has plenty of other candidates. It is low because an unanswered dial
+/// costs more than establishing a link does.
 const FAILURES_UNPROVEN_MAX: u32 = 1;
 
-/// Time for which an unreachable node is kept out of the passive view after its removal. Peers refer
-/// undialable nodes as often as dialable ones, so their referrals would otherwise keep adding the node back.
+/// Time for which this node ignores referrals to a node that it removed from the passive view as unreachable.
+///
+/// Peers refer to undialable nodes as often as to dialable ones. Without this period, their referrals would
+/// keep adding the unreachable node back.
 const SHUNNED_FOR: Duration = Duration::from_secs(600);
 
 /// Maximum number of unreachable nodes whose referrals this node ignores. At the limit, the entry that
@@ -68,8 +74,8 @@ pub(crate) struct PassiveView {
     referrals_max: usize,
     resolved_max: usize,
     shunned: BTreeMap<NodeId, Time>,
-    /// Whether this node has fewer links than `neighbors_low`. If so, it may redial a peer without waiting
-    /// out the backoff for a pruned or busy link (`spared_until`).
+    /// Whether this node has fewer links than `neighbors_low`. If so, it ignores the backoff (`spared_until`)
+    /// that starts when a link is pruned or refused because one end has too many links.
     needy: bool,
     /// Whether referrals are accepted.
     by_referral: bool,
@@ -211,14 +217,14 @@ impl PassiveView {
         }
     }
 
-    /// Evicts one entry to make room for a candidate from `source`. Returns `false` if every entry is being
+    /// Evicts one entry to make space for a candidate from `source`. Returns `false` if every entry is being
     /// dialed.
     ///
-    /// A referral evicts only a referral, and other candidates evict only non-referrals. The victim is chosen
-    /// at random among the entries with the most failed dials.
+    /// A referral can evict only another referral, and any other candidate can evict only a non-referral. The
+    /// victim is chosen at random among the entries with the most failed dials.
     ///
-    /// If no entry has failed, previously linked entries are protected as long as they fill at most half of
-    /// the capacity. So a flood of new entries cannot evict them all.
+    /// If no entry has a failed dial, former neighbors are spared, provided that they fill at most half of
+    /// the capacity. A flood of new candidates therefore cannot evict all former neighbors.
     fn make_room(&mut self, source: Source, rng: &mut Rng) -> bool {
         let max = if source > Source::Referral { self.resolved_max } else { self.referrals_max };
         let of_kind = |entry: &Entry| (entry.source > Source::Referral) == (source > Source::Referral);
@@ -275,10 +281,11 @@ impl PassiveView {
         chosen
     }
 
-    /// Returns the candidate that has waited longest to be dialed, if it has waited for at least `HEDGE`.
+    /// Returns the candidate that has been ready to dial for the longest time, if that time is at least
+    /// `HEDGE`.
     ///
-    /// An isolated node dials this candidate first. Otherwise a resolver that keeps returning new nodes could
-    /// starve older candidates.
+    /// A node without neighbors dials this candidate first. Otherwise, if a resolver kept returning new
+    /// nodes, the older candidates might never be dialed.
     pub(super) fn longest_waiting(
         &self,
         now: Time,
@@ -416,8 +423,9 @@ impl PassiveView {
         }
     }
 
-    /// Records that `peer` answered at `address`, if a candidate was known only by that address. The address
-    /// is then not dialed while `peer` is linked.
+    /// Records that `peer` answered a dial to `address`. This affects only a candidate that was known by that
+    /// address but not by its node id. Such a candidate is not dialed again while this node has a link to
+    /// `peer`.
     pub(super) fn found_at(&mut self, address: SocketAddr, peer: NodeId) {
         if let Some(entry) = self.table.get_mut(&CandidateKey::Place(address)) {
             entry.found.get_or_insert(peer);
@@ -431,9 +439,11 @@ impl PassiveView {
         }
     }
 
-    /// Records a failed dial and starts a backoff. Returns whether the candidate was removed.
+    /// Records a failed dial and starts a backoff for the candidate. Returns whether the candidate was
+    /// removed.
     ///
-    /// `pause` can only lengthen the backoff, so a refusing peer cannot cause faster retries.
+    /// `pause` is a requested retry delay, such as one from a peer that refused the dial. It is used only if
+    /// it is longer than the normal backoff, so a peer cannot make this node retry faster.
     pub(super) fn failed(
         &mut self,
         key: CandidateKey,

@@ -1,9 +1,9 @@
-//! Pruning: which neighbor to drop when there are too many.
+//! Pruning of surplus links: the choice of which neighbor to drop when a node has too many.
 //!
-//! Above its neighbor limit, a node drops a neighbor at once. Between the target and the limit, it drops one
-//! periodically, but only if the neighbor confirms that it can spare the link. The node keeps the neighbors
-//! from which new messages arrive first. In an idle mesh, it drops the near link with the highest RTT
-//! (docs/protocol.md section 3.4).
+//! A node above its neighbor limit drops a neighbor at once. A node between its target and its limit drops
+//! one periodically, but only if that neighbor confirms that it can spare the link. The node prefers to keep
+//! the neighbors from which new messages arrive first. If the mesh has no traffic, the node drops the near
+//! link with the highest RTT (docs/protocol.md section 3.4).
 
 use std::time::Duration;
 
@@ -22,35 +22,37 @@ use crate::time::Time;
 /// surplus links.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Base interval between attempts to prune a link while the node has more than `neighbors_high` links.
+/// Base interval between attempts to prune a link while the node has more than `neighbors_high` links. The
+/// actual interval is this value divided by the number of surplus links.
 ///
-/// If a burst of joins pushes a bootstrap node to 32 links, this interval brings it back below the limit in
-/// about ten seconds. The longer `PRUNE_INTERVAL` would give steps of at least 1.25 s, and take half a
-/// minute.
+/// A burst of joins can push a bootstrap node to 32 links. With this interval, the node is back below
+/// `neighbors_high` in about ten seconds. With the normal `PRUNE_INTERVAL`, each drop would take at least
+/// 1.25 s, and the recovery half a minute.
 const PRUNE_INTERVAL_ABOVE_HIGH: Duration = Duration::from_secs(5);
 
 /// Minimum age at which a link may be pruned while the node has more than `neighbors_high` links. The delay
 /// gives the peer time to report how many links it can spare.
 const LINK_AGE_MIN_ABOVE_HIGH: Duration = Duration::from_secs(3);
 
-/// Minimum interval between queries whether a peer can spare its link to this node.
+/// Minimum interval between two queries that ask a neighbor whether it can spare its link to this node.
 ///
-/// This node repeats the query only while it has more than `neighbors_high` links. In a burst of joins, the
-/// interval gives the peer enough time to find more links.
+/// This node repeats the query only while it has more than `neighbors_high` links. A neighbor that has just
+/// joined may not be able to spare the link yet. The interval gives it time to find more links.
 const BALANCE_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Minimum interval between queries whether a long-standing neighbor can spare its link. A neighbor is
-/// long-standing once it has a full set of RTT samples.
+/// Minimum interval between two queries that ask a long-standing neighbor whether it can spare its link to
+/// this node. A neighbor is long-standing once this node has a full set of RTT samples for it.
 ///
-/// The interval is long because the answer may never change. If nearly all nodes are undialable, the dialable
-/// ones stay above their limit and no peer can spare a link.
+/// The interval is long because the neighbor's answer may never change. For example, if nearly all nodes are
+/// undialable, none of them can spare a link, and the dialable nodes stay above their limit.
 const BALANCE_QUERY_INTERVAL_STEADY: Duration = Duration::from_secs(60);
 
 /// Minimum number of messages received on a link, including duplicates, before its usefulness is rated.
 const COPIES_MIN: u64 = 64;
 
-/// Share of non-duplicate messages above which a link counts as useful, in thousandths. For comparison, each
-/// of eight equally good links has a share of 125.
+/// Threshold above which a link counts as useful, in thousandths. It applies to the share of the messages
+/// received on the link that were not duplicates. For comparison, if eight links are equally fast, each has a
+/// share of 125.
 const USEFUL: u64 = 250;
 
 impl Overlay {
@@ -171,8 +173,11 @@ impl Overlay {
         links.flooding().filter(|link| !link.is_healing(now)).count()
     }
 
-    /// Returns whether this node has more links than `neighbors_high`. Also returns `true` at exactly
-    /// `neighbors_high` links if `dialable_high` allows no more.
+    /// Returns whether this node has more links than `neighbors_high`, not counting links that heal a
+    /// partition.
+    ///
+    /// If `dialable_high` equals `neighbors_high`, the node can never exceed that number. Reaching it then
+    /// counts as exceeding it.
     fn is_above_high(&self, env: &Env<'_>, now: Time) -> bool {
         let (have, high) = (self.lasting_links(env.links, now), env.cx.config.neighbors_high);
         have > high || (have == high && env.cx.config.dialable_high == high)
@@ -222,8 +227,8 @@ impl Overlay {
     }
 }
 
-/// Returns whether a link is an inbound healing link whose protection from pruning is not in effect. Such
-/// links are pruned first, because any peer can claim to be healing a partition.
+/// Returns whether a peer opened `link` to heal a partition, and the link is not currently protected from
+/// pruning. Such links are pruned first, because any peer can claim to be healing a partition.
 fn opened_to_heal(now: Time, link: &Link) -> bool {
     link.opened_to_heal && !link.is_healing(now)
 }

@@ -1,12 +1,12 @@
-//! Limits on inbound links: whether to accept a `Connect`.
+//! Limits on inbound links, which decide whether a node accepts a `Connect`.
 //!
-//! A node accepts nearly every link up to `neighbors_high`. Above that limit, it accepts only peers that
-//! report a shortage of links, since undialable peers depend on dialable nodes. A node with no free slot
-//! refuses the link and sends referrals.
+//! A node accepts nearly every link until it has `neighbors_high` neighbors. Above that number, it accepts
+//! only peers that report a shortage of links. Those may be undialable peers, which can link only to dialable
+//! nodes. A node with no free slot refuses the link and sends referrals instead.
 //!
-//! The exception is an isolated peer: the node evicts a neighbor to admit it. Any peer can claim to be
-//! isolated, so eviction is rate-limited and some neighbors are exempt (docs/protocol.md sections 3.1 and
-//! 3.4).
+//! The exception is a peer that has no neighbor at all: the node evicts a neighbor to admit it. Any peer can
+//! claim to have no neighbor, so such evictions are rate limited and some neighbors are exempt
+//! (docs/protocol.md sections 3.1 and 3.4).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,9 +20,9 @@ use crate::input::LinkId;
 use crate::links::{HEALING, HEALING_MAX, Link};
 use crate::time::Time;
 
-/// Number of links that a node may have above its target and still accept every trial link. Peers open trial
-/// links to look for a lower RTT. The number is small because each accepted trial causes some link to be
-/// dropped later.
+/// Number of links by which a node may exceed its neighbor target and still accept every trial link. A peer
+/// opens a trial link to test whether this node offers a lower RTT than its current neighbors. The number is
+/// small because each accepted trial link later causes some link to be dropped.
 const TRIALS_ABOVE_TARGET: usize = 1;
 
 /// Minimum interval between evictions of a neighbor to admit an isolated node (a guess). Within the interval,
@@ -33,9 +33,9 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(2);
 /// neighbor should find other links within this time (a guess).
 const URGENT_KEPT: Duration = Duration::from_secs(10);
 
-/// Limits the neighbor slots that isolated peers can take by eviction. The neighbor limit is divided by this
-/// value, which gives them at most a quarter of the slots (a guess). Peers that falsely claim to be isolated
-/// therefore cannot displace all neighbors.
+/// Divisor that limits how many neighbor slots can go to isolated peers through the eviction of other
+/// neighbors. Such peers get at most a quarter of the slots (a guess). Attackers that falsely claim to be
+/// isolated therefore cannot displace all neighbors.
 const URGENT_SHARE: usize = 4;
 
 /// Maximum number of healing links that one member may open to this node within [`HEALERS_WINDOW`]. More than
@@ -123,10 +123,10 @@ impl Overlay {
         self.neighborhood.lacking || self.lacks_deliverers(env, now)
     }
 
-    /// Decides whether there is a slot for an inbound link, given the current `neighbors`.
+    /// Decides whether this node has a neighbor slot for an inbound link, given its current `neighbors`.
     ///
-    /// To free a slot, this node may evict a neighbor. The neighbor must either deliver no messages, or share
-    /// its certificate with too many other neighbors.
+    /// The decision may be to evict a neighbor in order to free a slot. A neighbor can be evicted for this
+    /// purpose if it delivers no messages, or if too many other neighbors share its certificate.
     pub(crate) fn room_for(
         &mut self,
         env: &mut Env<'_>,

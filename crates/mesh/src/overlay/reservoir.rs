@@ -1,13 +1,15 @@
-//! The reservoir: a sample of past members, dialed to heal partitions.
+//! The reservoir, a sample of past members that a node dials in order to heal partitions.
 //!
-//! After a clean partition, each side expires the other's member records. So a node keeps a uniform sample of
-//! all members that it ever knew, with their last working addresses. An entry is removed only when the member
-//! itself sends this node a Disconnect, after many failed dials, or when the sample replaces it. Reports by
-//! other nodes that the member left or failed are unsigned, and are ignored.
+//! During a long partition, each side expires its records of the other side's members, and could then never
+//! reconnect. A node therefore keeps a uniform sample of all members that it has ever known, with their last
+//! working addresses. An entry is removed in only three cases: the member itself sends this node a
+//! Disconnect, many dials to it fail, or another member replaces it in the sample. Reports by other nodes
+//! that the member left or failed are ignored, because they are unsigned.
 //!
 //! The node dials the entries that are not known to be alive, one at a time. It does so rarely, unless it
 //! suspects a partition. A member that answers becomes a neighbor, and anti-entropy then merges the member
-//! tables (docs/protocol.md section 3.11). An isolated node dials all entries, as well as its candidates.
+//! tables (docs/protocol.md section 3.11). A node without neighbors dials all entries, in addition to its
+//! usual candidates.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,11 +23,11 @@ use crate::links::{HEALING_MAX, Links};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Maximum number of past members that a node remembers. If the mesh splits in half, each node retains about
-/// a hundred members of the other side.
+/// Maximum number of past members that a node remembers in order to heal partitions. If the mesh splits in
+/// half, about a hundred of them are on the other side.
 ///
-/// The entries take about 10 KB, not counting the member records. A complete member table shares those
-/// records.
+/// The entries take about 10 KB, plus the member records that they refer to. While the member table holds
+/// every member, those records are shared with the table.
 pub(super) const RESERVOIR_MAX: usize = 256;
 
 /// Maximum number of addresses dialed per member.
@@ -34,8 +36,9 @@ const ADDRESSES_MAX: usize = 4;
 /// Interval between dials to past members while no partition is suspected.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Interval between dials to past members while a partition is suspected. Ten dials take 20 s, and each has
-/// an even chance of reaching the other side of the partition.
+/// Interval between dials to past members while a partition is suspected. If the mesh has split in half, each
+/// dial has a 50 % chance of going to the other side. At this interval, a node makes ten such attempts in 20
+/// s.
 const PROBE_INTERVAL_PARTITION: Duration = Duration::from_secs(2);
 
 /// Initial backoff after a failed dial to a member, which doubles with each failure.
@@ -53,8 +56,9 @@ const BACKOFF_PARTITION: Duration = Duration::from_secs(20);
 /// count.
 const FAILURES_MAX: u32 = 18;
 
-/// Duration of a suspicion that the mesh is partitioned. During this time, the node dials past members more
-/// often. The value covers partitions of up to 10 min, which must heal quickly, plus a margin.
+/// Time for which a node keeps suspecting that the mesh is partitioned. During this time, it dials past
+/// members more often. Partitions that last up to 10 min must heal quickly, so the value is 10 min plus a
+/// margin.
 const SUSPECTED_FOR: Duration = Duration::from_secs(1800);
 
 /// Period over which broken links are counted to detect a partition.

@@ -1,9 +1,10 @@
-//! A min-wise sampler: a uniform sample of all nodes ever seen (Brahms, PODC 2008).
+//! A min-wise sampler, which keeps a uniform sample of all nodes that this node has ever learned of (Brahms,
+//! PODC 2008).
 //!
-//! Each slot keeps the node with the lowest hash under that slot's key. A node advertised a thousand times
-//! is no more likely to be kept than one advertised once, so repetition cannot bias the sample. The keys
-//! derive from this node's seed, so an attacker cannot search for winning ids. Far links are drawn from this
-//! sample (docs/protocol.md section 3.5).
+//! The sampler has several slots, each with its own hash key. A slot keeps the node whose id has the lowest
+//! hash under that key. Advertising a node repeatedly does not change its hash, so repetition cannot bias the
+//! sample. The keys derive from this node's secret seed, so an attacker cannot search for ids with low
+//! hashes. Far links are drawn from this sample (docs/protocol.md section 3.5).
 
 use peerchannel_wire::{NodeAddress, NodeId};
 

@@ -1,12 +1,12 @@
 //! Score-based neighbor selection, a defense against peers that withhold messages.
 //!
-//! Suppose that most members are Sybils, which forward nothing and refer only to each other. Uniform sampling
-//! then leaves a node one or two honest neighbors, and the mesh partitions.
+//! Suppose that most members are Sybils, which forward nothing and refer only to each other. A node that
+//! picks its neighbors uniformly at random then gets only one or two honest ones, and the mesh partitions.
 //!
-//! So once a neighbor has withheld a message, a node selects its neighbors by score for a while. It favors
-//! the neighbors that deliver messages: it introduces them to each other, dials their referrals first, and
-//! drops them last. Neighbors that never delivered a message are dropped first (docs/protocol.md section
-//! 3.5).
+//! So after any neighbor has withheld a message, a node selects its neighbors by score for a while. It favors
+//! the neighbors that deliver messages in three ways: it refers them to each other, dials the nodes that they
+//! recommend first, and drops them last. Neighbors that never delivered a message are dropped first
+//! (docs/protocol.md section 3.5).
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -26,8 +26,10 @@ use crate::time::Time;
 /// neighbor that delivers messages. At the limit, the oldest recommendation is evicted.
 const NAMED_MAX: usize = 16;
 
-/// Time within which a new neighbor must deliver a message, or be rated as useless (a guess). So that every
-/// neighbor gets a chance, this node pulls one message from it during their first digest comparison.
+/// Time within which a new neighbor must deliver a message to avoid being rated as useless (a guess).
+///
+/// A neighbor might have no occasion to send a message in this time. This node therefore pulls one message
+/// from each new neighbor when the two first compare digests.
 const TRIAL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent dials to nodes recommended by well-behaved neighbors.
@@ -164,8 +166,9 @@ impl Overlay {
         links.filter(useless).min_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Returns the time at which a link came up, as a sort key for dropping the oldest unproductive link
-    /// first. Returns `None` if the neighbor delivers messages or score-based selection is off.
+    /// Returns a sort key for choosing which unproductive link to drop first. The key is the time at which
+    /// the link came up, so the oldest link sorts first. Returns `None` if the neighbor delivers messages or
+    /// score-based selection is off.
     pub(crate) fn turn(&self, env: &Env<'_>, now: Time, link: &Link) -> Option<Time> {
         (env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && !env.policy.delivers(env.links, link.id))

@@ -1,8 +1,8 @@
-//! Shuffles: frames that list a few nodes and take a random walk through the mesh, to keep passive views
-//! fresh and mixed.
+//! Sending and forwarding of *shuffles*, which keep the nodes' passive views fresh and well mixed.
 //!
-//! The last node of the walk adds all listed nodes to its passive view, and does not reply. Each forwarder on
-//! the way adds two of them. The design comes from HyParView (section 4.4) and the limited push of Brahms
+//! A shuffle is a frame that lists a few nodes and takes a random walk through the mesh. Each node that
+//! forwards it adds two of the listed nodes to its passive view. The last node of the walk adds all of them,
+//! and does not reply. The design comes from HyParView (section 4.4) and the limited push of Brahms
 //! (docs/protocol.md section 3.8).
 
 use std::time::Duration;
@@ -19,15 +19,17 @@ use crate::time::Time;
 /// Interval between the shuffles of a recently joined node, with 50 % jitter.
 const SHUFFLE_INTERVAL_YOUNG: Duration = Duration::from_secs(10);
 
-/// Steady-state interval between shuffles. A shuffle has about 480 bytes with all headers and crosses four
-/// links. Shuffles therefore account for 4 x 480 / 30 = 64 B/s of a node's 450 B/s of traffic.
+/// Interval between the shuffles that a node starts, once it is no longer new to the mesh.
+///
+/// A shuffle has about 480 bytes, including all headers, and crosses four links. At one shuffle per 30 s,
+/// this costs 64 B/s per node, out of a total of 450 B/s.
 const SHUFFLE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Time after joining during which a node shuffles at the faster rate.
 const YOUNG: Duration = Duration::from_secs(120);
 
-/// Number of hops in a shuffle's random walk. HyParView uses 6. Fewer are enough in this protocol, because
-/// each node has four random links and each forwarder keeps two entries.
+/// Number of hops in a shuffle's random walk. HyParView uses 6, but this protocol mixes faster: each node has
+/// four random links, and each node on the walk adds two of the listed nodes to its passive view.
 const HOPS: u32 = 4;
 
 /// Number of neighbors that a node lists in its shuffle.

@@ -1,9 +1,13 @@
-//! Link optimization: swaps slow near links for faster ones, and rotates far links.
+//! Optimization of a node's links: replacement of slow near links with faster ones (*swaps*), and periodic
+//! replacement of far links (*rotation*).
 //!
-//! A swap uses the headroom between the target and the limit instead of the four-node negotiation of X-BOT
-//! (SRDS 2009). The node dials the candidate with the lowest predicted RTT and measures it. If the new link
-//! is 20% faster than the slowest near link, and the peer of that link can spare it, the old link is
-//! dropped. Otherwise the new one is. Nodes left with too many links prune them themselves.
+//! For a swap, the node dials the candidate with the lowest predicted RTT, and measures the new link. It
+//! compares the result with its slowest near link. If the new link is 20 % faster and the old link's peer can
+//! spare that link, the node drops the old link. Otherwise it drops the new link.
+//!
+//! X-BOT (SRDS 2009) negotiates each swap among four nodes. This protocol needs no negotiation, because a
+//! node may temporarily exceed its neighbor target. A node that is left with too many links prunes them
+//! itself.
 //!
 //! ```text
 //!           a candidate is predicted faster       link up
@@ -37,12 +41,12 @@ const SWAP_INTERVAL_FAILED_MAX: Duration = Duration::from_secs(600);
 /// candidate has a lower RTT. The limit is enough to replace each near link once after joining.
 const TRIALS_BURST: usize = 4;
 
-/// Time in which the token bucket for trial links refills completely. It allows one trial per 10 minutes on
-/// average.
+/// Time in which the token bucket for trial links refills completely. A trial link tests whether a candidate
+/// has a lower RTT than a current neighbor. The bucket allows one trial per 10 minutes on average.
 ///
-/// A swap that helps one node often hurts another, so without a limit the nodes of a stable mesh keep taking
-/// each other's neighbors. In a simulation without the limit, 300 nodes made 4 links a second, each with a
-/// handshake of about 8 KB on both sides.
+/// Trials are limited because replacing a neighbor often helps one node but hurts another. Without a limit,
+/// the nodes of a stable mesh keep taking each other's neighbors. In such a simulation, 300 nodes opened 4
+/// links per second, and each handshake cost both ends about 8 KB.
 const TRIALS_WINDOW: Duration = Duration::from_secs(2400);
 
 /// Minimum age of a link before it is replaced, which prevents oscillation.
@@ -57,7 +61,8 @@ const TRIAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for measuring a trial link.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Minimum absolute RTT gain for a swap. On a local network, a 20 % difference is noise.
+/// Minimum RTT reduction for which a node replaces a link with a faster one. The new link must also be 20 %
+/// faster, but on a local network that much is only measurement noise.
 const GAIN_MIN: Duration = Duration::from_millis(1);
 
 /// Interval at which a far link is replaced by one from the sampler (docs/protocol.md section 3.5).
@@ -227,10 +232,11 @@ impl Overlay {
         }
     }
 
-    /// Completes the replacement of a far link after the `new` link has come up.
+    /// Completes the periodic replacement of a far link, after the replacement link `new` has come up.
     ///
-    /// Drops the youngest other outbound far link whose peer can spare it, unless too few links would remain.
-    /// The oldest far links stay, because the node redials their peers first after a restart.
+    /// Among the other outbound far links whose peers can spare them, the youngest is dropped, unless too few
+    /// links would remain. The oldest far links are kept because they are the anchors, whose peers the node
+    /// dials first after a restart.
     fn finish_rotation(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         env.cx.stats.rotations += 1;
         if self.own_far_links(env.links) <= self.own_far_min(env.cx)

@@ -1,4 +1,4 @@
-//! Tests of the component without a `Node`.
+//! Unit tests of the overlay component, which run without a `Node`.
 
 use std::num::NonZeroU32;
 

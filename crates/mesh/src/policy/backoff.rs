@@ -1,8 +1,8 @@
 //! Exponential backoff for peers that violated the protocol or were unresponsive.
 //!
-//! Such a peer cannot become a neighbor for a while. Each further offense doubles that time. For each hour
-//! without an offense, one earlier offense is forgiven. Good behavior earns no credit, because a peer could
-//! then offset forged messages with valid ones.
+//! A peer in backoff cannot become a neighbor. Each further offense doubles the length of its backoff. For
+//! each hour without an offense, one earlier offense is forgiven. Valid messages do not reduce the offense
+//! count. If they did, a peer could send valid messages to make up for forged ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,8 +30,9 @@ const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 /// the entry that expires first.
 const BACKOFFS_MAX: usize = 1024;
 
-/// Maps a node to a deadline and its number of offenses. During a backoff, the deadline is the end of the
-/// backoff. Afterwards, it is the time at which the next offense is forgiven.
+/// Maps each misbehaving node to a deadline and its number of offenses. While the node is in backoff, the
+/// deadline is the end of the backoff. After the backoff, the deadline is the time at which the offense count
+/// next drops by one.
 type Offenses = BTreeMap<NodeId, (Time, u32)>;
 
 /// The peers in backoff, and the offense counts of peers whose backoff has ended.

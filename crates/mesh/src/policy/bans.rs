@@ -1,8 +1,9 @@
 //! Temporary bans of nodes.
 //!
 //! A ban is local: no other node is notified, and the banned node stays a member. This node closes its links
-//! to it, does not dial it, and forwards its messages without delivering them. The driver must refuse its
-//! inbound connections in admission (docs/protocol.md section 2.8).
+//! to the banned node and does not dial it. It still forwards the banned node's messages, but does not
+//! deliver them. The driver must refuse the banned node's inbound connections during admission
+//! (docs/protocol.md section 2.8).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

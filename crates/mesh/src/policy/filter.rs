@@ -1,4 +1,5 @@
-//! Propagation filters, by which the application controls what is delivered and forwarded.
+//! The propagation filter API, with which the application controls which messages are delivered and
+//! forwarded.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,9 +1,10 @@
-//! Local policy on which peers and messages to accept.
+//! The policy component, which decides which peers and messages this node accepts.
 //!
-//! Owns bans, the exponential backoff for peers that misbehaved, peer scores, propagation filters and revoked
-//! tickets. `broadcast` updates the scores and `overlay` reads them, so neither depends on the other. As in
-//! gossipsub 1.1, a peer is scored by the messages that it delivers first, and by those that it announces but
-//! does not send (Vyzovitis et al., 2020).
+//! The component owns bans, the exponential backoff for peers that misbehaved, peer scores, propagation
+//! filters and revoked tickets. The `broadcast` component updates the scores, and the `overlay` component
+//! reads them. Keeping the scores here means that neither of those depends on the other. As in gossipsub 1.1,
+//! a peer's score reflects the messages that it delivers first, and those that it announces but does not send
+//! (Vyzovitis et al., 2020).
 //!
 //! # Invariants
 //! - Bans, backoff and scores are never sent to other nodes. Only ticket revocations are.

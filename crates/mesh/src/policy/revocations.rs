@@ -1,8 +1,11 @@
-//! Storage and flooding of the revocations of ticket grants.
+//! Storage and flooding of ticket revocations.
 //!
-//! Each member forwards revocations that are new to it, and both ends of a new link exchange their full
-//! lists. A partitioned member honors the ticket until it reconnects (docs/protocol.md section 2.9).
-//! Admission decides whether a ticket is valid, and learns of revocations through [`Event::GrantRevoked`].
+//! Each member forwards the revocations that are new to it, and both ends of a new link exchange their full
+//! lists. A member that is cut off by a partition keeps accepting a revoked ticket until it reconnects
+//! (docs/protocol.md section 2.9).
+//!
+//! This module does not check tickets. The driver's admission handshake does, and learns of revocations
+//! through [`Event::GrantRevoked`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -22,33 +22,34 @@ const UNANSWERED_MAX: u32 = 4;
 /// outage (a guess).
 const UNANSWERED_FOR: Duration = Duration::from_secs(2);
 
-/// Minimum interval between evictions of unresponsive neighbors.
+/// Minimum interval between evictions of unresponsive neighbors, while no neighbor at all delivers messages.
 ///
-/// The interval applies only while no neighbor delivers messages, since this node itself may then be at
-/// fault. It must be short: a node surrounded by peers that withhold messages tries about a dozen neighbors
-/// before one delivers.
+/// In that situation this node itself may be at fault, so it does not evict all neighbors at once. The
+/// interval must still be short. A node surrounded by peers that withhold messages has to try about a dozen
+/// neighbors before one delivers.
 ///
 /// The value comes from simulated meshes of 300 nodes, half of which withhold messages. With an interval of 1
-/// s, half of the runs initially lost messages. With 250 ms, one run in eight did.
+/// s, half of the runs lost messages at the start. With 250 ms, one run in eight did.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long this node uses eager push in addition to the broadcast tree after a neighbor withheld a message
 /// (a guess).
 const FALLBACK_FOR: Duration = Duration::from_secs(60);
 
-/// How long a neighbor is considered to deliver messages after it last sent one.
+/// Time after a neighbor's last message for which the neighbor still counts as one that delivers messages.
 ///
-/// The time is counted only up to the latest traffic in the mesh, so neighbors do not lose this status while
-/// the mesh is idle. While this node selects its neighbors by score, it tests a neighbor with a pull once
-/// half of this time has passed.
+/// The time is measured up to the latest message from any neighbor, not up to the present. Neighbors
+/// therefore keep this status while the mesh is idle. During score-based neighbor selection, this node tests
+/// a neighbor with a pull once half of this time has passed.
 pub(crate) const DELIVERS_FOR: Duration = Duration::from_secs(120);
 
 /// How long this node selects neighbors by their delivery scores after a neighbor withheld a message. The
 /// value equals the time for which a misbehaving peer is avoided after its first offense.
 pub(crate) const SELECTING_FOR: Duration = Duration::from_secs(600);
 
-/// Minimum number of neighbors from which this node wants to have received a message. Below this number, it
-/// tests its other neighbors by pulling a message from them, so that it does not depend on a single neighbor.
+/// Minimum number of neighbors that should each have sent this node at least one message. If fewer have, this
+/// node tests its other neighbors by pulling a message from them. This keeps it from depending on a single
+/// neighbor.
 const DELIVERERS_MIN: usize = 3;
 
 /// The delivery statistics of one neighbor.
@@ -93,9 +94,11 @@ impl UnansweredPulls {
 #[derive(Debug)]
 pub(crate) struct PeerScores {
     peers: PerLink<PeerScore>,
-    /// When any stream last advanced. Scores do not age while the mesh is silent.
+    /// The last time at which any stream advanced. Scores are aged against this time, so they do not decay
+    /// while the mesh is idle.
     last_activity: Time,
-    /// When a pull was last left unanswered by a neighbor that has never sent this node a message.
+    /// The last time that a pull went unanswered, counting only neighbors that have never sent this node a
+    /// message.
     last_unanswered: Option<Time>,
     /// When a neighbor was last proven to withhold a message.
     last_withheld: Option<Time>,
@@ -243,8 +246,10 @@ impl Policy {
     }
 
     /// Returns whether this node should use eager push in addition to the broadcast tree, because neighbors
-    /// withhold messages. Returns `false` while this node's local health is degraded, since a CPU-starved
-    /// node would suspect every neighbor.
+    /// withhold messages.
+    ///
+    /// Returns `false` while this node's local health is degraded. An overloaded node processes replies late,
+    /// and would wrongly conclude that all its neighbors withhold messages.
     pub(crate) fn needs_fallback(&self, cx: &Context, links: &Links, now: Time) -> bool {
         let lately = |at: Option<Time>| at.is_some_and(|at| now.since(at) < FALLBACK_FOR);
         // If no neighbor delivers, no message arrives that could prove withholding.
@@ -257,8 +262,8 @@ impl Policy {
             && !links.flooding().any(|link| self.delivers(links, link.id))
     }
 
-    /// Returns whether a neighbor has sent messages during recent traffic and has left no pull unanswered
-    /// since.
+    /// Returns whether the neighbor on link `id` delivers messages. It does if it sent a message within
+    /// `DELIVERS_FOR` of the mesh's latest traffic, and has left no pull unanswered since.
     pub(crate) fn delivers(&self, links: &Links, id: LinkId) -> bool {
         let lately = |at| self.scores.last_activity.since(at) < DELIVERS_FOR;
         links.get(id).is_some_and(|link| {

@@ -1,12 +1,14 @@
-//! Tracking of the keys whose latest value was evicted from the last-value cache and has not been set again.
+//! Tracking of the keys that are missing from the last-value cache because their value was evicted. A key is
+//! tracked until it gets a new value.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use peerchannel_wire::{ChannelName, Channels};
 
-/// Maximum number of keys evicted from the last-value cache that are tracked individually (a guess). For
-/// further evicted keys, only their channel is recorded. The number of recorded channels has the same limit.
+/// Maximum number of evicted keys that the last-value cache remembers individually (a guess). Beyond this
+/// limit, the cache remembers only the channel of each evicted key. The same limit applies to the number of
+/// those channels.
 const REMEMBERED_MAX: usize = 1024;
 
 #[derive(Debug, Default)]

@@ -1,8 +1,9 @@
-//! The message store: signed batches, kept verbatim to serve repairs and history.
+//! The message store, which retains signed batches unchanged in order to serve repairs and history.
 //!
-//! Owns one ring of batches per stream and the latest value of each key. When the store is full, the
-//! publisher with the most bytes loses its oldest batch (longest queue drop; Suter et al., 1998), so a busy
-//! publisher cannot evict the quiet ones (docs/protocol.md section 4).
+//! The store holds a ring of batches for each stream, and the latest value of each key. When the store is
+//! full, it evicts the oldest batch of the publisher that uses the most bytes (longest queue drop; Suter et
+//! al., 1998). A busy publisher therefore cannot displace the messages of quiet ones (docs/protocol.md
+//! section 4).
 //!
 //! # Invariants
 //! - Accounted memory never exceeds `Config::retention_bytes`.
@@ -33,9 +34,9 @@ const ENTRY_OVERHEAD: usize = 160;
 
 /// Maximum share of the retention budget that the last-value cache may use, in eighths.
 ///
-/// A small value takes 3 KB if it arrived in a full batch, because it is stored with the hashes of the
-/// batch's other messages. With the default budget, the cache holds 12,500 such values. The remaining share
-/// still has space for `publish_window_bytes` of small batches.
+/// The share is large because even a small value can take 3 KB. If a value arrived in a full batch, it is
+/// stored with the hashes of the batch's other messages. With the default budget, the cache holds 12,500 such
+/// values. The rest of the budget is still enough for `publish_window_bytes` of small batches.
 const VALUES_EIGHTHS: usize = 5;
 
 /// Maximum number of streams listed in reply to a history request (a guess). The streams with the newest
@@ -236,8 +237,10 @@ impl Store {
             .map(|(_, (_, retained))| retained)
     }
 
-    /// Returns the ranges of retained messages that match a history request. If requested, also returns the
-    /// last positions of the channel's streams that have no matching message.
+    /// Returns the ranges of retained messages in `channel` that match a history request.
+    ///
+    /// The second list is empty unless the request asks for stream ends. It then holds the last retained
+    /// position of each of the channel's streams that has no matching message.
     pub(crate) fn history(
         &self,
         channel: &ChannelName,
@@ -414,8 +417,9 @@ impl Store {
 /// Selects the streams with the newest messages for a history reply, which lists at most [`LISTED_MAX`]
 /// streams. The selected streams stay in their original order.
 ///
-/// Two adjacent streams belong to one chain if `continues` returns `true` for them. A chain is ranked by its
-/// newest message, and is selected or dropped as a whole.
+/// Streams are selected in *chains*, such as the successive epochs of one publisher. Two adjacent streams
+/// belong to the same chain if `continues` returns `true` for them. Each chain is ranked by its newest
+/// message, and is selected or dropped as a whole.
 fn newest_chains<'a>(
     streams: &[(&'a StreamId, &'a Ring)],
     continues: impl Fn(&StreamId, &StreamId) -> bool,

@@ -1,9 +1,9 @@
-//! A merge of several streams into one history, ordered from the newest message to the oldest.
+//! An iterator that merges several streams into one history, ordered from the newest message to the oldest.
 //!
-//! The sort key is (publish time, origin, epoch, sequence). Each message's time is capped at the time of the
-//! next message in its stream. This preserves the stream's order even if the publisher's clock went
-//! backwards. The streams from successive epochs of one publisher can be chained, and are then ordered as one
-//! stream (docs/protocol.md section 4.11).
+//! The sort key is (publish time, origin, epoch, sequence). For sorting, a message's time is capped at the
+//! time of the next message in its stream. The cap preserves the order within a stream even if the
+//! publisher's clock went backwards. The caller can also chain the streams from successive epochs of one
+//! publisher, which are then ordered like a single stream (docs/protocol.md section 4.11).
 
 use std::collections::BinaryHeap;
 

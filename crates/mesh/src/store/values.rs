@@ -1,8 +1,10 @@
-//! The last-value cache: the latest value of each key of a channel. It is separate from stream retention, so
-//! a value that rarely changes outlives the messages around it (docs/protocol.md section 4.13).
+//! The last-value cache, which holds the latest value of each key of a channel.
 //!
-//! The cache is bounded in bytes and evicts the least recently updated values. An empty value is stored like
-//! any other, as a tombstone that supersedes older values held elsewhere.
+//! The cache is separate from the retained batches of each stream. A value that rarely changes therefore
+//! stays available after the messages around it are evicted (docs/protocol.md section 4.13).
+//!
+//! The cache is bounded in bytes, and evicts the least recently updated values. An empty value deletes its
+//! key. It is stored like any other value, as a tombstone that supersedes older values on other nodes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -18,11 +20,11 @@ use crate::context::lower_bound;
 /// Memory overhead of a value: three map entries and reference counts.
 const VALUE_OVERHEAD: usize = 384;
 
-/// Maximum number of latest values listed in reply to a history request (a guess). The most recently updated
-/// values are chosen.
+/// Maximum number of keyed values that this node lists in reply to a history request (a guess). The most
+/// recently updated values are chosen.
 ///
-/// A higher limit would gain little. Even if all values have the minimum size, only slightly more of them fit
-/// into a history of 8 MiB.
+/// A higher limit would gain little. A history of 8 MiB can hold only slightly more values than this, even if
+/// all have the minimum size.
 const LISTED_MAX: usize = 8192;
 
 /// Maximum number of keys for which the cache holds only a publish time and no value. At the limit, these
@@ -146,12 +148,12 @@ impl Values {
         wall_ms.max(after_known.max(after_unkept).unwrap_or_default())
     }
 
-    /// Returns the publish time of this publisher's previous value of `key`, as a lower bound for the publish
-    /// time of its next value.
+    /// Returns the publish time of the previous value of `key`, if the publisher of `stream` wrote that
+    /// value. The caller uses it as a lower bound on the publish time of the publisher's next value.
     ///
-    /// Returns `None` if the previous value is from an earlier epoch and its time is not after `wall_ms`. In
-    /// that case the next value may carry its own, older timestamp. The previous value would then really be
-    /// the later write, and must not be superseded.
+    /// Returns `None` if the previous value is from an earlier epoch and its time is not after `wall_ms`. The
+    /// next value may have been written before that value, and then carries its own, older timestamp. Raising
+    /// that timestamp would make the older write supersede the newer one.
     pub(super) fn own_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> Option<u64> {
         let known =
             self.value_of(&stream.channel, key).filter(|known| known.stream.origin == stream.origin)?;

@@ -1,4 +1,5 @@
-//! Public methods of `Node` for a driver that stores messages on disk, or replays them from other members.
+//! The public `Node` methods for drivers that store messages on disk, or that fetch past messages from other
+//! members.
 
 use std::time::Duration;
 
@@ -28,7 +29,9 @@ impl Node {
         self.dispatch(now);
     }
 
-    /// Retains a replayed batch for later readers. The caller has verified and filtered it.
+    /// Adds a batch that the driver fetched from another member to this node's retention, so that later
+    /// readers can get it from this node. The caller must already have verified the batch and applied the
+    /// filters to it.
     pub fn retain(&mut self, logged: &LoggedBatch) {
         self.store.keep(&logged.stream, replayed(logged));
     }
@@ -39,8 +42,8 @@ impl Node {
         self.store.keep_values(&logged.stream, &replayed(logged));
     }
 
-    /// Records when a verified value of a key was published, without retaining the value. This node's future
-    /// values of that key then get later timestamps.
+    /// Records the publish time of a verified keyed value, without retaining the value itself. Any value that
+    /// this node later publishes for the key gets a later timestamp, and so supersedes it.
     ///
     /// Use this method for values that this node must not retain, such as those of a banned member.
     /// `published_ms` is in ms since 1970.
@@ -48,7 +51,8 @@ impl Node {
         self.store.note_value_publish_time(channel, key, published_ms);
     }
 
-    /// Returns whether a live member runs release 0.1.0, which does not serve replays.
+    /// Returns whether any live member runs release 0.1.0. Such a member does not serve replays of past
+    /// messages.
     #[must_use]
     pub fn has_legacy_member(&self) -> bool {
         let is_legacy =
@@ -105,7 +109,8 @@ impl Node {
         self.links.flooding().any(|link| link.peer == node && link.status.is_custodian())
     }
 
-    /// Returns whether a neighbor runs release 0.1.0, which does not serve replays.
+    /// Returns whether any neighbor runs release 0.1.0. Such a neighbor does not serve replays of past
+    /// messages.
     #[must_use]
     pub fn has_legacy_neighbor(&self) -> bool {
         self.links.flooding().any(|link| !link.features.contains(peerchannel_wire::Features::CUSTODY))

@@ -35,8 +35,8 @@ impl Node {
         result
     }
 
-    /// Returns the dial candidate for opening an application stream to a member. Keeps an existing direct
-    /// link to the member alive.
+    /// Returns the node id and addresses to dial in order to open a byte stream to `member`. If this node has
+    /// a direct link to the member, the call also restarts that link's idle timeout.
     ///
     /// # Errors
     /// Returns [`DirectError`] if the member cannot be dialed.

@@ -30,8 +30,11 @@ impl Node {
         self.dispatch(now);
     }
 
-    /// Replaces this node's metadata, at most 512 bytes, which every member stores. Changes within 100 ms are
-    /// coalesced. After a burst of five, more than one change per second may take seconds to propagate.
+    /// Replaces the metadata in this node's member record. The metadata may be at most 512 bytes long, and
+    /// every member stores a copy.
+    ///
+    /// Changes within 100 ms are coalesced. Other members forward a burst of five changes at once, and then
+    /// one change per second. Faster changes may therefore take seconds to propagate.
     ///
     /// # Errors
     /// Returns [`MetadataTooLong`] and leaves the metadata unchanged.

@@ -8,8 +8,8 @@ impl Node {
     /// Returns the current maximum number of neighbors. This is `neighbors_high` at first. It becomes
     /// `dialable_high` once the node knows that it is dialable and the mesh has more than nine members.
     ///
-    /// A link above the limit is dropped as soon as it is established, except for the extra links that
-    /// [`neighbors_at_most`](Self::neighbors_at_most) allows.
+    /// When a new link exceeds the maximum, the node drops a link at once. Only temporary links that heal a
+    /// partition may exceed it: see [`neighbors_at_most`](Self::neighbors_at_most).
     #[must_use]
     pub fn neighbors_max_now(&self) -> usize {
         self.overlay.neighbors_max_now(&self.cx, &self.membership)
@@ -47,10 +47,12 @@ impl Node {
         self.overlay.allow_referrals(&self.cx, allowed);
     }
 
-    /// Sets whether the resolvers' first answer may be incomplete, as it can be on a LAN.
+    /// Sets whether the resolvers' first answer may list only some of the mesh's nodes, as can happen on a
+    /// LAN.
     ///
-    /// With `true`, a joining node that finds only other joining nodes does not assume that they are the
-    /// whole mesh. It queries the resolvers again after a short delay.
+    /// This matters when a joining node finds only other nodes that are joining too. With `true`, the node
+    /// does not conclude that the mesh has no other members. It queries the resolvers again after a short
+    /// delay.
     pub const fn resolve_in_parts(&mut self, in_parts: bool) {
         self.overlay.resolve_in_parts(in_parts);
     }

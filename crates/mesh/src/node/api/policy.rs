@@ -26,7 +26,7 @@ impl Node {
         self.policy.set_channel_filter(channel, filter);
     }
 
-    /// Broadcasts the revocation of a grant, so that it no longer admits any node.
+    /// Broadcasts the revocation of a ticket's grant, so that the ticket no longer admits any node.
     pub fn revoke(&mut self, now: Time, revocation: Revocation) {
         self.policy.revoke(&mut self.cx, &self.links, now, revocation);
         self.dispatch(now);

@@ -11,11 +11,11 @@ use crate::publish_error::{PublishError, Published};
 use crate::time::Time;
 
 impl Node {
-    /// Continues to send published messages that are still queued after a burst. Returns whether the call
-    /// produced new outputs.
+    /// Sends more of this node's published messages, if a burst has left some of them queued. Returns whether
+    /// the call produced new outputs.
     ///
-    /// Call this method after executing all outputs and reporting the resulting levels of the links' send
-    /// queues. If it is not called, sending resumes after 10 ms.
+    /// Call this method after executing all outputs and reporting to the node which send queues they filled.
+    /// If the driver does not call it, the node resumes sending by itself after 10 ms.
     pub fn send_waiting(&mut self, now: Time) -> bool {
         let before = self.cx.outputs.len();
         self.publish.send_waiting(&mut publish_env!(self), now);
@@ -35,8 +35,11 @@ impl Node {
         self.publish.take_signed()
     }
 
-    /// Sends the held batch that begins at `first`, as soon as the earlier batches of its stream are sent.
-    /// Has no effect after a [`rejoin`](Self::rejoin), which signs the held messages again.
+    /// Releases the held batch of `stream` whose first sequence number is `first`. The batch is sent as soon
+    /// as all earlier batches of the stream have been sent.
+    ///
+    /// A [`rejoin`](Self::rejoin) signs the held messages again as new batches. This method has no effect on
+    /// a batch from before the rejoin.
     pub fn send_signed(&mut self, now: Time, stream: &StreamId, first: Sequence) {
         self.publish.send_signed(&mut publish_env!(self), now, stream, first);
         self.dispatch(now);
@@ -112,9 +115,10 @@ impl Node {
         published
     }
 
-    /// Accepts a message as [`publish_keyed`](Self::publish_keyed) does, but lets further messages join its
-    /// batch until the next call of [`send_waiting`](Self::send_waiting). All messages of a burst, including
-    /// the first, can then share one signature.
+    /// Accepts a message as [`publish_keyed`](Self::publish_keyed) does, but keeps the message's batch open
+    /// until the next call of [`send_waiting`](Self::send_waiting). Messages enqueued in the meantime are
+    /// added to that batch. A whole burst of messages, including its first, can therefore share one
+    /// signature.
     ///
     /// # Errors
     /// Returns [`PublishError`] if the message is rejected. No state changes.
@@ -201,10 +205,11 @@ impl Node {
         published
     }
 
-    /// Sets a channel's priority relative to this node's other channels, from the next message on.
+    /// Sets a channel's priority relative to this node's other channels. The priority applies from the
+    /// channel's next message on.
     ///
-    /// Has no effect on a new channel if this node has already used the maximum number of channels since it
-    /// joined, because publishing in that channel would fail.
+    /// A node may use only a limited number of channels per join. Once that limit is reached, publishing in a
+    /// new channel fails, and this method has no effect on a new channel either.
     pub fn set_priority(&mut self, channel: &ChannelName, priority: Priority) {
         self.publish.set_priority(&self.cx, channel, priority);
     }

@@ -10,8 +10,11 @@ use crate::output::PastItem;
 use crate::time::Time;
 
 impl Node {
-    /// Reports how far a slow application has consumed a stream. Pass `None` once it has caught up. The
-    /// stream's publisher slows down to match, as long as the application consumes at least `min_rate`.
+    /// Reports that a slow application has consumed `stream` only up to the sequence number `through`. Pass
+    /// `None` once the application has caught up.
+    ///
+    /// The stream's publisher then slows down to the application's pace. It does so only while the
+    /// application consumes at least `min_rate` bytes per second.
     pub fn set_consumed(&mut self, now: Time, stream: &StreamId, through: Option<Sequence>) {
         self.broadcast.set_consumed(stream, through);
         self.dispatch(now);

@@ -1,4 +1,4 @@
-//! Tests of eviction, candidate selection and backoff.
+//! Tests of the passive view's eviction, candidate selection and dial backoff.
 
 use super::*;
 
