@@ -26,7 +26,7 @@ impl Broadcast {
         from: LinkId,
         probes: Vec<TreeProbe>,
     ) {
-        self.tree.on_tree_probes(env, now, from, probes);
+        self.tree.on_tree_probes(env, &self.streams, now, from, probes);
     }
 
     /// Handles a graft: makes the neighbor `from` a child of this node in the broadcast trees `trees`. Also

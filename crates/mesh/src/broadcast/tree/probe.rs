@@ -14,6 +14,7 @@ use super::fallback::ignores_probes_from;
 use super::graft::{Grafts, send_graft};
 use super::state::{ProbeOutcome, ROUND, TREES_MAX, TreeState};
 use crate::broadcast::env::Env;
+use crate::broadcast::stream::StreamTable;
 use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::membership::Membership;
@@ -86,6 +87,7 @@ impl Plumtree {
     pub(crate) fn on_tree_probes(
         &mut self,
         env: &mut Env<'_>,
+        streams: &StreamTable,
         now: Time,
         from: LinkId,
         probes: Vec<TreeProbe>,
@@ -131,6 +133,11 @@ impl Plumtree {
             let distance_us = probe.distance_us.saturating_add(half);
             let state = self.trees.entry(probe.tree, now);
             match state.classify(&probe, now, gone) {
+                // Another parent would push new messages ahead of the queued ones, on a downlink that may be
+                // the bottleneck. This node waits for its parent's copy of the probe instead.
+                ProbeOutcome::New
+                    if state.parent.is_some_and(|parent| parent != from)
+                        && has_backlog(streams, probe.tree) => {}
                 ProbeOutcome::New => {
                     let limb = if peer == probe.root { limb } else { probe.limb };
                     let before = state.parent.filter(|parent| *parent != from);
@@ -195,6 +202,13 @@ fn flood_probes(env: &mut Env<'_>, probes: &[TreeProbe], except: Option<LinkId>)
             }
         }
     }
+}
+
+/// Returns whether `tree` is a publisher's own tree in which this node's parent has a backlog of messages for
+/// this node.
+fn has_backlog(streams: &StreamTable, tree: Tree) -> bool {
+    let Tree::Own(origin) = tree else { return false };
+    streams.of_origin(origin).any(|(_, inbound)| inbound.flow().has_backlog())
 }
 
 pub(super) fn is_gone(env: &Env<'_>, node: NodeId) -> bool {

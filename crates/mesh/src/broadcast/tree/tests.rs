@@ -17,7 +17,8 @@ fn join(lower: &mut Lower) -> (Plumtree, StreamId, Tree) {
     let tree = Tree::Own(stream.origin);
     for link in 1..=2 {
         let probe = TreeProbe { tree, root: stream.origin, round: 1, distance_us: 100, limb: 1 };
-        plumtree.on_tree_probes(&mut lower.env(), NOW, LinkId(link), vec![probe]);
+        let streams = StreamTable::new(&lower.cx.config);
+        plumtree.on_tree_probes(&mut lower.env(), &streams, NOW, LinkId(link), vec![probe]);
     }
     assert!(lower.control_frames().contains(&(1, ControlFrame::Graft(vec![tree]))));
     (plumtree, stream, tree)
