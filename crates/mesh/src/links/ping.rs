@@ -52,7 +52,7 @@ impl Links {
     pub(crate) fn on_ping(&self, cx: &mut Context, now: Time, id: LinkId, nonce: u64, balance: Balance) {
         self.refresh_idle_timeout(cx, now, id);
         let pong = if self.supports(id, Features::NEIGHBORHOOD) {
-            Pong { nonce, coordinate: self.vivaldi.advertised(), balance: Some(balance) }
+            Pong { nonce, coordinate: Some(self.vivaldi.coordinate()), balance: Some(balance) }
         } else {
             Pong::plain(nonce)
         };
@@ -78,7 +78,7 @@ impl Links {
 
     /// Returns the coordinate to advertise in a handshake, if the peer supports coordinates.
     pub(crate) fn coordinate_for(&self, id: LinkId) -> Option<Coordinate> {
-        self.vivaldi.advertised().filter(|_| self.supports(id, Features::NEIGHBORHOOD))
+        self.supports(id, Features::NEIGHBORHOOD).then(|| self.vivaldi.coordinate())
     }
 
     /// Sends a liveness ping. The link is closed later unless the peer answers it.

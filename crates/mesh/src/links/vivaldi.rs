@@ -63,12 +63,9 @@ impl Default for Vivaldi {
 }
 
 impl Vivaldi {
-    /// Returns the coordinate to advertise, or `None` before the first measurement.
-    pub(crate) fn advertised(&self) -> Option<Coordinate> {
-        (self.error < 1.0).then(|| self.coordinate())
-    }
-
-    fn coordinate(&self) -> Coordinate {
+    /// Returns this node's coordinate. The initial coordinate has the maximum error, so it predicts nothing.
+    /// This node must advertise it anyway, because its neighbors need it to update their own coordinates.
+    pub(crate) fn coordinate(&self) -> Coordinate {
         Coordinate::new(whole(self.x), whole(self.y), whole(self.height).unsigned_abs(), {
             whole(self.error * 1000.0).unsigned_abs()
         })
@@ -247,7 +244,7 @@ mod tests {
     fn extreme_samples_keep_the_coordinate_in_range() {
         let mut rng = Rng::fork([0; 32], 0);
         let mut place = Vivaldi::default();
-        assert_eq!(place.advertised(), None, "nothing measured yet");
+        assert_eq!(place.predict(&place.coordinate()), None, "nothing measured yet");
         let liar = Coordinate::new(i32::MIN, i32::MAX, u32::MAX, 0);
         for rtt in [0, 1, u64::MAX / 2].repeat(100) {
             place.settle(&[(liar, Duration::from_micros(rtt))], &mut rng);

@@ -68,7 +68,7 @@ impl Overlay {
         let mut nodes = Vec::new();
         if env.membership.is_dialable() {
             let me = NodeAddress::new(env.cx.me.node, env.cx.me.addresses.iter().copied());
-            let coordinate = env.links.vivaldi().advertised();
+            let coordinate = Some(env.links.vivaldi().coordinate());
             nodes.extend(me.map(|address| ShuffledNode { address, coordinate, age_s: 0 }));
         }
         nodes.extend(self.neighbors_to_advertise(env, now, to));

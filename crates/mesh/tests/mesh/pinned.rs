@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x364649039d267815),
-    (2, 14, 0x0af59c0964becb19),
-    (3, 20, 0x534a813d36119b8c),
-    (4, 32, 0xf150c303f44cd0bb),
+    (1, 5, 0xe21d6abaac8e054f),
+    (2, 14, 0x30bfc76513a4126a),
+    (3, 20, 0xa9f1d32419cee919),
+    (4, 32, 0x46f75996dee00c5f),
 ];
 
 #[test]

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_mesh::{Config, Event, Input, LinkId, LinkOpened};
+use peerchannel_mesh::{Config, Event, Input, LinkId, LinkOpened, NeighborLoss};
 use peerchannel_wire::{
-    Connect, ControlFrame, Epoch, LinkKind, LinkNumber, LinkPurpose, Member, MemberFacts, MemberName,
-    MemberStatus, MeshId, NodeId,
+    Connect, ControlFrame, DisconnectReason, Epoch, LinkKind, LinkNumber, LinkPurpose, Member, MemberFacts,
+    MemberName, MemberStatus, MeshId, NodeId,
 };
 
 use crate::world::{World, address, node_id, sign};
@@ -157,10 +157,16 @@ fn flood_of_peers_claiming_isolation_evicts_few_neighbors() {
             let evicted = world.node(0).stats().evicted_for_urgent;
             assert!(evicted <= 1 + u64::from(n) / 8, "{evicted}");
         }
-        assert!(
-            own.iter().all(|node| outbound_far(&world).contains(node)),
-            "far links of its own choice stay"
-        );
+        // The far end may prune a link when it is above its own limit. Node 0 must drop none.
+        let not_useful = NeighborLoss::Disconnected(DisconnectReason::NotUsefulNeighbor);
+        for far in &own {
+            let last_loss = world.members[0].events.iter().rev().find_map(|event| match event {
+                Event::NeighborDown { node, loss } if node == far => Some(loss),
+                _ => None,
+            });
+            let pruned_by_peer = last_loss == Some(&not_useful);
+            assert!(outbound_far(&world).contains(far) || pruned_by_peer, "a far link ended: {last_loss:?}");
+        }
         let (after, pruned) = (honest(&mut world), world.node(0).stats().pruned as usize);
         assert!(after + most + pruned >= before, "{before} to {after}, {most} at most, {pruned} by choice");
     }

@@ -284,3 +284,18 @@ fn small_mesh_with_the_peer_channel_preset_does_not_optimize_links() {
         }
     }
 }
+
+/// The test supplies no network coordinates, so every node starts from the initial one.
+#[test]
+fn coordinates_converge_from_a_cold_start() {
+    let mut world = two_sites(20, &Config::default());
+    world.run_for(120 * SECOND);
+    let predicted_ms = |a: usize, b: usize| {
+        let coordinate = |index| world.coordinates.get(&index).expect("every node reports a coordinate");
+        coordinate(a).distance(coordinate(b)).as_millis()
+    };
+    for index in 0..18 {
+        let (same_site, other_site) = (predicted_ms(index, index + 2), predicted_ms(index, index + 1));
+        assert!(same_site < 20 && other_site > 30, "node {index}: {same_site} ms and {other_site} ms");
+    }
+}

@@ -27,9 +27,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Delivery, Event, Input, Interest, LinkId, LinkLoss, Me, Node, Past, Time};
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DataLane, Delegation, Epoch, Features, FrameDecoder, LaneDecoder, LaneEncoder,
-    LinkNumber, MemberCertificate, MemberFacts, MemberName, MemberRecord, MeshId, NodeId, Sequence,
-    Signature, Transcript, limits,
+    ChannelName, ControlFrame, Coordinate, DataLane, Delegation, Epoch, Features, FrameDecoder, LaneDecoder,
+    LaneEncoder, LinkNumber, MemberCertificate, MemberFacts, MemberName, MemberRecord, MeshId, NodeId,
+    Sequence, Signature, Transcript, limits,
 };
 
 use self::control::ControlLane;
@@ -143,6 +143,8 @@ pub struct World {
     pub features: fn(usize) -> Features,
     /// Whether a frame or field of the *neighborhood* feature was sent on a link without it.
     pub sent_without_feature: bool,
+    /// The coordinate in each node's latest pong.
+    pub coordinates: BTreeMap<usize, Coordinate>,
     /// Bandwidth limits and their queues, per node and direction.
     throttles: BTreeMap<(usize, Direction), Throttle>,
     /// Bandwidth of each control lane in bytes per second, if limited.
@@ -218,6 +220,7 @@ impl World {
             distance: BTreeMap::new(),
             features: |_| Features::SUPPORTED,
             sent_without_feature: false,
+            coordinates: BTreeMap::new(),
             throttles: BTreeMap::new(),
             control_rate: None,
             control_lanes: BTreeMap::new(),

@@ -164,6 +164,9 @@ impl World {
         if matches!(frame, ControlFrame::Probe { .. } | ControlFrame::ProbeResult { .. }) {
             self.sent.push((index, link, frame.clone()));
         }
+        if let ControlFrame::Pong(pong) = frame {
+            self.coordinates.extend(pong.coordinate.map(|coordinate| (index, coordinate)));
+        }
         let Some(wire) = self.by_link.get(&(index, link)).copied() else { return };
         self.frames += 1;
         let [a, b] = &self.wires[wire].ends;
