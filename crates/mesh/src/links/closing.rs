@@ -88,11 +88,11 @@ impl Links {
         id: LinkId,
         loss: NeighborLoss,
     ) -> Option<Closed> {
-        let waits = self.awaits_replacement(id);
+        let waits = self.awaits_replacement(now, id);
         let link = self.get_mut(id)?;
         if waits {
-            link.replaced = true;
-            cx.timers.set(Timer::Link(id), now + DRAIN_TIMEOUT);
+            let deadline = *link.replace_by.get_or_insert(now + cx.config.connect_timeout);
+            cx.timers.set(Timer::Link(id), deadline);
             return None;
         }
         let loss = link.verdict.get_or_insert(loss).clone();
@@ -122,15 +122,16 @@ impl Links {
         if of_peer().any(|link| link.counts() && !link.is_up()) {
             return None;
         }
-        of_peer().find(|link| link.replaced).map(|link| link.id)
+        of_peer().find(|link| link.replace_by.is_some()).map(|link| link.id)
     }
 
     /// Returns whether the peer closed link `id` in favor of a second link that is still in its handshake.
     /// The Welcome frame of the second link may still be in flight, so the peer remains a neighbor meanwhile.
-    fn awaits_replacement(&self, id: LinkId) -> bool {
+    /// The deadline keeps a peer from remaining a neighbor by starting one handshake after another.
+    fn awaits_replacement(&self, now: Time, id: LinkId) -> bool {
         let Some(link) = self.get(id) else { return false };
         link.state == LinkState::Draining(DisconnectReason::DuplicateNeighbor)
-            && !link.replaced
+            && link.replace_by.is_none_or(|deadline| now < deadline)
             && self.iter().any(|other| other.peer == link.peer && other.counts() && !other.is_up())
     }
 }

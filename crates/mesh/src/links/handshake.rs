@@ -36,12 +36,11 @@ pub(crate) enum DuplicateVerdict {
     Stale,
 }
 
-/// Maximum time between the opening of two links to one peer for them to count as a simultaneous dial by both
-/// ends.
+/// Maximum time from one link coming up to a second link opening, for the two to count as a simultaneous dial
+/// by both ends.
 ///
 /// If the second link opens later, the peer has probably lost the first, so this node tests the first with a
-/// ping. The value is longer than any frame's transit time, and shorter than the transport takes to detect a
-/// dead peer.
+/// ping. The value is shorter than the transport takes to detect a dead peer.
 const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(5);
 
 /// Minimum time to wait for a pong on an existing link, when its peer has opened a second link.
@@ -69,7 +68,6 @@ impl Links {
             bulk_high_since: now,
             bulk: Level::Low,
             congestion_reported: false,
-            replaced: false,
             lanes_finished: 0,
             rtt: opened.rtt,
             heard: now,
@@ -90,6 +88,7 @@ impl Links {
             confirming: None,
             heals_until: (purpose == Some(DialPurpose::Heal)).then(|| now + HEALING),
             opened_to_heal: false,
+            replace_by: None,
         });
         cx.timers.set(Timer::Link(opened.link), now + cx.config.connect_timeout);
     }
@@ -102,6 +101,19 @@ impl Links {
     /// node might keep the other link. Both links would then be closed.
     pub(crate) fn awaits_welcome(&self, peer: NodeId) -> bool {
         self.iter().any(|link| link.peer == peer && link.opened_by_us() && link.counts() && !link.is_up())
+    }
+
+    /// Returns whether a link that this node opens to `peer` now could make each end close a different link.
+    ///
+    /// A peer that has sent nothing since its Connect may be stalled, with this node's Welcome unread. It
+    /// would accept the new link and then close it as part of a simultaneous dial. This node would consider
+    /// the new link too late for that, and close the old one.
+    pub(crate) fn would_dispute(&self, cx: &Context, now: Time, peer: NodeId) -> bool {
+        cx.me.node > peer
+            && self.flooding().any(|link| {
+                let silent = link.heard <= link.since && now.since(link.since) >= SIMULTANEOUS_DIAL_WINDOW;
+                link.peer == peer && !link.opened_by_us() && silent
+            })
     }
 
     /// Records that this node's Connect was sent.
@@ -174,13 +186,15 @@ impl Links {
                 DuplicateVerdict::Stale
             };
         }
-        if new.opened_by_us() == old.opened_by_us() || now.since(old.since) >= SIMULTANEOUS_DIAL_WINDOW {
-            return DuplicateVerdict::Test(old.id);
-        }
-        // Simultaneous dial: the link dialed by the larger id is closed.
-        let dialed_by_larger = |link: &Link| link.opened_by_us() == (cx.me.node > link.peer);
-        if dialed_by_larger(new) {
+        // Measured to the opening of the new link, so that a late Connect or Welcome has no effect.
+        let simultaneous =
+            new.opened_by_us() != old.opened_by_us() && new.since.since(old.since) < SIMULTANEOUS_DIAL_WINDOW;
+        let dialed_by_larger = new.opened_by_us() == (cx.me.node > new.peer);
+        if simultaneous && dialed_by_larger {
             DuplicateVerdict::KeepOld
+        } else if !simultaneous || now.since(old.since) >= SIMULTANEOUS_DIAL_WINDOW {
+            // A handshake this late may time out at the dialer, so it must not replace a live link.
+            DuplicateVerdict::Test(old.id)
         } else {
             DuplicateVerdict::KeepNew { drop: Some(old.id) }
         }

@@ -88,9 +88,6 @@ pub(crate) struct Link {
     /// Whether this node has told the neighbor that the link is congested. During congestion, this node only
     /// announces messages to the neighbor instead of pushing them.
     pub(super) congestion_reported: bool,
-    /// Whether the link was closed as a duplicate. Such a link stays in the link table, so that the peer
-    /// remains a neighbor until the replacement link is up.
-    pub(crate) replaced: bool,
     pub(super) lanes_finished: u8,
     /// The round-trip time: the connection's estimate until the first pong, then the minimum of the recent
     /// samples.
@@ -99,6 +96,7 @@ pub(crate) struct Link {
     pub(crate) heard: Time,
     pub(crate) epoch: Option<Epoch>,
     pub(crate) dial: Option<DialId>,
+    /// When the link came up or, during the handshake, when it opened.
     pub(crate) since: Time,
     pub(crate) address: SocketAddr,
     pub(crate) number: LinkNumber,
@@ -128,6 +126,9 @@ pub(crate) struct Link {
     /// Whether the neighbor claimed, when it opened the link, that the link heals a partition. This node
     /// accepts the claim only if its member table does not list that neighbor as alive.
     pub(crate) opened_to_heal: bool,
+    /// The deadline for the replacement link, if the peer closed this link as a duplicate. The link stays in
+    /// the link table meanwhile, so that the peer remains a neighbor.
+    pub(super) replace_by: Option<Time>,
 }
 
 impl Link {

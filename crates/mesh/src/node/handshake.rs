@@ -36,7 +36,8 @@ impl Node {
         self.overlay.note_opened(now, opened, dial.as_ref());
         let closed = self.cx.is_closing() || self.cx.is_suspended() || self.policy.bans().has(opened.peer);
         let redundant = dial.as_ref().is_some_and(|dial| dial.purpose != DialPurpose::Direct)
-            && self.links.awaits_welcome(opened.peer);
+            && (self.links.awaits_welcome(opened.peer)
+                || self.links.would_dispute(&self.cx, now, opened.peer));
         if closed || redundant || opened.peer == self.cx.me.node || self.links.len() >= LINKS_MAX {
             self.overlay.abort_swap_or_rotation(&mut self.cx, now, opened.dial, None);
             return self.cx.push_output(Output::Close { link: opened.link, cause: CloseCause::Unwanted });
@@ -245,8 +246,8 @@ impl Node {
             .filter(|l| self.links.get(id).is_some_and(|new| new.peer == l.peer && new.id != l.id))
             .map(|l| l.id)
             .collect();
-        // The responder has already decided, and this reaches the same result. A link that the responder
-        // dialed has been up longer here than there, so a link that is not fresh there is not fresh here.
+        // The responder has accepted this link, so the older one needs no test. If the handshakes crossed,
+        // the responder saw no duplicate, and both ends now choose by node id.
         let keep_new = match self.compare_with_duplicate(now, id, None) {
             DuplicateVerdict::KeepNew { .. } | DuplicateVerdict::Test(_) => true,
             DuplicateVerdict::KeepOld | DuplicateVerdict::Stale => older.is_empty(),

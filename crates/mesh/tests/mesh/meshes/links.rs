@@ -80,6 +80,53 @@ fn nodes_that_dial_in_parallel_stay_neighbors_even_if_one_connection_stalls() {
     }
 }
 
+/// Starts two nodes that dial each other, and calls `stall` at each step of the two handshakes. Asserts that
+/// one link remains, and that neither node reports a loss.
+fn check_simultaneous_dial(what: &str, stall: impl Fn(&mut World)) {
+    let mut failed = Vec::new();
+    for (first, apart) in [(0, 0), (0, 3), (1, 3), (0, 7), (1, 7), (0, 12), (1, 12)] {
+        for step in 0..16 {
+            let mut world = World::new(2, &Config::default());
+            world.members[0].bootstrap = vec![1];
+            world.members[1].bootstrap = vec![0];
+            world.start(first);
+            world.run_for(Duration::from_millis(apart));
+            world.start(1 - first);
+            world.run_for(step * DELAY / 2);
+            stall(&mut world);
+            world.run_for(15 * SECOND);
+            for node in 0..2 {
+                let down = |e: &&Event| matches!(e, Event::NeighborDown { .. } | Event::Offline);
+                let loss = world.members[node].events.iter().find(down);
+                if loss.is_some() || world.neighbors(node) != 1 {
+                    failed.push(format!("{first} first by {apart} ms, step {step}, node {node}: {loss:?}"));
+                }
+            }
+        }
+    }
+    assert!(failed.is_empty(), "{what}: {failed:#?}");
+}
+
+#[test]
+fn simultaneous_dial_survives_a_link_delayed_by_seconds() {
+    for (wire, delay) in [(0, 6), (1, 6), (0, 3), (1, 3)] {
+        check_simultaneous_dial(&format!("wire {wire} is delayed by {delay} s"), |world| {
+            world.slow.insert(wire, delay * SECOND);
+        });
+    }
+}
+
+#[test]
+fn simultaneous_dial_survives_a_stalled_process() {
+    for (node, stall) in [(0, 6), (1, 6), (0, 3), (1, 3)] {
+        check_simultaneous_dial(&format!("node {node} stalls for {stall} s"), |world| {
+            world.stop(node);
+            world.run_for(stall * SECOND);
+            world.cont(node);
+        });
+    }
+}
+
 #[test]
 fn stalled_handshake_blocks_a_second_link_to_the_peer_only_until_it_times_out() {
     let config = Config::default();

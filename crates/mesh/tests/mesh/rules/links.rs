@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_mesh::{CloseCause, Config, Input, Lane, Time};
+use peerchannel_mesh::{CloseCause, Config, Event, Input, Lane, LinkLoss, Time};
 use peerchannel_wire::{ControlFrame, DisconnectReason, Epoch, LinkPurpose, RefuseReason};
 
-use crate::stage::{DialResponse, GREATER, ME, SECOND, Stage};
+use crate::stage::{DialResponse, GREATER, ME, SECOND, Stage, disconnect};
 
 fn at(duration: Duration) -> Time {
     Time::ZERO + duration
@@ -120,6 +120,62 @@ fn node_ids_decide_between_two_new_links_while_an_old_one_is_tested() {
         let refused = if own_stays { vec![(1, RefuseReason::DuplicateNeighbor)] } else { vec![] };
         assert_eq!((stage.refusals(), stage.link(1) == newer), (refused, !own_stays));
     }
+}
+
+/// Section 3.2: the larger id closes the link that it dialed, however late `Welcome` arrives. The smaller id
+/// must therefore not accept that link, however late `Connect` arrives.
+#[test]
+fn late_connect_of_a_simultaneous_dial_is_refused() {
+    let mut stage = Stage::new(&Config::default());
+    stage.mute.insert(1);
+    stage.answers.insert(1, DialResponse::Welcome);
+    stage.resolve([1]);
+    let late = stage.peer_admitted(1);
+    stage.run_for(6 * SECOND);
+    stage.control(late, ControlFrame::Connect(stage.connect(1)));
+    stage.run_for(SECOND);
+    assert_eq!((stage.refusals(), stage.drops()), (vec![(1, RefuseReason::DuplicateNeighbor)], vec![]));
+    assert_eq!(stage.neighbors(), [1]);
+}
+
+/// Section 3.2: a peer that has sent nothing since its `Connect` may not have processed `Welcome` yet, and
+/// would take a second link for a simultaneous dial.
+#[test]
+fn late_dial_is_abandoned_while_the_accepted_link_is_silent() {
+    for (silent, connects) in [(true, 0), (false, 1)] {
+        let mut stage = Stage::of(GREATER, &Config::default(), 1);
+        stage.mute.insert(1);
+        stage.answers.insert(1, DialResponse::Silent);
+        stage.rtt.insert(1, 6 * SECOND);
+        stage.resolve([1]);
+        stage.peer_connects(1, |_| ());
+        stage.run_for(SECOND);
+        if !silent {
+            stage.ping(1);
+        }
+        stage.run_for(6 * SECOND);
+        assert_eq!((stage.connects().len(), stage.neighbors()), (connects, vec![1]), "silent: {silent}");
+    }
+}
+
+/// Section 3.2: the peer remains a neighbor while the replacement of a duplicate link is in its handshake.
+/// Further handshakes do not extend that time.
+#[test]
+fn replaced_link_waits_for_one_handshake_timeout() {
+    let mut stage = Stage::new(&Config::default());
+    let is_down = |stage: &Stage| stage.events.iter().any(|e| matches!(e, Event::NeighborDown { .. }));
+    let link = stage.peer_connects(1, |_| ());
+    stage.peer_admitted(1);
+    stage.control(link, disconnect(DisconnectReason::DuplicateNeighbor));
+    stage.input(Input::LaneFinished { link });
+    stage.input(Input::LaneFinished { link });
+    stage.input(Input::LinkClosed { link, loss: LinkLoss::ClosedLocally });
+    assert!(!is_down(&stage), "the transport has closed the old link");
+    stage.run_for(9 * SECOND);
+    stage.peer_admitted(1);
+    assert!(!is_down(&stage), "the handshake may still complete");
+    stage.run_for(2 * SECOND);
+    assert!(is_down(&stage));
 }
 
 /// Section 3.1: a node refuses a peer's `Connect` if it already knows a later epoch of that peer.
