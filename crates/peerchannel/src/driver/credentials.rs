@@ -61,3 +61,32 @@ impl Credentials {
         &mut self.password
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn due_follows_the_password_change_without_certificates() {
+        let mut credentials = Credentials::new(None);
+        assert_eq!(credentials.due(), None);
+
+        let end = Instant::now() + Duration::from_secs(60);
+        for (phase, due) in [
+            (PasswordChange::Overlapping(end), Some(end)),
+            (PasswordChange::Settling(end), Some(end)),
+            (PasswordChange::Idle, None),
+        ] {
+            *credentials.password() = phase;
+            assert_eq!(credentials.due(), due, "{phase:?}");
+        }
+    }
+
+    #[test]
+    fn new_epoch_needs_no_delegation_without_certificates() {
+        let delegation = Credentials::new(None).delegate_for(Epoch::new(2).unwrap());
+        assert!(matches!(delegation, Ok(None)));
+    }
+}

@@ -222,3 +222,55 @@ fn to_incoming(cx: &Context, item: PastItem) -> Incoming {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::ChannelName;
+
+    use super::*;
+    use crate::dispatch::{QueueLimits, Registry};
+    use crate::platform::WallClock;
+    use crate::types::Incomplete;
+
+    fn channel(name: &str) -> ChannelName {
+        ChannelName::new(name).unwrap()
+    }
+
+    fn pending(name: &str) -> Pending {
+        let limits = QueueLimits { entries: 100, bytes: 1 << 20, largest: usize::MAX };
+        let registry = Registry::new(limits, WallClock::default());
+        let (channels, arrivals) = (Channels::One(channel(name)), Arc::default());
+        let (beginning, inlet, _receiver) = registry.messages_after(&channels, usize::MAX, &arrivals);
+        let began = ReplayStart {
+            channels,
+            name: channel(name),
+            history: History::Last(1),
+            resumes_latest: false,
+            wall_ms: 0,
+            arrivals,
+        };
+        let (output, _prelude) = prelude(usize::MAX);
+        Pending { began, output, beginning, inlet, start: Arc::default(), reports: Vec::new(), past: None }
+    }
+
+    #[test]
+    fn incomplete_reports_reach_only_their_request_in_order() {
+        let mut histories = Histories(HashMap::from([(1, pending("a")), (2, pending("b"))]));
+        let reasons = [IncompleteReason::HistoryTruncated, IncompleteReason::HistoryUnanswered];
+        for reason in reasons {
+            histories.mark_incomplete(2, reason);
+        }
+        let expected =
+            reasons.map(|reason| Incoming::Incomplete(Incomplete::new(Some(channel("b")), reason)));
+        assert_eq!(histories.0[&2].reports, expected);
+        assert!(histories.0[&1].reports.is_empty());
+    }
+
+    #[test]
+    fn incomplete_report_for_an_unknown_request_is_ignored() {
+        let mut histories = Histories(HashMap::from([(1, pending("a"))]));
+        histories.mark_incomplete(2, IncompleteReason::HistoryUnanswered);
+        assert_eq!(histories.0.len(), 1);
+        assert!(histories.0[&1].reports.is_empty());
+    }
+}
