@@ -133,7 +133,7 @@ mod two_hosts {
             Command::new("ip")
                 .args(["netns", "exec", &self.names[index]])
                 .arg(std::env::current_exe().unwrap())
-                .args(["--exact", "lan::two_hosts::a_child_plays_its_role", "--nocapture"])
+                .args(["--exact", "lan::two_hosts::child_process_runs_one_host", "--nocapture"])
                 .env(ROLE, role)
                 .stdin(std::process::Stdio::piped())
                 .stdout(std::process::Stdio::piped())
@@ -161,7 +161,7 @@ mod two_hosts {
     /// Runs one host of the two-host test in a child process. Does nothing unless the parent test has set its
     /// role.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_child_plays_its_role() {
+    async fn child_process_runs_one_host() {
         let (me, other) = match std::env::var(ROLE).as_deref() {
             Ok("ann") => (1u8, 2u8),
             Ok("bob") => (2, 1),

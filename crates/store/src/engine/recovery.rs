@@ -147,8 +147,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Scans the rest of a segment, excluding a partially written last commit. If there is no head file, no
-    /// commit is treated as partial.
+    /// Scans the rest of a segment, excluding a partially written last commit. Only a commit after the last
+    /// synced position can be partial. The head file holds that position, so without it no commit is excluded.
     fn scan(&self, from: LogPosition) -> Result<SegmentScan, Fault> {
         let mut scan = self.storage.segments.scan(from.segment, from.offset..u64::MAX)?;
         let is_last = self.storage.segments.numbers().last() == Some(&from.segment);

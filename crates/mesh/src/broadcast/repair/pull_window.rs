@@ -55,8 +55,8 @@ pub(crate) struct PullWindow {
     /// The send time of the newest pull that the neighbor has fully answered.
     answered: Time,
     swept: Time,
-    /// The time of the last scheduled retry among the streams that are waiting because too many pulls to this
-    /// neighbor are outstanding.
+    /// The latest retry time given to a stream that waits for a free pull slot. The next stream to wait is
+    /// scheduled after it.
     next_retry: Time,
 }
 

@@ -653,7 +653,7 @@ mod full {
 
     /// In a large mesh, most members know an origin only from its messages.
     #[test]
-    fn messages_of_unknown_member_arrive_after_an_idle_day() {
+    fn publisher_outside_member_table_is_delivered_after_a_day_of_silence() {
         let mut config = Config::default();
         config.members_max = 4;
         let mut world = World::full(12, &config);

@@ -137,9 +137,8 @@ impl Purge {
     }
 }
 
-/// Returns whether an entry was stored before `before_ms`. If the entry's wall-clock storage time lies in the
-/// future, the wall clock has been set back since. The function then also checks the entry's storage time by
-/// the steady clock.
+/// Returns whether an entry was stored before `before_ms`. A storage time in the future shows that the wall
+/// clock was set back. Such an entry also counts as older if it is older by the steady clock.
 const fn is_before(times: Times, before_ms: u64, now: Now) -> bool {
     times.stored_ms < before_ms
         || (times.stored_ms > now.wall_ms && times.steady_ms < now.steady_at(before_ms))
