@@ -60,6 +60,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod attributed;
 mod batched;
 mod best_effort;
 mod broadcast;
@@ -83,6 +84,7 @@ mod stats;
 mod store;
 mod time;
 
+pub use attributed::Attributed;
 pub use batched::{Batched, Deliveries};
 pub use broadcast::Interest;
 pub use config::{Config, ConfigError, NEIGHBORS_MAX, TIME_MAX};
@@ -98,7 +100,7 @@ pub use output::{
     Output, Past, PastItem, VOLATILE_LIFETIME,
 };
 pub use policy::{BANS_MAX, BanError, Filter, FilterView, Origination, Verdict};
-pub use publish::{Priority, Role, TooManyCounts};
+pub use publish::{Priority, Role, TooManyCounts, Unsent};
 pub use publish_error::{PublishError, Published};
 pub use stats::Stats;
 pub use store::Retention;

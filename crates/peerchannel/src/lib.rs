@@ -123,9 +123,10 @@ pub use prost;
 /// Start with [`Channel`].
 pub mod channel {
     pub use peerchannel_mesh::{GapReason, IncompleteReason, Priority};
-    pub use peerchannel_wire::{ChannelName, ChannelPattern, Channels, Sequence};
+    pub use peerchannel_wire::{ChannelName, ChannelPattern, Channels, Headers, Sequence};
 
-    pub use crate::api::{Publisher, Sent};
+    pub use crate::api::{Publish, Publisher, Sent};
+    pub use crate::dispatch::MESSAGE_ID_WINDOW;
     pub use crate::types::{Lane, Printable, Reached};
 }
 
@@ -228,7 +229,8 @@ pub mod error {
     pub use peerchannel_store::StoreError;
     pub use peerchannel_transport::BindError;
     pub use peerchannel_wire::{
-        NameError, ParseCursorError, ParseNodeIdError, ParseTicketError, PatternError, TicketError,
+        HeaderError, NameError, ParseCursorError, ParseNodeIdError, ParseTicketError, PatternError,
+        TicketError,
     };
 
     pub use crate::platform::ContactsError;

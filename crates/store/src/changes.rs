@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    ArchiveScope, ChannelName, DamagedBatch, DamagedValue, Epoch, Listed, LoggedBatch, NodeId, Position,
-    PublisherRecord, Revocation, Sequence,
+    ArchiveScope, Attributes, ChannelName, DamagedBatch, DamagedValue, Epoch, Listed, LoggedBatch, NodeId,
+    Position, PublisherRecord, Revocation, Sequence,
 };
 
 use crate::seal::SealRow;
@@ -24,8 +24,8 @@ pub struct Changes {
     pub(crate) damaged_values: Vec<DamagedValue>,
     pub(crate) publishers: HashMap<NodeId, PublisherRecord>,
     pub(crate) revocations: Vec<Revocation>,
-    /// Outbox entries by id, with their optional publish time. `None` removes the entry.
-    pub(crate) outbox: BTreeMap<u64, Option<(OutboxEntry, Option<u64>)>>,
+    /// Outbox messages by id. `None` removes the entry.
+    pub(crate) outbox: BTreeMap<u64, Option<OutboxMessage>>,
     /// The highest epoch among the signed batches recorded with `seal_outbox`.
     pub(crate) sealed_epoch: u64,
     pub(crate) tails: HashMap<ChannelName, Position>,
@@ -97,7 +97,12 @@ impl Changes {
 
     /// Like [`put_outbox`](Self::put_outbox), with the publish time of a value in ms since 1970.
     pub fn put_outbox_stamped(&mut self, id: u64, entry: OutboxEntry, stamp_ms: Option<u64>) {
-        self.outbox.insert(id, Some((entry, stamp_ms)));
+        self.put_outbox_message(id, OutboxMessage::new(entry, Attributes::NONE, stamp_ms));
+    }
+
+    /// Like [`put_outbox_stamped`](Self::put_outbox_stamped), with the message's id and headers.
+    pub fn put_outbox_message(&mut self, id: u64, message: OutboxMessage) {
+        self.outbox.insert(id, Some(message));
     }
 
     /// Records `tail` as the last message that left the outbox in its channel. The store remembers one such
@@ -190,7 +195,7 @@ impl Changes {
 
     /// Returns the epochs in which the outbox messages of this commit were sent.
     pub(crate) fn outbox_epochs(&self) -> impl Iterator<Item = u64> {
-        let entries = self.outbox.values().flatten().map(|(entry, _)| &entry.sent_as);
+        let entries = self.outbox.values().flatten().map(|message| &message.entry.sent_as);
         let sent = entries.chain(self.marks.values()).flatten().map(|(_, epoch, _)| epoch);
         sent.chain(self.tails.values().map(|tail| &tail.stream.epoch))
             .map(|epoch| epoch.get())
@@ -247,6 +252,32 @@ impl OutboxEntry {
     #[must_use]
     pub const fn cost(&self) -> u64 {
         (self.key.len() + self.payload.len()) as u64 + ENTRY_OVERHEAD
+    }
+}
+
+/// An [`OutboxEntry`] with everything else that the outbox stores about its message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OutboxMessage {
+    /// The channel, the key and the payload.
+    pub entry: OutboxEntry,
+    /// The message's id and headers.
+    pub attributes: Attributes,
+    /// The publish time of a keyed value, in ms since 1970.
+    pub stamp_ms: Option<u64>,
+}
+
+impl OutboxMessage {
+    /// Creates a message from its parts.
+    #[must_use]
+    pub const fn new(entry: OutboxEntry, attributes: Attributes, stamp_ms: Option<u64>) -> Self {
+        Self { entry, attributes, stamp_ms }
+    }
+
+    /// Returns the number of bytes charged for this message in [`Usage`](crate::Usage).
+    #[must_use]
+    pub fn cost(&self) -> u64 {
+        self.entry.cost() + self.attributes.size() as u64
     }
 }
 

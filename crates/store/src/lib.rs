@@ -46,7 +46,7 @@ mod disk;
 mod engine;
 
 pub use answer::Answer;
-pub use changes::{Changes, ClockReading, Committed, OutboxEntry};
+pub use changes::{Changes, ClockReading, Committed, OutboxEntry, OutboxMessage};
 pub use disk::{Disk, SimulatedDisk};
 pub use engine::Store;
 #[cfg(not(peerchannel_omit = "store"))]

@@ -13,8 +13,8 @@ use peerchannel_wire::{
 };
 
 use crate::{
-    Changes, ClockReading, Committed, Damage, Disk, Head, Health, Log, OutboxEntry, Page, Rules, SealedBatch,
-    StoreError, Usage, ValueKey,
+    Changes, ClockReading, Committed, Damage, Disk, Head, Health, Log, OutboxEntry, OutboxMessage, Page,
+    Rules, SealedBatch, StoreError, Usage, ValueKey,
 };
 
 /// The message store, which this build omits.
@@ -92,6 +92,16 @@ impl Store {
 
     /// Returns the outbox entries with these ids, with their publish times in ms since 1970.
     pub fn outbox_entries(&self, _: &[u64]) -> Result<Vec<(u64, OutboxEntry, Option<u64>)>, StoreError> {
+        match self.0 {}
+    }
+
+    /// Returns the outbox messages, starting at the given id.
+    pub fn outbox_page(&self, _: u64) -> Result<Vec<(u64, OutboxMessage)>, StoreError> {
+        match self.0 {}
+    }
+
+    /// Returns the outbox messages with these ids.
+    pub fn outbox_messages(&self, _: &[u64]) -> Result<Vec<(u64, OutboxMessage)>, StoreError> {
         match self.0 {}
     }
 

@@ -12,14 +12,16 @@ use prost::encoding::{
     DecodeContext, WireType, check_wire_type, decode_key, decode_varint, encode_key, encode_varint,
 };
 
+use crate::attributes::Attributes;
+use crate::batch_header::Header;
 use crate::error::{DecodeError, limit};
 use crate::frame::{count_field, framed_len};
 use crate::generated as proto;
 use crate::id::{MeshId, Sequence, Signature};
 use crate::large::Manifest;
 use crate::limits::{
-    BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BATCH_OVERHEAD_MAX, FRAMED_BODY_MAX, INTERACTIVE_BODY_MAX, KEY_MAX,
-    KEYED_BATCH_MAX, MESSAGE_MAX,
+    BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BATCH_OVERHEAD_MAX, FRAMED_BODY_MAX, INTERACTIVE_BODY_MAX,
+    MESSAGE_MAX,
 };
 use crate::stream::{Position, StreamId};
 use crate::transcript::Transcript;
@@ -27,8 +29,6 @@ use crate::transcript::Transcript;
 const CONTEXT: &str = "peerchannel/1 batch";
 /// Field number of `Batch.bodies`.
 const BODIES_FIELD: u32 = 3;
-/// Field number of `BatchKeys.keys`.
-const KEYS_FIELD: u32 = 1;
 
 /// A message body in a batch, or the body's hash if a forwarder has removed the body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,59 +63,6 @@ pub struct UnsignedBatch {
     bodies: Vec<Body>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Header {
-    pub(crate) encoded: Bytes,
-    pub(crate) first: Sequence,
-    pub(crate) count: u32,
-    pub(crate) published_ms: u64,
-    // By index, ascending.
-    pub(crate) keys: Vec<(u32, Bytes)>,
-    pub(crate) background: bool,
-}
-
-impl Header {
-    pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
-        let proto::BatchHeader { first, count, published_ms, keys, background, .. } =
-            proto::BatchHeader::decode(encoded.clone())?;
-        let first = Sequence::decode("first", first)?;
-        if first == Sequence::ZERO {
-            return Err(DecodeError::Invalid { field: "first", why: "sequences begin at 1" });
-        }
-        if count == 0 {
-            return Err(DecodeError::Invalid { field: "count", why: "zero" });
-        }
-        Sequence::decode("last", first.get() + u64::from(count) - 1)?;
-        let keys = decode_keys(&keys, count as usize);
-        Ok(Self { encoded, first, count, published_ms, keys, background })
-    }
-}
-
-impl Header {
-    /// Returns the encoded `follows` field of the batch header. The field names the last message that the
-    /// publisher sent in this channel before it restarted. It is decoded on demand, because few batches have
-    /// it.
-    fn follows(&self) -> Bytes {
-        proto::BatchHeader::decode(self.encoded.clone()).map(|header| header.follows).unwrap_or_default()
-    }
-
-    /// Re-encodes the header from its current fields.
-    fn encode(mut self) -> Self {
-        let listed = |(index, key): &(u32, Bytes)| proto::BatchKey { index: *index, key: key.clone() };
-        let listed = proto::BatchKeys { keys: self.keys.iter().map(listed).collect() };
-        let header = proto::BatchHeader {
-            first: self.first.get(),
-            count: self.count,
-            published_ms: self.published_ms,
-            keys: listed.encode_to_vec().into(),
-            background: self.background,
-            follows: self.follows(),
-        };
-        self.encoded = header.encode_to_vec().into();
-        self
-    }
-}
-
 impl UnsignedBatch {
     /// Creates a batch of the messages `first`, `first + 1`, … in the order given.
     ///
@@ -129,8 +76,7 @@ impl UnsignedBatch {
         if first == Sequence::ZERO || payloads.is_empty() || too_much {
             return None;
         }
-        let header =
-            Header { encoded: Bytes::new(), first, count, published_ms, keys: Vec::new(), background: false };
+        let header = Header { first, count, published_ms, ..Header::default() };
         let bodies = payloads.into_iter().map(Body::Payload).collect();
         Some(Self { header: header.encode(), bodies })
     }
@@ -138,11 +84,26 @@ impl UnsignedBatch {
     /// Sets the keys of some messages. Each pair is the zero-based index of a message and its key, in
     /// ascending order of index.
     ///
-    /// Receivers accept keys of 1 to [`KEY_MAX`] bytes, in batches of at most [`KEYED_BATCH_MAX`] messages.
+    /// Receivers accept keys of 1 to [`KEY_MAX`](crate::limits::KEY_MAX) bytes, in batches of at most
+    /// [`KEYED_BATCH_MAX`](crate::limits::KEYED_BATCH_MAX) messages.
     #[must_use]
     pub fn with_keys(mut self, keys: Vec<(u32, Bytes)>) -> Self {
         if !keys.is_empty() {
             self.header = Header { keys, ..self.header }.encode();
+        }
+        self
+    }
+
+    /// Sets the attributes of the messages, in order. Messages beyond the end of the list have none.
+    ///
+    /// In a batch of several messages, attributes and payloads together should not exceed
+    /// [`BATCH_BYTES_MAX`].
+    #[must_use]
+    pub fn with_attributes(mut self, attributes: &[Attributes]) -> Self {
+        if !attributes.iter().all(Attributes::is_empty) {
+            let encode = |index| attributes.get(index).map_or_else(Bytes::new, Attributes::to_bytes);
+            let attributes = (0..self.bodies.len()).map(encode).collect();
+            self.header = Header { attributes, ..self.header }.encode();
         }
         self
     }
@@ -297,6 +258,22 @@ impl Batch {
         Some(&self.header.keys[place].1)
     }
 
+    /// Returns the id and the headers of a message. Attributes that the publisher encoded wrongly count as
+    /// none.
+    #[must_use]
+    pub fn attributes(&self, sequence: Sequence) -> Attributes {
+        let index =
+            sequence.get().checked_sub(self.first().get()).and_then(|index| usize::try_from(index).ok());
+        let encoded = index.and_then(|index| self.header.attributes.get(index));
+        encoded.and_then(|encoded| Attributes::from_bytes(encoded)).unwrap_or_default()
+    }
+
+    /// Returns the encoded size of all messages' attributes in bytes.
+    #[must_use]
+    pub fn attribute_bytes(&self) -> usize {
+        self.header.attributes.iter().map(Bytes::len).sum()
+    }
+
     /// Returns the payload of a message, if it is in the batch and was not withheld.
     #[must_use]
     pub fn payload_of(&self, sequence: Sequence) -> Option<&Bytes> {
@@ -366,14 +343,15 @@ impl Batch {
         Self { manifest: manifest.into(), ..Self::new(header, bodies, signature, encoded) }
     }
 
-    /// Returns the memory used by the encoded bytes and by the decoded index of bodies and keys. For small
-    /// messages, the index is the larger part. Allocator overhead is not included.
+    /// Returns the memory used by the encoded bytes and by the decoded index of bodies, keys and attributes.
+    /// For small messages, the index is the larger part. Allocator overhead is not included.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + self.encoded.len()
             + size_of_val(&self.bodies[..])
             + size_of_val(&self.header.keys[..])
+            + size_of_val(&self.header.attributes[..])
     }
 
     /// Returns the encoded bytes, which are forwarded verbatim.
@@ -519,21 +497,6 @@ fn split_bodies(encoded: &Bytes, body_max: usize) -> Result<(proto::Batch, Vec<B
     Ok((message, bodies))
 }
 
-/// Decodes the message keys of a batch. Invalid keys are ignored instead of causing an error, because an
-/// error would blame the neighbor that forwarded the batch. Only the batch's origin is at fault, and the
-/// neighbor may not have parsed the keys.
-fn decode_keys(encoded: &Bytes, count: usize) -> Vec<(u32, Bytes)> {
-    let few = |listed: usize| listed <= count && count <= KEYED_BATCH_MAX;
-    if encoded.is_empty() || !count_field(encoded, KEYS_FIELD).is_ok_and(few) {
-        return Vec::new();
-    }
-    let Ok(message) = proto::BatchKeys::decode(encoded.clone()) else { return Vec::new() };
-    let keys = message.keys.into_iter().map(|key| (key.index, key.key));
-    let valid = |(index, key): &(u32, Bytes)| (*index as usize) < count && (1..=KEY_MAX).contains(&key.len());
-    let keys: Vec<(u32, Bytes)> = keys.filter(valid).collect();
-    if keys.is_sorted_by(|(a, _), (b, _)| a < b) { keys } else { Vec::new() }
-}
-
 pub(crate) fn transcript(
     mesh: &MeshId,
     stream: &StreamId,
@@ -555,6 +518,7 @@ pub(crate) fn transcript(
 mod tests {
     use super::*;
     use crate::id::{Epoch, NodeId};
+    use crate::limits::KEY_MAX;
     use crate::name::ChannelName;
 
     fn stream() -> StreamId {

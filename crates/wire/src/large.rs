@@ -13,7 +13,8 @@ use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use prost::encoding::encode_varint;
 
-use crate::batch::{Batch, Header};
+use crate::batch::Batch;
+use crate::batch_header::Header;
 use crate::chunks::ChunkSet;
 use crate::error::{DecodeError, limit};
 use crate::generated as proto;

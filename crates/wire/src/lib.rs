@@ -53,7 +53,9 @@ mod address;
 mod admission;
 mod archive_scope;
 mod aside;
+mod attributes;
 mod batch;
+mod batch_header;
 mod certificate;
 mod chunks;
 mod control;
@@ -101,6 +103,7 @@ pub use admission::{
 };
 pub use archive_scope::ArchiveScope;
 pub use aside::{Aside, AsideContent, AsideKind, UnsignedAside};
+pub use attributes::{Attributes, HeaderError, Headers, MessageId};
 pub use batch::{Batch, Body, UnsignedBatch};
 pub use certificate::{Delegation, MemberCertificate};
 pub use chunks::{ChunkPull, ChunkSet, ChunksLater};

@@ -170,6 +170,21 @@ pub const BULK_FRAME_MAX: usize = FRAMED_BODY_MAX + BATCH_OVERHEAD_MAX;
 /// Maximum length of a message key in bytes: enough to use a node id in hexadecimal as a key.
 pub const KEY_MAX: usize = 64;
 
+/// Maximum length of a message id in UTF-8 bytes: enough for a UUID or a hash with a prefix.
+pub const MESSAGE_ID_MAX: usize = 128;
+
+/// Maximum size of one message's headers in bytes, where each counts as its name and value plus
+/// [`HEADER_OVERHEAD`]. With more, a message of [`FRAMED_BODY_MAX`] bytes would not fit the frame that every
+/// release accepts.
+pub const HEADERS_MAX: usize = 4096;
+
+/// Bytes that a header counts against [`HEADERS_MAX`] in addition to its name and value: about its framing.
+pub const HEADER_OVERHEAD: usize = 8;
+
+/// Maximum size in bytes of one message's encoded id and headers. The remaining space is for fields of later
+/// releases.
+pub(crate) const ATTRIBUTES_ENCODED_MAX: usize = 2 * HEADERS_MAX;
+
 /// Maximum payload of a direct message in bytes. It is small because direct messages share the control lane.
 pub const DIRECT_PAYLOAD_MAX: usize = 32 * 1024;
 

@@ -531,8 +531,9 @@ impl Histories {
             self.filter_history_message(env, &stream(of), key, payload, hops).delivers()
         });
         let me: NodeId = env.cx.me.node;
+        let attributes = units.iter().map(|(_, unit)| unit.attributes()).collect();
         let items = units.into_iter().map(|(key, unit)| match unit {
-            HistoryItem::Message { sequence, published_ms, hops, key: of, payload } => {
+            HistoryItem::Message { sequence, published_ms, hops, key: of, payload, .. } => {
                 PastItem::Message(Delivery {
                     stream: stream(key),
                     sequence,
@@ -549,7 +550,7 @@ impl Histories {
             }
         });
         let past = Past { items: items.collect(), read };
-        env.cx.push_output(Output::History { token, past });
+        env.cx.outputs.push_attributed(Output::History { token, past }, attributes);
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use peerchannel_wire::limits::POSITIONS_MAX;
-use peerchannel_wire::{Batch, Body, Sequence};
+use peerchannel_wire::{Attributes, Batch, Body, Sequence};
 
 use crate::context::{Span, united, without};
 use crate::input::LinkId;
@@ -144,13 +144,32 @@ impl Part {
 /// A message or gap of an assembled history.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum HistoryItem {
-    Message { sequence: Sequence, published_ms: u64, hops: u32, key: Bytes, payload: Bytes },
-    Gap { first: Sequence, last: Sequence, reason: GapReason, hearsay: bool },
+    Message {
+        sequence: Sequence,
+        published_ms: u64,
+        hops: u32,
+        key: Bytes,
+        payload: Bytes,
+        attributes: Attributes,
+    },
+    Gap {
+        first: Sequence,
+        last: Sequence,
+        reason: GapReason,
+        hearsay: bool,
+    },
 }
 
 impl HistoryItem {
     pub(super) const fn is_hearsay(&self) -> bool {
         matches!(self, Self::Gap { hearsay: true, .. })
+    }
+
+    pub(super) fn attributes(&self) -> Attributes {
+        match self {
+            Self::Message { attributes, .. } => attributes.clone(),
+            Self::Gap { .. } => Attributes::NONE,
+        }
     }
 
     pub(super) const fn first(&self) -> Sequence {
@@ -185,10 +204,8 @@ pub(super) fn values(part: &Part) -> Vec<(u64, HistoryItem)> {
             part.received.get(&sequence).filter(holds).or_else(|| part.received.values().find(holds))?;
         let (published_ms, key) = (received.batch.published_ms(), received.batch.key(sequence)?.clone());
         let payload = received.batch.payload_of(sequence)?.clone();
-        Some((
-            published_ms,
-            HistoryItem::Message { sequence, published_ms, hops: received.hops, key, payload },
-        ))
+        let (hops, attributes) = (received.hops, received.batch.attributes(sequence));
+        Some((published_ms, HistoryItem::Message { sequence, published_ms, hops, key, payload, attributes }))
     };
     let evicted = part.values_evicted.iter().map(|span| (*span, GapReason::TooMuch));
     let offered = united(part.offered.values().flatten().chain(&part.orphaned).copied().collect());
@@ -229,7 +246,9 @@ pub(super) fn units(part: &Part, end_known: bool) -> Vec<(u64, HistoryItem)> {
             }
             let (hops, payload) = (received.hops, payload.clone());
             let key = received.batch.key(sequence).cloned().unwrap_or_default();
-            units.push((published_ms, HistoryItem::Message { sequence, published_ms, hops, key, payload }));
+            let attributes = received.batch.attributes(sequence);
+            let message = HistoryItem::Message { sequence, published_ms, hops, key, payload, attributes };
+            units.push((published_ms, message));
             next = sequence.next();
         }
     }

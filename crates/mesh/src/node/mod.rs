@@ -34,6 +34,7 @@ use std::sync::Arc;
 
 use self::timers::EXPIRY_INTERVAL;
 pub use self::view::NeighborView;
+use crate::attributed::Attributed;
 use crate::batched::Batched;
 use crate::best_effort::BestEffort;
 use crate::broadcast::Broadcast;
@@ -145,6 +146,13 @@ impl Node {
     /// Appends all pending outputs to `outputs`, as [`take_outputs`](Self::take_outputs) does. However, a
     /// batch of messages that arrived in order becomes a single item, rather than one item per message.
     pub fn take_batched(&mut self, outputs: &mut VecDeque<Batched>) {
+        self.on_outputs_taken();
+        outputs.extend(self.cx.outputs.drain_batched());
+    }
+
+    /// Appends all pending outputs to `outputs`, as [`take_batched`](Self::take_batched) does, together with
+    /// the ids and headers of their messages.
+    pub fn take_attributed(&mut self, outputs: &mut VecDeque<Attributed>) {
         self.on_outputs_taken();
         self.cx.outputs.move_to(outputs);
     }

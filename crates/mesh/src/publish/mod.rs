@@ -33,7 +33,7 @@ use self::channels::Publishing;
 use self::custody::Custody;
 pub(crate) use self::custody::backfill::BACKFILL_NONCE;
 pub use self::custody::role::Role;
-pub(crate) use self::outgoing::Unsent;
+pub use self::outgoing::Unsent;
 use self::receipts::aggregation::{AckAggregation, CALLS_MAX};
 use self::receipts::queries::DeliveryQueries;
 pub use self::receipts::queries::TooManyCounts;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_wire::limits::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, INTERACTIVE_BODY_MAX, KEYED_BATCH_MAX};
-use peerchannel_wire::{Batch, Body, Position, Sequence, UnsignedBatch};
+use peerchannel_wire::limits::{
+    BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, INTERACTIVE_BODY_MAX, KEYED_BATCH_MAX, MESSAGE_ID_MAX,
+};
+use peerchannel_wire::{Attributes, Batch, Body, Position, Sequence, UnsignedBatch};
 
 use super::budget::Cost;
 use super::hold::Held;
@@ -42,20 +44,41 @@ const FULL_BATCH_BYTES: usize = BATCH_BYTES_MAX;
 /// batched with unkeyed messages. The limit exists because all messages of a batch share one timestamp.
 const STAMP_SHARED_MS: u64 = 1000;
 
+/// Maximum bytes of attributes in a batch of several messages that has a keyed value. A retained value
+/// includes the attributes of its whole batch, because the signature covers them.
+const KEYED_ATTRIBUTES_MAX: usize = KEYED_BATCH_MAX * MESSAGE_ID_MAX;
+
 /// A reliable message that has not been added to a batch yet.
-#[derive(Debug)]
-pub(crate) struct Unsent {
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Unsent {
     /// The key, or empty for an unkeyed message.
-    pub(crate) key: Bytes,
-    pub(crate) payload: Bytes,
+    pub key: Bytes,
+    /// The body.
+    pub payload: Bytes,
+    /// The id and the headers.
+    pub attributes: Attributes,
     /// The timestamp of a keyed value, in ms since 1970. Other messages are timestamped when their batch is
     /// signed.
-    pub(crate) stamp_ms: Option<u64>,
+    pub stamp_ms: Option<u64>,
 }
 
 impl Unsent {
-    pub(crate) const fn new(key: Bytes, payload: Bytes) -> Self {
-        Self { key, payload, stamp_ms: None }
+    /// Creates a message without attributes or a timestamp.
+    #[must_use]
+    pub const fn new(key: Bytes, payload: Bytes) -> Self {
+        Self { key, payload, attributes: Attributes::NONE, stamp_ms: None }
+    }
+
+    /// Sets the id and the headers.
+    #[must_use]
+    pub fn with_attributes(self, attributes: Attributes) -> Self {
+        Self { attributes, ..self }
+    }
+
+    /// Returns the bytes of the payload and the attributes.
+    fn size(&self) -> usize {
+        self.payload.len() + self.attributes.size()
     }
 }
 
@@ -126,7 +149,8 @@ pub(super) fn window_cost(batch: &Batch) -> u64 {
         Body::Payload(payload) => payload.len().max(MESSAGE_COST_MIN) as u64,
         Body::Withheld(_) => 0,
     };
-    batch.messages().map(|(_, body)| cost(body)).sum::<u64>().max(BATCH_COST_MIN as u64)
+    let bodies: u64 = batch.messages().map(|(_, body)| cost(body)).sum();
+    (bodies + batch.attribute_bytes() as u64).max(BATCH_COST_MIN as u64)
 }
 
 impl Outgoing {
@@ -138,10 +162,10 @@ impl Outgoing {
     /// Queues a message and returns its sequence.
     pub(super) fn accept(&mut self, message: Unsent) -> Sequence {
         self.accepted = self.accepted.next();
-        let cost = message.payload.len().max(MESSAGE_COST_MIN);
+        let cost = message.size().max(MESSAGE_COST_MIN);
         self.unconfirmed_bytes += cost;
         self.unconfirmed.push_back((self.accepted, cost));
-        self.gathered_bytes += message.payload.len();
+        self.gathered_bytes += message.size();
         if let Some(stamp_ms) = message.stamp_ms {
             self.pending_values.insert(message.key.clone(), (self.accepted, stamp_ms));
         }
@@ -184,7 +208,7 @@ impl Outgoing {
         first.map(|message| message.payload.len())
     }
 
-    /// Returns the payload bytes of all messages not yet in a batch.
+    /// Returns the bytes of payloads and attributes of all messages not yet in a batch.
     pub(super) const fn gathered_bytes(&self) -> usize {
         self.gathered_bytes
     }
@@ -196,10 +220,10 @@ impl Outgoing {
             return None;
         }
         let first = self.accepted.get() - self.gathering.len() as u64 + 1;
-        let (mut bytes, mut after_large) = (0, false);
-        let (mut payloads, mut keys) = (Vec::new(), Vec::new());
+        let (mut bytes, mut attribute_bytes, mut counted, mut after_large) = (0, 0, 0, false);
+        let (mut payloads, mut keys, mut all_attributes) = (Vec::new(), Vec::new(), Vec::new());
         let mut stamp: Option<u64> = None;
-        while let Some(Unsent { key, payload, stamp_ms }) = self.gathering.front() {
+        while let Some(next @ Unsent { key, payload, attributes, stamp_ms }) = self.gathering.front() {
             let shares_time = match (stamp, *stamp_ms) {
                 (Some(ours), Some(theirs)) => ours == theirs,
                 (ours, theirs) => {
@@ -208,15 +232,23 @@ impl Outgoing {
             };
             let keyed = !key.is_empty() || !keys.is_empty();
             let most = if keyed { KEYED_BATCH_MAX } else { BATCH_MESSAGES_MAX };
-            let full = bytes + payload.len() > BATCH_BYTES_MAX || payloads.len() >= most;
+            let full = bytes + next.size() > BATCH_BYTES_MAX
+                || payloads.len() >= most
+                || (keyed && attribute_bytes + attributes.size() > KEYED_ATTRIBUTES_MAX);
             // A large message gets its own batch, because it is sent in chunks.
             let large = payload.len() > INTERACTIVE_BODY_MAX;
             if (full || large || after_large || !shares_time) && !payloads.is_empty() {
                 break;
             }
             (after_large, stamp) = (large, stamp.or(*stamp_ms));
-            bytes += payload.len();
-            let Some(Unsent { key, payload, .. }) = self.gathering.pop_front() else { break };
+            bytes += next.size();
+            attribute_bytes += attributes.size();
+            counted += next.size().max(MESSAGE_COST_MIN);
+            let Some(Unsent { key, payload, attributes, .. }) = self.gathering.pop_front() else { break };
+            if !attributes.is_empty() {
+                all_attributes.resize(payloads.len(), Attributes::NONE);
+                all_attributes.push(attributes);
+            }
             if !key.is_empty() {
                 keys.push((u32::try_from(payloads.len()).unwrap_or(u32::MAX), key));
             }
@@ -224,7 +256,6 @@ impl Outgoing {
         }
         self.gathered_bytes -= bytes;
         if let Some((_, cost)) = self.unconfirmed.iter_mut().nth_back(self.gathering.len()) {
-            let counted = payloads.iter().map(|payload| payload.len().max(MESSAGE_COST_MIN)).sum();
             let extra = BATCH_COST_MIN.saturating_sub(counted);
             *cost += extra;
             self.unconfirmed_bytes += extra;
@@ -233,6 +264,7 @@ impl Outgoing {
         self.turn = (self.turn.max(now) + PACE).min(now + BURST * PACE);
         let batch = UnsignedBatch::new(Sequence::new(first)?, stamp.unwrap_or(published_ms), payloads)?
             .with_keys(keys)
+            .with_attributes(&all_attributes)
             .following(self.follows.as_deref().filter(|_| first == 1))
             .in_background(self.priority == Priority::Background);
         Some(self.signing.insert(batch))
@@ -256,7 +288,8 @@ impl Outgoing {
                 if let Body::Payload(payload) = body {
                     let key = batch.key(sequence).cloned().unwrap_or_default();
                     let stamp_ms = (!key.is_empty()).then(|| batch.published_ms());
-                    messages.push(Unsent { key, payload: payload.clone(), stamp_ms });
+                    let attributes = batch.attributes(sequence);
+                    messages.push(Unsent { key, payload: payload.clone(), attributes, stamp_ms });
                 }
             }
         }
@@ -369,6 +402,40 @@ mod tests {
             counts.push((batch.count(), batch.keys().count()));
         }
         assert_eq!(counts, [(30, 0), (16, 16), (14, 14)]);
+    }
+
+    fn with_header(key: &'static str, value_bytes: usize) -> Unsent {
+        let mut message = Unsent::new(key.into(), "x".into());
+        message.attributes.headers.append("n", "v".repeat(value_bytes)).unwrap();
+        message
+    }
+
+    #[test]
+    fn attributes_count_against_batch_and_window() {
+        let check = |message: Unsent, first_batch| {
+            let mut outgoing = Outgoing::default();
+            (0..2000).for_each(|_| _ = outgoing.accept(message.clone()));
+            assert_eq!(outgoing.unconfirmed_bytes, 2000 * message.size().max(MESSAGE_COST_MIN));
+            let batch = outgoing.next_batch(Time::ZERO, 0).unwrap().clone().sign(None);
+            assert_eq!((batch.count(), batch.attributes(batch.last())), (first_batch, message.attributes));
+            assert!(!batch.is_bulk());
+        };
+        check(with_header("", 36), BATCH_MESSAGES_MAX);
+        check(with_header("", 4000), 16);
+        check(with_header("key", 36), KEYED_BATCH_MAX);
+        check(with_header("key", 4000), 1);
+    }
+
+    #[test]
+    fn restarting_a_stream_keeps_attributes() {
+        let mut outgoing = Outgoing::default();
+        outgoing.accept(Unsent::new(Bytes::new(), "plain".into()));
+        outgoing.accept(with_header("", 1));
+        outgoing.next_batch(Time::ZERO, 0);
+        outgoing.restart(Vec::new());
+        let batch = outgoing.next_batch(Time::ZERO, 0).unwrap().clone().sign(None);
+        let attributes = [batch.first(), batch.last()].map(|sequence| batch.attributes(sequence));
+        assert_eq!(attributes, [Attributes::NONE, with_header("", 1).attributes]);
     }
 
     #[test]

@@ -7,8 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::limits::{HOPS_MAX, INTERACTIVE_BODY_MAX, KEY_MAX};
 use peerchannel_wire::{
-    AsideContent, AsideKind, Batch, ChannelName, LoggedBatch, Position, Sequence, Signature, StreamId,
-    UnsignedAside,
+    AsideContent, AsideKind, Batch, ChannelName, LoggedBatch, Position, Sequence, Signature, UnsignedAside,
 };
 
 use super::budget::Cost;
@@ -83,7 +82,7 @@ impl Publisher {
         env: &mut Env<'_>,
         now: Time,
         channel: &ChannelName,
-        Unsent { key, payload, stamp_ms }: Unsent,
+        Unsent { key, payload, attributes, stamp_ms }: Unsent,
     ) -> Result<Published, PublishError> {
         if key.len() > KEY_MAX {
             return Err(PublishError::KeyTooLong { size: key.len(), limit: KEY_MAX });
@@ -92,7 +91,7 @@ impl Publisher {
         check_publish(env.cx, payload.len(), limit)?;
         self.check_legacy_limit(env, channel)?;
         self.check_channel(env, now, channel)?;
-        self.check_window(env, now, channel, payload.len())?;
+        self.check_window(env, now, channel, payload.len() + attributes.size())?;
         let verdict = self.filter_local(env, channel, &key, &payload);
         let stream = env.cx.own_stream(channel);
         let wall_ms = env.cx.wall_ms(now);
@@ -104,7 +103,12 @@ impl Publisher {
         });
         let published_ms = stamp_ms.unwrap_or(wall_ms);
         let sequence = if verdict.propagates() {
-            let message = Unsent { key: key.clone(), payload: payload.clone(), stamp_ms };
+            let message = Unsent {
+                key: key.clone(),
+                payload: payload.clone(),
+                attributes: attributes.clone(),
+                stamp_ms,
+            };
             self.use_channel(env, channel, |outgoing| outgoing.accept(message))
         } else {
             Sequence::ZERO
@@ -112,7 +116,12 @@ impl Publisher {
         self.publishing.streams += usize::from(sequence.get() == 1);
         env.cx.stats.published += 1;
         env.broadcast.note_published(now);
-        self.echo(env.cx, verdict, &stream, sequence, DeliveryLane::Reliable, published_ms, key, payload);
+        if echoes(env.cx, verdict) {
+            let (stream, lane) = (stream.clone(), DeliveryLane::Reliable);
+            let delivery =
+                Delivery { stream, sequence, lane, hops: 0, published_ms, key, payload, own: true };
+            env.cx.outputs.deliver_one(delivery, attributes);
+        }
         Ok(Published { stream, sequence })
     }
 
@@ -134,7 +143,7 @@ impl Publisher {
         let (content, sequence) =
             self.best_effort_content(env, now, AsideKind::Local, channel, Bytes::new(), payload);
         let lane = DeliveryLane::Local { hops_left: hops };
-        self.echo_best_effort(env.cx, verdict, &content, lane);
+        echo_best_effort(env.cx, verdict, &content, lane);
         let stream = content.stream.clone();
         if verdict.propagates() && hops > 0 {
             let message = UnsignedAside::new(AsideKind::Local, content);
@@ -167,7 +176,7 @@ impl Publisher {
         let verdict = self.filter_local(env, channel, &key, &payload);
         let (content, sequence) =
             self.best_effort_content(env, now, AsideKind::Volatile, channel, key, payload);
-        self.echo_best_effort(env.cx, verdict, &content, DeliveryLane::Volatile);
+        echo_best_effort(env.cx, verdict, &content, DeliveryLane::Volatile);
         let stream = content.stream.clone();
         if verdict.propagates() {
             let message = UnsignedAside::new(AsideKind::Volatile, content);
@@ -216,37 +225,6 @@ impl Publisher {
         });
         env.cx.stats.published += 1;
         (AsideContent { stream, number, published_ms, key, payload }, number)
-    }
-
-    fn echo_best_effort(
-        &mut self,
-        cx: &mut Context,
-        verdict: Verdict,
-        content: &AsideContent,
-        lane: DeliveryLane,
-    ) {
-        let (key, payload) = (content.key.clone(), content.payload.clone());
-        self.echo(cx, verdict, &content.stream, content.number, lane, content.published_ms, key, payload);
-    }
-
-    #[expect(clippy::too_many_arguments, reason = "the fields of one delivery")]
-    fn echo(
-        &mut self,
-        cx: &mut Context,
-        verdict: Verdict,
-        stream: &StreamId,
-        sequence: Sequence,
-        lane: DeliveryLane,
-        published_ms: u64,
-        key: Bytes,
-        payload: Bytes,
-    ) {
-        if cx.config.echo && verdict.delivers() {
-            let stream = stream.clone();
-            let delivery =
-                Delivery { stream, sequence, lane, hops: 0, published_ms, key, payload, own: true };
-            cx.push_output(Output::Deliver(delivery));
-        }
     }
 
     /// Requests the signature of a channel's next batch, unless the batch must wait.
@@ -391,6 +369,19 @@ impl Publisher {
     /// Returns the number of open channels. Idle channels whose send state was freed are not counted.
     pub(crate) fn channel_count(&self) -> usize {
         self.publishing.channels.len()
+    }
+}
+
+/// Returns whether this node delivers a message of its own to the application.
+fn echoes(cx: &Context, verdict: Verdict) -> bool {
+    cx.config.echo && verdict.delivers()
+}
+
+fn echo_best_effort(cx: &mut Context, verdict: Verdict, content: &AsideContent, lane: DeliveryLane) {
+    if echoes(cx, verdict) {
+        let AsideContent { stream, number: sequence, published_ms, key, payload } = content.clone();
+        let delivery = Delivery { stream, sequence, lane, hops: 0, published_ms, key, payload, own: true };
+        cx.push_output(Output::Deliver(delivery));
     }
 }
 

@@ -25,7 +25,7 @@ mod streams;
 mod subscription;
 mod typed;
 
-pub use self::channel::Channel;
+pub use self::channel::{Channel, Publish};
 #[cfg(feature = "cbor")]
 pub use self::codec::Cbor;
 #[cfg(feature = "json")]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::{ChannelName, NameError};
 
-use super::channel::Channel;
+use super::channel::{Channel, Publish};
 use super::published::{Published, Sent};
 use crate::types::PublishError;
 
@@ -37,6 +37,11 @@ impl Publisher {
     /// [`PublishError`].
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         self.channel.publish(payload).await
+    }
+
+    /// See [`Channel::message`].
+    pub fn message(&self, payload: impl Into<Bytes>) -> Publish {
+        self.channel.message(payload)
     }
 
     /// See [`Channel::try_publish`].

@@ -10,9 +10,9 @@ use futures_core::Stream;
 use peerchannel_mesh::{History, IncompleteReason, Reader};
 use peerchannel_wire::{Channels, Cursor, NameError};
 
-use crate::dispatch::{Next, Prelude, QueueReceiver, Registers, Yielded};
+use crate::dispatch::{Next, Prelude, QueueReceiver, Queued, RecentIds, Registers, Screening, Yielded};
 use crate::driver::{Command, DriverHandle, Started, report};
-use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
+use crate::types::{HistoryError, Incoming, IncomingDirect, Incomplete, MeshEvent, Message};
 
 /// A subscription to the messages, events or direct messages of one mesh.
 ///
@@ -23,6 +23,8 @@ use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
 ///
 /// If a channel has an [archive](crate::Join::store), the subscription fetches from that archive any messages
 /// that it did not receive live, and yields them in order.
+///
+/// Of several messages with the same [id](crate::channel::Publish::id), it yields only the first.
 #[must_use = "a subscription that is dropped receives nothing"]
 pub struct Subscribed<T> {
     receiver: QueueReceiver<T>,
@@ -32,6 +34,9 @@ pub struct Subscribed<T> {
     channels: Result<Channels, NameError>,
     // Set only if the subscription began with history.
     progress: Option<Box<Progress<T>>>,
+    recent_ids: RecentIds,
+    // `Queued::as_message`, as a pointer because the public type cannot have that bound.
+    as_message: fn(&T) -> Option<&Message>,
 }
 
 /// A subscription to messages.
@@ -57,22 +62,26 @@ struct Progress<T> {
     // Whether the subscription begins with latest values. Its cursor then already counts all these values,
     // and the messages between them, as read.
     latest: bool,
-    registers: Option<(Registers, Screen<T>)>,
+    registers: Option<(Registers, ToItem<T>)>,
     // A pending report, yielded before the next item.
     report: Option<T>,
 }
 
-/// The signature of [`Registers::screen`]. It is stored as a function pointer because only subscriptions to
-/// messages have that method.
-type Screen<T> = fn(&mut Registers, &T) -> (bool, Option<T>);
+/// Converts a loss report into an item. It is stored as a function pointer because only subscriptions to
+/// messages have such items.
+type ToItem<T> = fn(Incomplete) -> T;
 
 impl<T> Subscribed<T> {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         receiver: QueueReceiver<T>,
         driver: DriverHandle,
         channels: Result<Channels, NameError>,
-    ) -> Self {
-        Self { receiver, driver, channels, progress: None }
+    ) -> Self
+    where
+        T: Queued,
+    {
+        let recent_ids = RecentIds::default();
+        Self { receiver, driver, channels, progress: None, recent_ids, as_message: T::as_message }
     }
 
     /// Waits for the next item; `None` once this node has left the mesh and everything was read.
@@ -172,17 +181,25 @@ impl<T> Subscribed<T> {
         }
     }
 
-    /// Returns whether to yield an item. It is `false` only for a superseded value in a subscription to
-    /// latest values.
+    /// Returns whether to yield an item. It is `false` for a retried publish, and for a superseded value in a
+    /// subscription to latest values.
     fn is_current(&mut self, item: &T) -> bool {
-        let Some(Progress { registers: Some((registers, screen)), report, .. }) =
-            self.progress.as_deref_mut()
-        else {
-            return true;
+        let Some(message) = (self.as_message)(item) else { return true };
+        let screening = match self.progress.as_deref_mut() {
+            Some(Progress { registers: Some((registers, to_item)), report, .. })
+                if Registers::is_value(message) =>
+            {
+                let (screening, overflow) = registers.screen(message);
+                *report = overflow.map(*to_item).or_else(|| report.take());
+                screening
+            }
+            _ if self.recent_ids.admit(message) => Screening::Yield,
+            _ => Screening::Duplicate,
         };
-        let (is_current, overflow) = screen(registers, item);
-        *report = overflow.or_else(|| report.take());
-        is_current
+        if screening == Screening::Duplicate {
+            self.driver.registry().note_deduplicated();
+        }
+        screening == Screening::Yield
     }
 
     /// Advances the cursor past an item, and returns whether the item was unread.
@@ -342,8 +359,8 @@ impl Subscribed<Incoming> {
         self.begin(History::From(cursor), true).await
     }
 
-    async fn begin(self, history: History, resumes_latest: bool) -> Result<Self, HistoryError> {
-        let Self { receiver: before, driver, channels, .. } = self;
+    async fn begin(self, mut history: History, resumes_latest: bool) -> Result<Self, HistoryError> {
+        let Self { receiver: before, driver, channels, as_message, .. } = self;
         let (largest, lossless) = (before.largest(), before.is_lossless());
         let channels = channels?;
         let name = match &channels {
@@ -351,19 +368,19 @@ impl Subscribed<Incoming> {
             Channels::Matching(pattern) => pattern.as_name(),
             Channels::One(name) => name,
         };
-        let from = match &history {
+        let (recent_ids, from) = match &mut history {
             History::From(cursor) if cursor.channel != *name => {
                 let (cursor, channel) = (cursor.channel.to_string(), name.to_string());
                 return Err(HistoryError::OtherChannel { cursor, channel });
             }
-            History::From(cursor) => Some(cursor.clone()),
-            _ => None,
+            History::From(cursor) => (RecentIds::take_from(cursor), Some(cursor.clone())),
+            _ => (RecentIds::default(), None),
         };
         let latest = history == History::Latest;
         let now_ms = driver.registry().clock().now_ms();
         let earlier_runs = || from.clone().map(|mut cursor| Yielded::new(cursor.take_value_dates(), now_ms));
         let registers = (latest || resumes_latest)
-            .then(|| (Registers::new(earlier_runs()), Registers::screen as Screen<_>));
+            .then(|| (Registers::new(earlier_runs()), Incoming::Incomplete as ToItem<_>));
         let begin = |reply| Command::History {
             channels: channels.clone(),
             largest,
@@ -383,7 +400,14 @@ impl Subscribed<Incoming> {
             registers,
             report: None,
         };
-        Ok(Self { receiver, driver, channels: Ok(channels), progress: Some(Box::new(progress)) })
+        Ok(Self {
+            receiver,
+            driver,
+            channels: Ok(channels),
+            progress: Some(Box::new(progress)),
+            recent_ids,
+            as_message,
+        })
     }
 
     /// Waits for the next item of the [`history`](Self::history); `None` once all of it was read, or if there
@@ -426,6 +450,9 @@ impl Subscribed<Incoming> {
     /// For exactly-once processing, store the cursor in the same transaction as the effects of the messages.
     /// Storing it afterwards gives at-least-once processing.
     ///
+    /// The cursor includes the newest 1,024 [message ids](crate::channel::Publish::id) that were yielded, at 27
+    /// bytes each.
+    ///
     /// Returns `None` if the subscription did not start with [`history`](Self::history), or is still waiting
     /// for its history. To get a cursor without any past messages, use `History::Last(0)`. With
     /// [`History::Latest`] there is no cursor until all the initial values have been read. A program that
@@ -461,6 +488,7 @@ impl Subscribed<Incoming> {
             // Drop the value timestamps of an earlier run: they do not cover the values read in this one.
             None => _ = cursor.take_value_dates(),
         }
+        self.recent_ids.save_in(&mut cursor);
         Some(cursor)
     }
 }

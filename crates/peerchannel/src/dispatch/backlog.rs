@@ -6,7 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use peerchannel_mesh::{GapReason, PastItem};
-use peerchannel_wire::{MemberName, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Attributes, MemberName, Sequence, StreamId, StreamRange};
 
 use super::queue::Queued as _;
 use crate::types::{Gap, Incoming, Lane, Message};
@@ -19,6 +19,9 @@ const ENTRIES_MAX: usize = 1 << 18;
 
 /// Maximum bytes of items that are not in retention: gaps and best-effort messages (a guess).
 const INLINE_BYTES_MAX: usize = 4 << 20;
+
+/// An item that was read back from retention, with its attributes if it is a message.
+pub(crate) type Replayed = (PastItem, Attributes);
 
 #[derive(Debug)]
 enum Entry {
@@ -85,14 +88,14 @@ impl Backlog {
     ///
     /// If the next entry is a sequence range, `replay` is called to read the first items of that range from
     /// retention. It returns an empty vector if they are not available yet.
-    pub(crate) fn pop(&mut self, replay: impl FnOnce(&StreamRange) -> Vec<PastItem>) -> Vec<Incoming> {
+    pub(crate) fn pop(&mut self, replay: impl FnOnce(&StreamRange) -> Vec<Replayed>) -> Vec<Incoming> {
         match std::mem::take(&mut self.missed) {
             0 => self.pop_entry(replay),
             missed => vec![Incoming::Lagged(missed)],
         }
     }
 
-    fn pop_entry(&mut self, replay: impl FnOnce(&StreamRange) -> Vec<PastItem>) -> Vec<Incoming> {
+    fn pop_entry(&mut self, replay: impl FnOnce(&StreamRange) -> Vec<Replayed>) -> Vec<Incoming> {
         let range = match self.entries.pop_front() {
             None => return Vec::new(),
             Some(Entry::Inline(item)) => {
@@ -103,13 +106,15 @@ impl Backlog {
         };
         let items = replay(&range);
         let pending = self.streams.get_mut(range.stream()).expect("every range is counted in `streams`");
-        pending.consumed = match items.last() {
+        pending.consumed = match items.last().map(|(item, _)| item) {
             Some(PastItem::Message(delivery)) => delivery.sequence,
             Some(PastItem::Gap { last, .. }) => *last,
             None => range.first().previous(),
         };
-        let incoming = |item| match item {
-            PastItem::Message(delivery) => Incoming::Message(Message::new(delivery, pending.name.clone())),
+        let incoming = |(item, attributes)| match item {
+            PastItem::Message(delivery) => {
+                Incoming::Message(Message::new(delivery, attributes, pending.name.clone()))
+            }
             PastItem::Gap { stream, first, last, reason, .. } => {
                 Incoming::Gap(Gap::new(stream, pending.name.clone(), first, last, reason))
             }
@@ -135,7 +140,7 @@ impl Backlog {
 }
 
 /// Returns a `Gone` gap that covers a range which can no longer be read back.
-pub(crate) fn all_gone(range: &StreamRange) -> Vec<PastItem> {
+pub(crate) fn all_gone(range: &StreamRange) -> Vec<Replayed> {
     let (stream, first, last) = (range.stream().clone(), range.first(), range.last());
-    vec![PastItem::Gap { stream, first, last, reason: GapReason::Gone, hearsay: false }]
+    vec![(PastItem::Gap { stream, first, last, reason: GapReason::Gone, hearsay: false }, Attributes::NONE)]
 }

@@ -3,11 +3,10 @@
 
 use std::sync::{Arc, Weak};
 
-use peerchannel_mesh::PastItem;
 use peerchannel_wire::{Sequence, StreamId, StreamRange};
 
 use super::arrivals::Arrivals;
-use super::backlog::{Backlog, all_gone};
+use super::backlog::{Backlog, Replayed, all_gone};
 use super::inlet::Inlet;
 use super::items::Messages;
 use super::queue::{Load, QueueSender, Queued};
@@ -58,7 +57,7 @@ impl Feed {
     }
 
     /// Moves items from the backlog into the queue until the queue is full.
-    pub(crate) fn catch_up(&mut self, replay: impl Fn(&StreamRange) -> Vec<PastItem>) {
+    pub(crate) fn catch_up(&mut self, replay: impl Fn(&StreamRange) -> Vec<Replayed>) {
         if self.backlog.is_empty() {
             return;
         }

@@ -413,7 +413,7 @@ mod tests {
         let (stream, sequence, lane) = (stream(1), seq(number), DeliveryLane::Reliable);
         let delivery =
             Delivery { stream, sequence, lane, hops: 1, published_ms: 0, key, payload, own: false };
-        Incoming::Message(Message::new(delivery, MemberName::default()))
+        Incoming::Message(Message::new(delivery, peerchannel_wire::Attributes::NONE, MemberName::default()))
     }
 
     fn gap(first: u64, last: u64) -> Incoming {

@@ -35,7 +35,9 @@ impl Iterator for Messages {
     type Item = Incoming;
 
     fn next(&mut self) -> Option<Incoming> {
-        Some(Incoming::Message(Message::new(self.deliveries.next()?, self.name.clone())))
+        let delivery = self.deliveries.next()?;
+        let attributes = self.deliveries.batch().attributes(delivery.sequence);
+        Some(Incoming::Message(Message::new(delivery, attributes, self.name.clone())))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -49,7 +51,12 @@ impl Run<Incoming> for Messages {
     fn total_size(&self) -> usize {
         let batch = self.deliveries.batch();
         let keys: usize = batch.keys().map(|(_, key)| key.len()).sum();
-        batch.count() * ITEM_OVERHEAD + batch.payload_bytes() + keys
+        // The queue subtracts each message's size when it is read, so the encoded size cannot stand in here.
+        let attributes: usize = match batch.attribute_bytes() {
+            0 => 0,
+            _ => batch.messages().map(|(sequence, _)| batch.attributes(sequence).size()).sum(),
+        };
+        batch.count() * ITEM_OVERHEAD + batch.payload_bytes() + keys + attributes
     }
 
     fn largest(&self) -> usize {
@@ -65,7 +72,10 @@ impl Queued for Incoming {
     fn size(&self) -> usize {
         ITEM_OVERHEAD
             + match self {
-                Self::Message(message) => message.payload.len() + message.key.len(),
+                Self::Message(message) => {
+                    let attributes = message.id().map_or(0, str::len) + message.headers.size();
+                    message.payload.len() + message.key.len() + attributes
+                }
                 Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => 0,
             }
     }
@@ -86,6 +96,10 @@ impl Queued for Incoming {
             }
             item => Some(item),
         }
+    }
+
+    fn as_message(&self) -> Option<&Message> {
+        if let Self::Message(message) = self { Some(message) } else { None }
     }
 
     fn read(&self, reader: &mut Reader) -> bool {

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use super::checkpoint::Checkpoint;
 use super::runs::{Items, Run};
-use crate::types::Config;
+use crate::types::{Config, Message};
 
 /// An item of a subscription's queue.
 pub(crate) trait Queued: Send + 'static {
@@ -38,6 +38,11 @@ pub(crate) trait Queued: Send + 'static {
         Self: Sized,
     {
         Some(self)
+    }
+
+    /// Returns the item as a message of a channel, if it is one.
+    fn as_message(&self) -> Option<&Message> {
+        None
     }
 
     /// Records in the cursor that the application has read the item. Returns `false` for a duplicate.

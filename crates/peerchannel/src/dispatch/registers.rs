@@ -2,14 +2,15 @@
 //! arrive.
 
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use peerchannel_mesh::IncompleteReason;
 use peerchannel_store::{ValueKey, ValueStamp};
 use peerchannel_wire::Sequence;
 
-use super::yielded::Yielded;
-use crate::types::{Baseline, Incoming, Incomplete, Lane, Message};
+use super::yielded::{Yielded, hash};
+use crate::types::{Baseline, Incomplete, Lane, Message};
 
 /// Maximum number of keys to track. At this limit they take about 200 MiB. An archive with default limits
 /// stores about as many small values.
@@ -34,6 +35,18 @@ struct Register {
     /// Whether an earlier run of the program has already read this value. `None` once this run has yielded
     /// the value.
     baseline: Option<Baseline>,
+    /// A hash of the value's id and payload, if it has an id and this run of the program has yielded it.
+    identity: Option<NonZeroU64>,
+}
+
+/// What a subscription does with a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Screening {
+    Yield,
+    /// The message is a superseded value, or one that the application need not know of.
+    Skip,
+    /// The message is a retry of one that the subscription has yielded.
+    Duplicate,
 }
 
 impl Register {
@@ -61,21 +74,22 @@ impl Registers {
         &self.yielded
     }
 
-    /// Returns whether the subscription should yield an item, which is `false` for a superseded value.
-    ///
-    /// The second result is a loss report to yield after the item. It is set only for the first item that
-    /// exceeds the key limit.
-    pub(crate) fn screen(&mut self, item: &Incoming) -> (bool, Option<Incoming>) {
-        let Incoming::Message(message) = item else { return (true, None) };
-        let (had_room, is_news) = (!self.overflowed, self.admit(message));
-        let report = || Incomplete::new(Some(message.channel.clone()), IncompleteReason::HistoryTruncated);
-        (is_news, (had_room && self.overflowed).then(report).map(Incoming::Incomplete))
+    /// Returns whether a message is the value of a key.
+    pub(crate) fn is_value(message: &Message) -> bool {
+        !message.key.is_empty() && message.lane == Lane::Reliable && message.sequence > Sequence::ZERO
     }
 
-    fn admit(&mut self, message: &Message) -> bool {
-        if message.key.is_empty() || message.lane != Lane::Reliable || message.sequence == Sequence::ZERO {
-            return true;
-        }
+    /// Decides whether the subscription yields a [value](Self::is_value).
+    ///
+    /// The second result is a loss report to yield after the value. It is set only for the first value that
+    /// exceeds the key limit.
+    pub(crate) fn screen(&mut self, message: &Message) -> (Screening, Option<Incomplete>) {
+        let (had_room, screening) = (!self.overflowed, self.admit(message));
+        let report = || Incomplete::new(Some(message.channel.clone()), IncompleteReason::HistoryTruncated);
+        (screening, (had_room && self.overflowed).then(report))
+    }
+
+    fn admit(&mut self, message: &Message) -> Screening {
         let stamp =
             ValueStamp::from_parts(message.from, message.epoch, message.sequence, message.published_ms());
         // A copy, because the key is a slice of its batch.
@@ -84,15 +98,22 @@ impl Registers {
         if known.is_some_and(|known| !known.admits(&stamp, message))
             || (message.baseline.is_none() && !self.yielded.admit(message))
         {
-            return false;
+            return Screening::Skip;
         }
+        let id = message.id().filter(|_| message.baseline.is_none());
+        let identity = id.and_then(|id| NonZeroU64::new(hash(&[id.as_bytes(), &[0], &message.payload])));
         if known.is_some() || self.keys.len() < KEYS_MAX {
-            self.keys.insert(key, Register { stamp, is_set, baseline: message.baseline });
+            self.keys.insert(key, Register { stamp, is_set, baseline: message.baseline, identity });
         } else {
             self.overflowed = true;
         }
+        // After a different value, a retry changes the key again, and the application must follow.
+        if identity.is_some() && known.is_some_and(|known| known.identity == identity) {
+            return Screening::Duplicate;
+        }
         // An old deletion matters only to a reader that has the value.
         let may_have_value = self.is_resumed || known.map_or(self.overflowed, |known| known.is_set);
-        message.baseline.is_none() && (is_set || !message.history || may_have_value)
+        let is_news = message.baseline.is_none() && (is_set || !message.history || may_have_value);
+        if is_news { Screening::Yield } else { Screening::Skip }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use peerchannel_mesh::{Interest, PastItem};
+use peerchannel_mesh::Interest;
 use peerchannel_wire::{
     ChannelName, ChannelPattern, Channels, NodeId, Position, Sequence, StreamId, StreamRange,
 };
@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::arrivals::Arrivals;
+use super::backlog::Replayed;
 use super::feed::{Feed, Sink};
 use super::inlet::Inlet;
 use super::items::Messages;
@@ -52,6 +53,7 @@ pub(crate) struct Registry {
     // Wakes the driver when a lossless subscription falls behind or has capacity again.
     catch_up: Arc<Notify>,
     recovered: AtomicU64,
+    deduplicated: AtomicU64,
     admissions_refused: AtomicU64,
 }
 
@@ -93,6 +95,7 @@ impl Registry {
             interest: Notify::new(),
             catch_up: Arc::default(),
             recovered: AtomicU64::new(0),
+            deduplicated: AtomicU64::new(0),
             admissions_refused: AtomicU64::new(0),
         }
     }
@@ -141,6 +144,15 @@ impl Registry {
     /// Returns the number of messages that running subscriptions recovered through catch-up.
     pub(crate) fn recovered(&self) -> u64 {
         self.recovered.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_deduplicated(&self) {
+        self.deduplicated.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of messages that subscriptions skipped for a repeated id.
+    pub(crate) fn deduplicated(&self) -> u64 {
+        self.deduplicated.load(Ordering::Relaxed)
     }
 
     fn add_feed(&self, subscribed: &mut Subscribers, channels: &Channels, feed: Feed) {
@@ -219,7 +231,7 @@ impl Registry {
     /// backlog, returns the position of the slowest subscription.
     pub(crate) fn catch_up(
         &self,
-        replay: impl Fn(&StreamRange) -> Vec<PastItem>,
+        replay: impl Fn(&StreamRange) -> Vec<Replayed>,
     ) -> HashMap<StreamId, Sequence> {
         let mut behind = HashMap::new();
         for feed in self.lock().feeds() {

@@ -97,6 +97,6 @@ fn key_hash(channel: &ChannelName, key: &[u8]) -> u64 {
     hash(&[channel.as_str().as_bytes(), &[0], key])
 }
 
-fn hash(parts: &[&[u8]]) -> u64 {
+pub(super) fn hash(parts: &[&[u8]]) -> u64 {
     u64::from_be_bytes(blake3::hash(&parts.concat()).as_bytes().as_chunks().0[0])
 }

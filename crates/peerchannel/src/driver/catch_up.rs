@@ -3,8 +3,8 @@
 
 use std::collections::HashMap;
 
-use peerchannel_mesh::{Node, Time};
-use peerchannel_wire::{Sequence, StreamId};
+use peerchannel_mesh::{Node, PastItem, Time};
+use peerchannel_wire::{Attributes, Sequence, StreamId};
 
 use crate::dispatch::Registry;
 
@@ -31,7 +31,7 @@ impl Consumers {
         let mut behind = registry.catch_up(|range| {
             let items = core.replay(range);
             unsigned.set(unsigned.get() || items.is_empty());
-            items
+            items.into_iter().map(|item| with_attributes(core, item)).collect()
         });
         for (stream, position) in store {
             let slowest = behind.entry(stream).or_insert(position);
@@ -51,4 +51,14 @@ impl Consumers {
     pub(super) const fn awaits_own(&self) -> bool {
         self.awaits_own
     }
+}
+
+/// Looks up the attributes of an item that was just read from retention.
+fn with_attributes(core: &Node, item: PastItem) -> (PastItem, Attributes) {
+    let PastItem::Message(delivery) = &item else { return (item, Attributes::NONE) };
+    let attributes = core
+        .retention()
+        .at_or_before(&delivery.stream, delivery.sequence)
+        .map(|batch| batch.attributes(delivery.sequence));
+    (item, attributes.unwrap_or_default())
 }

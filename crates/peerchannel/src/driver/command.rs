@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_mesh::{BanError, Filter, History, MetadataTooLong, Priority, Reader};
 use peerchannel_security::StretchedPassword;
-use peerchannel_wire::{ChannelName, Channels, Diagnostics, NodeId, Revocation, Sequence, StreamId};
+use peerchannel_wire::{
+    Attributes, ChannelName, Channels, Diagnostics, NodeId, Revocation, Sequence, StreamId,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::certificate_files::Reloader;
@@ -137,6 +139,7 @@ pub(crate) enum PublishLane {
     /// Delivery in order and exactly once. An empty `key` means that the message has no key.
     Reliable {
         key: Bytes,
+        attributes: Attributes,
     },
     Local {
         hops: u32,

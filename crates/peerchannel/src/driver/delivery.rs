@@ -1,6 +1,7 @@
 //! Delivery of messages from the core to the application's subscriptions.
 
 use peerchannel_mesh::{Deliveries, Delivery, DeliveryLane};
+use peerchannel_wire::Attributes;
 
 use super::context::Context;
 use super::outputs::LOG_TARGET;
@@ -10,7 +11,7 @@ use crate::types::{Incoming, Message};
 
 /// Delivers `first`, and any messages of the same stream that directly follow it in `queues`. Delivering them
 /// together wakes the subscribers only once.
-pub(super) fn deliver(cx: &Context, first: Delivery, queues: &mut Queues) {
+pub(super) fn deliver(cx: &Context, first: Delivery, attributes: Attributes, queues: &mut Queues) {
     let stream = first.stream.clone();
     if first.sequence.get() == 1 && first.lane == DeliveryLane::Reliable {
         let follows =
@@ -19,10 +20,10 @@ pub(super) fn deliver(cx: &Context, first: Delivery, queues: &mut Queues) {
     }
     let name = cx.name_of(stream.origin);
     let mut messages = Vec::new();
-    let mut next = Some(first);
-    while let Some(delivery) = next {
+    let mut next = Some((first, attributes));
+    while let Some((delivery, attributes)) = next {
         trace(&delivery);
-        messages.push(Incoming::Message(Message::new(delivery, name.clone())));
+        messages.push(Incoming::Message(Message::new(delivery, attributes, name.clone())));
         next = queues.pop_delivery(&stream);
     }
     cx.registry.deliver(&stream.channel, &messages);

@@ -5,8 +5,8 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use peerchannel_mesh::{Filter, PublishError as Rejection};
-use peerchannel_store::OutboxEntry;
+use peerchannel_mesh::{Filter, PublishError as Rejection, Unsent};
+use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{ChannelName, MemberName, NodeId};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::coop::consume_budget;
@@ -102,7 +102,8 @@ impl DriverHandle {
         lane: PublishLane,
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
-        let (Some(outbox), PublishLane::Reliable { key }) = (self.durable().outbox(), &lane) else {
+        let (Some(outbox), PublishLane::Reliable { key, attributes }) = (self.durable().outbox(), &lane)
+        else {
             return self.publish_live(channel, payload, lane, when_busy).await;
         };
         let entry = OutboxEntry {
@@ -111,9 +112,10 @@ impl DriverHandle {
             payload: payload.clone(),
             sent_as: None,
         };
+        let message = OutboxMessage::new(entry, attributes.clone(), None);
         // Boxed, so that a node without a store does not pay for the size of this future.
         let live = self.publish_live(channel, payload, lane, when_busy);
-        Box::pin(outbox.publish(self.durable().host(), entry, when_busy, live)).await
+        Box::pin(outbox.publish(self.durable().host(), message, when_busy, live)).await
     }
 
     /// Publishes directly into the core if possible, otherwise through the driver.
@@ -124,10 +126,11 @@ impl DriverHandle {
         lane: PublishLane,
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
-        if let PublishLane::Reliable { key } = &lane {
+        if let PublishLane::Reliable { key, attributes } = &lane {
             // A publishing loop must yield to other tasks now and then.
             consume_budget().await;
-            if let Some(result) = self.publish_now(&channel, key, &payload) {
+            let message = Unsent::new(key.clone(), payload.clone()).with_attributes(attributes.clone());
+            if let Some(result) = self.publish_now(&channel, message) {
                 return result;
             }
         }
@@ -148,15 +151,14 @@ impl DriverHandle {
     pub(crate) fn publish_now(
         &self,
         channel: &ChannelName,
-        key: &Bytes,
-        payload: &Bytes,
+        message: Unsent,
     ) -> Option<Result<Accepted, PublishError>> {
         let waits = |permits: &Semaphore| permits.available_permits() < PUBLISHERS_MAX;
         if waits(&self.inner.publishers) || (waits(&self.inner.background) && self.is_background(channel)) {
             return None;
         }
         let Some(core) = self.shared().core.upgrade() else { return Some(Err(Left.into())) };
-        match core.publish_now(channel, key.clone(), payload.clone()) {
+        match core.publish_now(channel, message) {
             Err(Rejection::Busy) => None,
             result => Some(result.map_err(Into::into)),
         }

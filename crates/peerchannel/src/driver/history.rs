@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock, Weak};
 
 use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
-use peerchannel_wire::Channels;
 use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
+use peerchannel_wire::{Attributes, Channels};
 
 use super::command::Started;
 use super::context::Context;
@@ -44,7 +44,15 @@ struct Pending {
     reports: Vec<Incoming>,
     /// The history that the core has gathered. It is held here until this node has received the member table,
     /// which has the publishers' names.
-    past: Option<Past>,
+    past: Option<Gathered>,
+}
+
+/// A history that the core has gathered.
+#[derive(Debug)]
+pub(super) struct Gathered {
+    pub(super) past: Past,
+    /// The attributes of each item. Items beyond the end of the list have none.
+    pub(super) attributes: Vec<Attributes>,
 }
 
 impl Histories {
@@ -113,7 +121,7 @@ impl Histories {
     }
 
     /// Handles a history that the core has gathered: delivers it, defers it, or replaces it with a replay.
-    pub(super) fn gathered(&mut self, cx: &Context, tasks: &mut Tasks, token: u64, past: Past) {
+    pub(super) fn gathered(&mut self, cx: &Context, tasks: &mut Tasks, token: u64, gathered: Gathered) {
         if cx.durable.host().knows_archive(&Channels::All) {
             self.switch_to_replay(cx, tasks);
         }
@@ -123,8 +131,8 @@ impl Histories {
         let is_nameless = |item: &PastItem| matches!(item, PastItem::Message(delivery) if cx.core.name_of(delivery.stream.origin).is_none());
         let wants_messages = pending.began.history != History::Last(0);
         let may_replay = wants_messages && !cx.core.with(|core, _| core.has_legacy_neighbor());
-        if !cx.durable.host().knows_members() && (may_replay || past.items.iter().any(is_nameless)) {
-            self.0.insert(token, Pending { past: Some(past), ..pending });
+        if !cx.durable.host().knows_members() && (may_replay || gathered.past.items.iter().any(is_nameless)) {
+            self.0.insert(token, Pending { past: Some(gathered), ..pending });
             return;
         }
         // The core has gathered one spelling of the name. Only a replay covers the others.
@@ -136,7 +144,7 @@ impl Histories {
                 pending.reports.push(report(&pending.began.channels, IncompleteReason::HistoryUnanswered));
             }
         }
-        pending.deliver(cx, tasks, past);
+        pending.deliver(cx, tasks, gathered);
     }
 
     /// Starts a replay for each pending history request that a replay can now serve. The core's own fetch for
@@ -160,9 +168,11 @@ impl Pending {
     }
 
     /// Starts the subscription with the history that the core gathered.
-    fn deliver(self, cx: &Context, tasks: &mut Tasks, past: Past) {
+    fn deliver(self, cx: &Context, tasks: &mut Tasks, Gathered { past, attributes }: Gathered) {
         let Self { began, beginning, inlet, start, reports, .. } = self;
-        let items: Vec<Incoming> = past.items.into_iter().map(|item| to_incoming(cx, item)).collect();
+        let mut attributes = attributes.into_iter();
+        let convert = |item| to_incoming(cx, item, attributes.next().unwrap_or_default());
+        let items: Vec<Incoming> = past.items.into_iter().map(convert).collect();
         // Only a replay can resume a cursor from `Reader::wide`, and release 0.1.0 does not serve replays.
         let is_narrow = cx.core.with(|core, _| core.has_legacy_member());
         let mut reader =
@@ -210,11 +220,11 @@ fn has_other_spelling(cx: &Context, ReplayStart { channels, name, .. }: &ReplayS
     cx.core.with(|core, _| core.positions(channels).any(|position| position.stream.channel != *name))
 }
 
-fn to_incoming(cx: &Context, item: PastItem) -> Incoming {
+fn to_incoming(cx: &Context, item: PastItem, attributes: Attributes) -> Incoming {
     match item {
         PastItem::Message(delivery) => {
             let name = cx.name_of(delivery.stream.origin);
-            Incoming::Message(Message { history: true, ..Message::new(delivery, name) })
+            Incoming::Message(Message { history: true, ..Message::new(delivery, attributes, name) })
         }
         PastItem::Gap { stream, first, last, reason, hearsay } => {
             let name = cx.name_of(stream.origin);

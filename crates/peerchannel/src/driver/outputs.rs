@@ -1,10 +1,12 @@
 //! The driver's exchange with the core: feeding it inputs, and dispatching its outputs and events.
 
-use peerchannel_mesh::{Batched, Candidate, DialId, Event, Input, Node, Output};
+use peerchannel_mesh::{Attributed, Batched, Candidate, DialId, Event, Input, Node, Output};
+use peerchannel_wire::Attributes;
 use tracing::field::display;
 
 use super::context::Context;
 use super::crypto::{Claim, Job};
+use super::history::Gathered;
 use super::queues::JOBS_PER_WAKE;
 use super::tasks::{Done, Purpose};
 use super::{Driver, access, delivery, links, rejoin};
@@ -41,9 +43,9 @@ impl Driver {
     fn drain_after(&mut self, mut input: Option<Input>) {
         loop {
             self.queues.refill(&self.cx, input.take());
-            while let Some(output) = self.queues.pop_output() {
-                match output {
-                    Batched::Output(output) => self.execute(output),
+            while let Some(Attributed { item, attributes, .. }) = self.queues.pop_output() {
+                match item {
+                    Batched::Output(output) => self.execute(output, attributes),
                     Batched::Deliver(deliveries) => delivery::deliver_batch(&self.cx, deliveries),
                 }
             }
@@ -57,7 +59,7 @@ impl Driver {
         }
     }
 
-    fn execute(&mut self, output: Output) {
+    fn execute(&mut self, output: Output, mut attributes: Vec<Attributes>) {
         let Self { cx, tasks, links, queues, .. } = self;
         match output {
             Output::Dial { dial: id, candidate } => tasks.spawn(Purpose::Dial(id), dial(cx, id, candidate)),
@@ -76,9 +78,11 @@ impl Driver {
                 queues.push_job(Job::Verify { job, claim: Claim { signer, transcript, signature } });
             }
             Output::VerifyMember { job, record } => queues.push_job(Job::VerifyMember { job, record }),
-            Output::Deliver(first) => delivery::deliver(cx, first, queues),
+            Output::Deliver(first) => {
+                delivery::deliver(cx, first, attributes.pop().unwrap_or_default(), queues)
+            }
             Output::History { token, past } => {
-                self.subscriptions.histories().gathered(cx, tasks, token, past);
+                self.subscriptions.histories().gathered(cx, tasks, token, Gathered { past, attributes });
             }
             Output::Event(event) => self.handle_event(event),
         }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use peerchannel_mesh::{Node, Priority, PublishError as Rejection, Time};
+use peerchannel_mesh::{Node, Priority, PublishError as Rejection, Time, Unsent};
 use peerchannel_wire::limits::{HOPS_MAX, KEY_MAX, SEQUENCE_MAX};
 use peerchannel_wire::{
     AsideContent, AsideKind, ChannelName, LinkNumber, Sequence, Signature, StreamId, UnsignedAside, Volatile,
@@ -128,8 +128,11 @@ fn try_publish(core: &SharedCore, request: PublishRequest) -> Option<PublishRequ
     if request.reply.is_closed() {
         return None;
     }
-    let key = if let PublishLane::Reliable { key } = &request.lane { key.clone() } else { Bytes::new() };
-    match core.publish(&request.channel, key, request.payload.clone()) {
+    let mut message = Unsent::new(Bytes::new(), request.payload.clone());
+    if let PublishLane::Reliable { key, attributes } = &request.lane {
+        (message.key, message.attributes) = (key.clone(), attributes.clone());
+    }
+    match core.publish(&request.channel, message) {
         Err(Rejection::Busy) if request.when_busy == WhenBusy::Wait => return Some(request),
         result => {
             let _ = request.reply.send(result.map_err(Into::into));
@@ -148,7 +151,10 @@ fn publish_best_effort(
 ) -> Result<Accepted, PublishError> {
     let (channel, payload) = (&request.channel, request.payload.clone());
     let published = match &request.lane {
-        PublishLane::Reliable { key } => core.publish_keyed(now, channel, key.clone(), payload)?,
+        PublishLane::Reliable { key, attributes } => {
+            let message = Unsent::new(key.clone(), payload).with_attributes(attributes.clone());
+            core.enqueue_message(now, channel, message)?
+        }
         PublishLane::Local { hops } => core.publish_local(now, channel, payload, *hops)?,
         PublishLane::Volatile { key, lifetime } => {
             check_datagram(info, datagram_limit, channel, key, &payload)?;
@@ -201,7 +207,10 @@ mod tests {
                 PublishRequest {
                     channel,
                     payload,
-                    lane: PublishLane::Reliable { key: Bytes::new() },
+                    lane: PublishLane::Reliable {
+                        key: Bytes::new(),
+                        attributes: peerchannel_wire::Attributes::NONE,
+                    },
                     when_busy: WhenBusy::Wait,
                     reply,
                 },

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use peerchannel_mesh::{Batched, Delivery, Input, Output};
-use peerchannel_wire::StreamId;
+use peerchannel_mesh::{Attributed, Batched, Delivery, Input, Output};
+use peerchannel_wire::{Attributes, StreamId};
 
 use super::context::Context;
 use super::crypto::{self, Job};
@@ -14,7 +14,7 @@ pub(super) const JOBS_PER_WAKE: usize = 128;
 /// The core's pending outputs and signature jobs, each in the order in which the core produced them.
 #[derive(Default)]
 pub(super) struct Queues {
-    outputs: VecDeque<Batched>,
+    outputs: VecDeque<Attributed>,
     jobs: VecDeque<Job>,
 }
 
@@ -22,20 +22,23 @@ impl Queues {
     /// Passes `input` to the core and collects its outputs, taking the core's lock once for both.
     pub(super) fn refill(&mut self, cx: &Context, input: Option<Input>) {
         cx.core.handle(input, |core, now| {
-            core.take_batched(&mut self.outputs);
+            core.take_attributed(&mut self.outputs);
             cx.durable.archive_retained(core, now);
         });
     }
 
-    pub(super) fn pop_output(&mut self) -> Option<Batched> {
+    pub(super) fn pop_output(&mut self) -> Option<Attributed> {
         self.outputs.pop_front()
     }
 
     /// Removes the next output if it delivers a single message of `stream`.
-    pub(super) fn pop_delivery(&mut self, stream: &StreamId) -> Option<Delivery> {
-        let is_of_stream = |output: &mut Batched| matches!(output, Batched::Output(Output::Deliver(next)) if next.stream == *stream);
-        match self.outputs.pop_front_if(is_of_stream)? {
-            Batched::Output(Output::Deliver(delivery)) => Some(delivery),
+    pub(super) fn pop_delivery(&mut self, stream: &StreamId) -> Option<(Delivery, Attributes)> {
+        let is_of_stream = |output: &mut Attributed| matches!(&output.item, Batched::Output(Output::Deliver(next)) if next.stream == *stream);
+        let Attributed { item, mut attributes, .. } = self.outputs.pop_front_if(is_of_stream)?;
+        match item {
+            Batched::Output(Output::Deliver(delivery)) => {
+                Some((delivery, attributes.pop().unwrap_or_default()))
+            }
             _ => None,
         }
     }
@@ -97,15 +100,21 @@ mod tests {
     #[test]
     fn pop_delivery_never_overtakes_other_outputs() {
         let outputs = [deliver("a", 1), deliver("a", 2), deliver("b", 1), Output::Resolve, deliver("b", 2)];
-        let mut queues = Queues { outputs: outputs.map(Batched::Output).into(), ..Queues::default() };
+        let mut queues = Queues {
+            outputs: outputs.map(|output| Batched::Output(output).into()).into(),
+            ..Queues::default()
+        };
         let run = |queues: &mut Queues, channel| -> Vec<u64> {
             std::iter::from_fn(|| queues.pop_delivery(&stream(channel)))
-                .map(|next| next.sequence.get())
+                .map(|(next, _)| next.sequence.get())
                 .collect()
         };
         assert_eq!(run(&mut queues, "a"), [1, 2]);
         assert_eq!(run(&mut queues, "b"), [1]);
-        assert!(matches!(queues.pop_output(), Some(Batched::Output(Output::Resolve))));
+        assert!(matches!(
+            queues.pop_output().map(|output| output.item),
+            Some(Batched::Output(Output::Resolve))
+        ));
         assert_eq!(run(&mut queues, "b"), [2]);
     }
 }

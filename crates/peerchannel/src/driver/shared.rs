@@ -7,9 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-use peerchannel_mesh::{Input, Node, Priority, PublishError as Rejection, Published, Time};
-use peerchannel_store::OutboxEntry;
+use peerchannel_mesh::{Input, Node, Priority, PublishError as Rejection, Published, Time, Unsent};
+use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{
     ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, PublisherRecord, Sequence,
     StreamId,
@@ -99,28 +98,18 @@ impl SharedCore {
     }
 
     /// Publishes from a handle's task without waiting for the driver, and wakes the driver.
-    pub(super) fn publish_now(
-        &self,
-        channel: &ChannelName,
-        key: Bytes,
-        payload: Bytes,
-    ) -> Result<Accepted, Rejection> {
-        let bytes = payload.len();
-        let accepted = self.lock_now().publish(channel, key, payload)?;
+    pub(super) fn publish_now(&self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
+        let bytes = message.payload.len();
+        let accepted = self.lock_now().publish(channel, message)?;
         self.published.notify_one();
         log_published(&accepted, bytes);
         Ok(accepted)
     }
 
     /// Publishes from the driver's task, at the core's current time. The caller must execute the outputs.
-    pub(super) fn publish(
-        &self,
-        channel: &ChannelName,
-        key: Bytes,
-        payload: Bytes,
-    ) -> Result<Accepted, Rejection> {
-        let bytes = payload.len();
-        let accepted = self.lock().publish(channel, key, payload)?;
+    pub(super) fn publish(&self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
+        let bytes = message.payload.len();
+        let accepted = self.lock().publish(channel, message)?;
         log_published(&accepted, bytes);
         Ok(accepted)
     }
@@ -132,15 +121,13 @@ impl SharedCore {
     }
 
     /// Publishes an entry of the outbox.
-    pub(super) fn publish_entry(
-        &self,
-        id: u64,
-        entry: &OutboxEntry,
-        stamp_ms: Option<u64>,
-    ) -> Result<(), Rejection> {
+    pub(super) fn publish_entry(&self, id: u64, stored: &OutboxMessage) -> Result<(), Rejection> {
+        let entry = &stored.entry;
+        let mut message = Unsent::new(entry.key.clone(), entry.payload.clone());
+        (message.attributes, message.stamp_ms) = (stored.attributes.clone(), stored.stamp_ms);
         let mut state = self.lock_now();
-        let accepted = state.accept(&entry.channel, entry.key.clone(), entry.payload.clone(), stamp_ms)?;
-        state.outbox.as_ref().inspect(|outbox| outbox.note_accepted(id, entry, &accepted));
+        let accepted = state.accept(&entry.channel, message)?;
+        state.outbox.as_ref().inspect(|outbox| outbox.note_accepted(id, stored, &accepted));
         drop(state);
         self.published.notify_one();
         log_published(&accepted, entry.payload.len());
@@ -261,21 +248,19 @@ impl State {
         }
     }
 
-    fn publish(&mut self, channel: &ChannelName, key: Bytes, payload: Bytes) -> Result<Accepted, Rejection> {
-        let Some(outbox) = self.outbox.clone() else { return self.accept(channel, key, payload, None) };
-        let stamp_ms = (!key.is_empty()).then(|| self.core.value_stamp(self.now, channel, &key));
-        let accepted = self.accept(channel, key.clone(), payload.clone(), stamp_ms)?;
-        Ok(Accepted { synced: outbox.stage(&accepted, key, payload, stamp_ms), ..accepted })
+    fn publish(&mut self, channel: &ChannelName, mut message: Unsent) -> Result<Accepted, Rejection> {
+        let Some(outbox) = self.outbox.clone() else { return self.accept(channel, message) };
+        message.stamp_ms =
+            (!message.key.is_empty()).then(|| self.core.value_stamp(self.now, channel, &message.key));
+        let accepted = self.accept(channel, message.clone())?;
+        let Unsent { key, payload, attributes, stamp_ms, .. } = message;
+        let entry = OutboxEntry { channel: channel.clone(), key, payload, sent_as: None };
+        let synced = outbox.stage(&accepted, OutboxMessage::new(entry, attributes, stamp_ms));
+        Ok(Accepted { synced, ..accepted })
     }
 
-    fn accept(
-        &mut self,
-        channel: &ChannelName,
-        key: Bytes,
-        payload: Bytes,
-        stamp_ms: Option<u64>,
-    ) -> Result<Accepted, Rejection> {
-        let published = self.core.enqueue_stamped(self.now, channel, key, payload, stamp_ms)?;
+    fn accept(&mut self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
+        let published = self.core.enqueue_message(self.now, channel, message)?;
         if published.sequence.get() == 1
             && let Some(tail) = self.outbox.as_ref().and_then(|outbox| outbox.lineage().take_tail(channel))
         {

@@ -137,6 +137,7 @@ impl View<'_> {
             datagrams_dropped: self.links.datagrams_dropped(),
             filter_panics: self.notifier.filter_panics(),
             recovered: self.cx.registry.recovered(),
+            deduplicated: self.cx.registry.deduplicated(),
             requests_refused: self.cx.listeners.requests_refused(),
             admissions_refused: self.cx.registry.admissions_refused(),
             certificate_expiry: self.credentials.certificates().and_then(Certificates::expiry),

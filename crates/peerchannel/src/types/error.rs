@@ -263,6 +263,9 @@ pub enum PublishError {
     /// The [`Codec`](crate::Codec) of a typed channel cannot represent the message.
     #[error("the message cannot be encoded: {0}")]
     Encode(String),
+    /// A header or the message id is invalid.
+    #[error(transparent)]
+    Header(#[from] peerchannel_wire::HeaderError),
 }
 
 /// Why a message is not known to be committed.

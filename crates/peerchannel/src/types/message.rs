@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use peerchannel_mesh::{Delivery, DeliveryLane, GapReason};
-use peerchannel_wire::{ChannelName, Epoch, MemberName, NodeId, Sequence, StreamId};
+use peerchannel_wire::{
+    Attributes, ChannelName, Epoch, Headers, MemberName, MessageId, NodeId, Sequence, StreamId,
+};
 
 use super::incomplete::Incomplete;
 
@@ -64,6 +66,9 @@ pub struct Message {
     pub key: Bytes,
     /// The body.
     pub payload: Bytes,
+    /// The headers it was [published with](crate::Channel::message). Only reliable messages have any.
+    pub headers: Headers,
+    pub(crate) id: Option<MessageId>,
     /// Whether this node published it. Such messages are delivered only with echo on, or as history.
     pub own: bool,
     /// Whether it predates the subscription ([`Subscription::history`](crate::Subscription::history)).
@@ -82,7 +87,7 @@ pub(crate) enum Baseline {
 }
 
 impl Message {
-    pub(crate) fn new(delivery: Delivery, name: MemberName) -> Self {
+    pub(crate) fn new(delivery: Delivery, attributes: Attributes, name: MemberName) -> Self {
         let (lane, hops_left) = match delivery.lane {
             DeliveryLane::Reliable => (Lane::Reliable, None),
             DeliveryLane::Local { hops_left } => (Lane::Local, Some(hops_left)),
@@ -100,6 +105,8 @@ impl Message {
             published: wall_time(delivery.published_ms),
             key: delivery.key,
             payload: delivery.payload,
+            headers: attributes.headers,
+            id: attributes.id,
             own: delivery.own,
             history: false,
             listed: false,
@@ -111,6 +118,12 @@ impl Message {
     pub(crate) fn published_ms(&self) -> u64 {
         u64::try_from(self.published.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
             .unwrap_or(u64::MAX)
+    }
+
+    /// Returns the [id](crate::channel::Publish::id) that the publisher gave the message, if any.
+    #[must_use]
+    pub fn id(&self) -> Option<&str> {
+        self.id.as_ref().map(MessageId::as_str)
     }
 
     /// Returns the body as text, with invalid UTF-8 replaced by `U+FFFD`.
@@ -400,7 +413,7 @@ mod tests {
             payload: Bytes::from_static(payload.as_bytes()),
             own: false,
         };
-        Message::new(delivery, MemberName::new(name).unwrap())
+        Message::new(delivery, Attributes::NONE, MemberName::new(name).unwrap())
     }
 
     #[test]

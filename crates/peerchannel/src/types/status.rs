@@ -140,6 +140,9 @@ pub struct MeshStats {
     pub requests_refused: u64,
     /// Messages that live delivery missed and that running subscriptions recovered later.
     pub recovered: u64,
+    /// Messages that subscriptions skipped because they had already yielded one with the same
+    /// [id](crate::channel::Publish::id), counted per subscription.
+    pub deduplicated: u64,
     /// Incoming admissions that ended in a refusal; see
     /// [`MeshEvent::TurnedAway`](crate::MeshEvent::TurnedAway).
     pub admissions_refused: u64,

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use peerchannel_wire::{ArchiveScope, ChannelName, Position, StreamId};
+use peerchannel_wire::{ArchiveScope, Attributes, ChannelName, Position, StreamId};
 
 use super::Storage;
 use super::index::schema::{OUTBOX, OutboxRow};
@@ -12,12 +12,12 @@ use super::index::{View, key};
 use super::record::{self, Mark, MessageId, Property, ScopeList};
 use super::store::Store;
 use crate::answer::{PAGE_BYTES, PAGE_ENTRIES};
-use crate::changes::OutboxEntry;
+use crate::changes::{OutboxEntry, OutboxMessage};
 use crate::error::{Fault, StoreError};
 use crate::seal::{SealRow, SealedBatch};
 
-/// An outbox entry as (id, entry, publish time). Only keyed values have a publish time.
-type Stamped = (u64, OutboxEntry, Option<u64>);
+/// An outbox message with its id.
+type Numbered = (u64, OutboxMessage);
 
 impl Store {
     /// Returns a page of outbox entries with ids of at least `from`. The page is empty if there are none.
@@ -33,6 +33,14 @@ impl Store {
     /// # Errors
     /// [`StoreError`].
     pub fn outbox_stamped(&self, from: u64) -> Result<Vec<(u64, OutboxEntry, Option<u64>)>, StoreError> {
+        self.outbox_page(from).map(without_attributes)
+    }
+
+    /// Like [`outbox_stamped`](Self::outbox_stamped), with the id and headers of each message.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn outbox_page(&self, from: u64) -> Result<Vec<(u64, OutboxMessage)>, StoreError> {
         self.read_entries(|view, storage| {
             let (mut entries, mut bytes) = (Vec::new(), 0);
             for row in view.range(OUTBOX, key([from])..) {
@@ -54,14 +62,22 @@ impl Store {
     /// # Errors
     /// [`StoreError`].
     pub fn outbox_entries(&self, ids: &[u64]) -> Result<Vec<(u64, OutboxEntry, Option<u64>)>, StoreError> {
+        self.outbox_messages(ids).map(without_attributes)
+    }
+
+    /// Like [`outbox_entries`](Self::outbox_entries), with the id and headers of each message.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn outbox_messages(&self, ids: &[u64]) -> Result<Vec<(u64, OutboxMessage)>, StoreError> {
         self.read_entries(|view, storage| {
             let rows = ids.iter().filter_map(|id| view.get(OUTBOX, &key([*id])).transpose());
             rows.map(|row| entry(view, storage, row?)).collect()
         })
     }
 
-    /// Returns the id, the channel and the [cost](OutboxEntry::cost) in bytes of the entries with these ids.
-    /// Unlike the other methods, it includes entries with a damaged payload.
+    /// Returns the id, the channel and the [cost](OutboxMessage::cost) in bytes of the entries with these
+    /// ids. Unlike the other methods, it includes entries with a damaged payload.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -120,8 +136,8 @@ impl Store {
     /// function therefore confirms and records the damage before it skips an entry.
     fn read_entries(
         &self,
-        read: impl Fn(View<'_>, &Storage) -> Result<Vec<Option<Stamped>>, Fault>,
-    ) -> Result<Vec<Stamped>, StoreError> {
+        read: impl Fn(View<'_>, &Storage) -> Result<Vec<Option<Numbered>>, Fault>,
+    ) -> Result<Vec<Numbered>, StoreError> {
         let mut entries = self.read(&read)?;
         if entries.contains(&None) {
             self.salvage()?;
@@ -136,14 +152,17 @@ fn entry(
     view: View<'_>,
     storage: &Storage,
     OutboxRow { location, record }: OutboxRow,
-) -> Result<Option<Stamped>, Fault> {
+) -> Result<Option<Numbered>, Fault> {
     let Some(payload) = storage.body(location)?.filter(|_| !record.is_damaged) else { return Ok(None) };
     let mark = view.property::<Mark>(Property::Mark, record.id.to_be_bytes())?;
     let sent_as = mark.map_or(record.sent_as, |mark| mark.sent_as).map(|id| id.parse()).transpose()?;
     let (channel, key) = record::split_key(&record.key)?;
-    Ok(Some((
-        record.id,
-        OutboxEntry { channel, key: Bytes::copy_from_slice(key), payload, sent_as },
-        record.stamp_ms,
-    )))
+    let entry = OutboxEntry { channel, key: Bytes::copy_from_slice(key), payload, sent_as };
+    let attributes =
+        Attributes::from_bytes(&record.attributes).ok_or_else(|| Fault::invalid("attributes"))?;
+    Ok(Some((record.id, OutboxMessage::new(entry, attributes, record.stamp_ms))))
+}
+
+fn without_attributes(messages: Vec<Numbered>) -> Vec<(u64, OutboxEntry, Option<u64>)> {
+    messages.into_iter().map(|(id, message)| (id, message.entry, message.stamp_ms)).collect()
 }

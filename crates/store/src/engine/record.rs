@@ -236,6 +236,9 @@ pub(crate) struct OutboxRecord {
     pub(crate) cost: u64,
     #[prost(bool, tag = "6")]
     pub(crate) is_damaged: bool,
+    /// The message's encoded id and headers. A release that does not know them ignores the field.
+    #[prost(bytes = "vec", tag = "7")]
+    pub(crate) attributes: Vec<u8>,
 }
 
 /// A small key-value entry that is stored entirely in the index.

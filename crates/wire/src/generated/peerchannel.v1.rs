@@ -1676,6 +1676,36 @@ pub struct BatchHeader {
     /// first batch of a stream from an outbox. Older nodes forward the field without reading it.
     #[prost(bytes = "bytes", tag = "6")]
     pub follows: ::prost::bytes::Bytes,
+    /// An encoded `BatchAttributes`. Absent if no message has an id or a header. Older nodes forward
+    /// the field without reading it.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub attributes: ::prost::bytes::Bytes,
+}
+/// The ids and headers of a batch's messages.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BatchAttributes {
+    /// An encoded `MessageAttributes` for each message of the batch, in order. Empty for a message
+    /// that has none.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub messages: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MessageAttributes {
+    /// At most 128 bytes, without NUL. Empty: the message has no id.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// At most 4096 bytes, where each header counts as its name and value plus 8.
+    #[prost(message, repeated, tag = "2")]
+    pub headers: ::prost::alloc::vec::Vec<MessageHeader>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MessageHeader {
+    /// Not empty, without NUL. Names may repeat.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Without NUL.
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
 }
 /// The keys of a batch's messages. Nodes retain the latest value of each key. The keys are signed
 /// with the header, and older nodes forward them without reading them.

@@ -12,7 +12,7 @@ use crate::batched::Deliveries;
 use crate::broadcast::env::Env;
 use crate::context::Context;
 use crate::input::LinkId;
-use crate::output::{Delivery, DeliveryLane, Event, GapReason, Output};
+use crate::output::{Delivery, DeliveryLane, Event, GapReason};
 use crate::policy::{FilterView, Origination, Verdict};
 use crate::time::Time;
 
@@ -77,9 +77,10 @@ impl StreamTable {
                 turn = Some(sequence.next());
             }
             let had = inbound.has(sequence);
+            let attributes = batch.attributes(sequence);
             // Memory for a chunked message was reserved before it was fetched.
             let fits = if batch.fits_frame() {
-                inbound.may_hold(payload.len(), room)
+                inbound.may_hold(payload.len() + attributes.size(), room)
             } else {
                 payload.len() <= room
             };
@@ -116,6 +117,7 @@ impl StreamTable {
             let held = Held {
                 key,
                 payload: payload.clone(),
+                attributes,
                 hops,
                 published_ms: batch.published_ms(),
                 deliver: verdict.delivers() && !is_history && sequence > inbound.processed(),
@@ -166,7 +168,7 @@ impl StreamTable {
             }
             if held.deliver {
                 cx.stats.delivered += 1;
-                cx.push_output(Output::Deliver(Delivery {
+                let delivery = Delivery {
                     stream: stream.clone(),
                     sequence,
                     lane: DeliveryLane::Reliable,
@@ -175,7 +177,8 @@ impl StreamTable {
                     key: held.key,
                     payload: held.payload,
                     own: false,
-                }));
+                };
+                cx.outputs.deliver_one(delivery, held.attributes);
             }
         }
         if moved {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use peerchannel_wire::{Batch, Route, Sequence, StreamTimeline};
+use peerchannel_wire::{Attributes, Batch, Route, Sequence, StreamTimeline};
 
 use super::flow::Flow;
 use super::repair::Repair;
@@ -29,6 +29,7 @@ pub(super) struct Held {
     /// The message's key, or empty if it has none.
     pub(super) key: Bytes,
     pub(super) payload: Bytes,
+    pub(super) attributes: Attributes,
     pub(super) hops: u32,
     pub(super) published_ms: u64,
     /// Whether the message is delivered to the application.
@@ -50,6 +51,7 @@ impl Held {
         Self {
             key: Bytes::new(),
             payload: Bytes::new(),
+            attributes: Attributes::NONE,
             hops: 0,
             published_ms: 0,
             deliver: false,
@@ -59,7 +61,7 @@ impl Held {
 
     /// Returns the bytes that the message takes of the hold-back budget.
     pub(super) fn cost(&self) -> usize {
-        self.payload.len() + HELD_OVERHEAD
+        self.payload.len() + self.attributes.size() + HELD_OVERHEAD
     }
 }
 
@@ -489,6 +491,7 @@ mod tests {
         Held {
             key: Bytes::new(),
             payload: Bytes::from_static(b"x"),
+            attributes: Attributes::NONE,
             hops: 1,
             published_ms: 0,
             deliver: true,

@@ -148,8 +148,21 @@ impl Node {
         payload: Bytes,
         stamp_ms: Option<u64>,
     ) -> Result<Published, PublishError> {
-        let published =
-            self.publish.enqueue(&mut publish_env!(self), now, channel, Unsent { key, payload, stamp_ms });
+        self.enqueue_message(now, channel, Unsent { stamp_ms, ..Unsent::new(key, payload) })
+    }
+
+    /// Accepts a message as [`enqueue_stamped`](Self::enqueue_stamped) does, including its id and headers.
+    /// A driver receives those with [`take_attributed`](Self::take_attributed).
+    ///
+    /// # Errors
+    /// Returns [`PublishError`] if the message is rejected. No state changes.
+    pub fn enqueue_message(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        message: Unsent,
+    ) -> Result<Published, PublishError> {
+        let published = self.publish.enqueue(&mut publish_env!(self), now, channel, message);
         self.dispatch(now);
         published
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_mesh::{PublishError as Rejection, VOLATILE_LIFETIME};
-use peerchannel_wire::{ChannelName, Channels};
+use peerchannel_mesh::{PublishError as Rejection, Unsent, VOLATILE_LIFETIME};
+use peerchannel_wire::{Attributes, ChannelName, Channels};
 
 use super::Channel;
 use crate::api::{Published, Sent, Subscription};
@@ -41,7 +41,7 @@ impl Channel {
     /// # Ok(()) }
     /// ```
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
-        let lane = PublishLane::Reliable { key: Bytes::new() };
+        let lane = PublishLane::Reliable { key: Bytes::new(), attributes: Attributes::NONE };
         let accepted = self.submit(payload.into(), lane, WhenBusy::Wait).await?;
         Ok(Published::new((accepted, None), &self.driver))
     }
@@ -96,7 +96,7 @@ impl Channel {
     /// # Ok(()) }
     /// ```
     pub async fn try_publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
-        let lane = PublishLane::Reliable { key: Bytes::new() };
+        let lane = PublishLane::Reliable { key: Bytes::new(), attributes: Attributes::NONE };
         let accepted = self.submit(payload.into(), lane, WhenBusy::Fail).await?;
         Ok(Published::new((accepted, None), &self.driver))
     }
@@ -146,12 +146,23 @@ impl Channel {
         key: impl Into<Bytes> + Send,
         payload: impl Into<Bytes> + Send,
     ) -> Result<Published, PublishError> {
-        let (key, payload) = (key.into(), payload.into());
+        self.publish_attributed(key.into(), Attributes::NONE, payload.into()).await
+    }
+
+    /// Publishes a reliable message, which has no key if `key` is empty.
+    pub(super) async fn publish_attributed(
+        &self,
+        key: Bytes,
+        attributes: Attributes,
+        payload: Bytes,
+    ) -> Result<Published, PublishError> {
         if key.is_empty() {
-            return self.publish(payload).await;
+            let accepted =
+                self.submit(payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait).await?;
+            return Ok(Published::new((accepted, None), &self.driver));
         }
         let key = (self.checked_name(&payload)?.clone(), key);
-        let written = self.driver.durable().writes().publish(&self.driver, key, payload).await?;
+        let written = self.driver.durable().writes().publish(&self.driver, key, attributes, payload).await?;
         Ok(Published::new(written, &self.driver))
     }
 
@@ -174,7 +185,8 @@ impl Channel {
             return Ok(None);
         }
         let written = if key.is_empty() {
-            self.driver.publish_now(channel, key, payload).transpose()?.map(|accepted| (accepted, None))
+            let message = Unsent::new(Bytes::new(), payload.clone());
+            self.driver.publish_now(channel, message).transpose()?.map(|accepted| (accepted, None))
         } else {
             self.driver.durable().writes().publish_now(&self.driver, (channel, key), payload)?
         };

@@ -3,6 +3,8 @@
 // Rustdoc lists the methods in the order of these modules. Blank lines stop rustfmt from sorting them.
 mod broadcast;
 
+mod message;
+
 mod unicast;
 
 mod settings;
@@ -11,6 +13,7 @@ use std::fmt;
 
 use peerchannel_wire::{ChannelName, NameError};
 
+pub use self::message::Publish;
 use crate::driver::DriverHandle;
 
 /// A named topic inside a mesh. Cheap to clone; counts as a handle of the mesh.

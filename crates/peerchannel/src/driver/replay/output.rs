@@ -193,7 +193,8 @@ impl Output {
                 payload,
                 own,
             };
-            Incoming::Message(Message { history: true, ..Message::new(delivery, name.clone()) })
+            let message = Message::new(delivery, batch.attributes(sequence), name.clone());
+            Incoming::Message(Message { history: true, ..message })
         }));
         items
     }

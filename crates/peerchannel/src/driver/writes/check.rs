@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_mesh::Unsent;
 use peerchannel_store::ValueKey;
 use peerchannel_wire::ChannelName;
 use tokio::task::JoinSet;
@@ -161,21 +162,22 @@ impl KeyedWrites {
     /// that now carries the write, or `None` if the application has written the key again.
     async fn republish(&self, host: &Host, subject: &Subject) -> Result<Option<Accepted>, PublishError> {
         let _order = subject.slot.order.write().await;
-        let payload = {
+        let Unsent { payload, attributes, .. } = {
             let state = subject.slot.lock();
             match state.latest.as_ref().filter(|write| write.number == subject.number) {
                 None => return Ok(None),
                 // A later write was cancelled, but may have been accepted and must not be overwritten.
                 Some(write) if state.begun > write.number => return Ok(Some(write.accepted.clone())),
-                Some(write) => write.payload.clone(),
+                Some(write) => write.message.clone(),
             }
         };
         let (channel, key) = subject.key.clone();
         tracing::debug!(%channel, "a value lost to an earlier one with a later date, and is published again");
         let driver = self.driver.get().and_then(WeakHandle::upgrade).ok_or(Left)?;
         let stamp_ms = host.core()?.value_stamp(&channel, &key);
-        let accepted =
-            driver.publish(channel, payload, PublishLane::Reliable { key }, WhenBusy::Wait).await?;
+        let accepted = driver
+            .publish(channel, payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait)
+            .await?;
         if let Some(write) = &mut subject.slot.lock().latest {
             (write.accepted, write.dating.stamp_ms) = (accepted.clone(), stamp_ms);
         }
@@ -187,7 +189,7 @@ fn claim(core: &SharedCore, write: &mut Write) -> Claim {
     let sent = write.sent().unwrap_or_else(|| write.accepted.clone());
     let dating = &mut write.dating;
     dating.slept += dating.sleep.take();
-    let skips_echo = dating.was_synced && write.payload.len() > ECHO_BYTES_MAX;
+    let skips_echo = dating.was_synced && write.message.payload.len() > ECHO_BYTES_MAX;
     Claim {
         message: core.locate(&sent.published, sent.position),
         stamp_ms: dating.stamp_ms,

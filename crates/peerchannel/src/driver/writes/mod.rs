@@ -29,8 +29,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_mesh::Unsent;
 use peerchannel_store::ValueKey;
-use peerchannel_wire::{ChannelName, Sequence};
+use peerchannel_wire::{Attributes, ChannelName, Sequence};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -88,15 +89,17 @@ impl KeyedWrites {
         &self,
         driver: &DriverHandle,
         (channel, key): ValueKey,
+        attributes: Attributes,
         payload: Bytes,
     ) -> Result<Written, PublishError> {
         self.clock.sync(&self.host, &channel).await?;
         let (name, slot) = self.slot(&channel, &key);
         let _order = slot.order.read().await;
         let (write, dating) = self.begin(name, slot.clone())?;
+        let message = Unsent::new(write.key.1.clone(), payload.clone()).with_attributes(attributes.clone());
         let result =
-            driver.publish(channel, payload.clone(), PublishLane::Reliable { key }, WhenBusy::Wait).await;
-        let write = self.finish(write, dating, payload, result.as_ref().ok());
+            driver.publish(channel, payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait).await;
+        let write = self.finish(write, dating, message, result.as_ref().ok());
         Ok((result?, write))
     }
 
@@ -111,9 +114,9 @@ impl KeyedWrites {
         let (name, slot) = self.slot(channel, key);
         let Ok(_order) = slot.order.try_read() else { return Ok(None) };
         let (write, dating) = self.begin(name, slot.clone())?;
-        let result = driver.publish_now(channel, key, payload).transpose();
-        let write =
-            self.finish(write, dating, payload.clone(), result.as_ref().ok().and_then(Option::as_ref));
+        let message = Unsent::new(write.key.1.clone(), payload.clone());
+        let result = driver.publish_now(channel, message.clone()).transpose();
+        let write = self.finish(write, dating, message, result.as_ref().ok().and_then(Option::as_ref));
         Ok(result?.map(|accepted| (accepted, write)))
     }
 
@@ -175,7 +178,7 @@ impl KeyedWrites {
         &self,
         write: KeyedWrite,
         dating: Dating,
-        payload: Bytes,
+        message: Unsent,
         accepted: Option<&Accepted>,
     ) -> Option<KeyedWrite> {
         let (mut table, mut state, number) = (self.lock(), write.slot.lock(), write.number);
@@ -188,12 +191,13 @@ impl KeyedWrites {
             if dating.was_synced {
                 table.unpin(&write.key);
             } else {
-                table.pin(write.key.clone(), write.slot.clone(), payload.len());
+                let bytes = message.payload.len() + message.attributes.size();
+                table.pin(write.key.clone(), write.slot.clone(), bytes);
                 self.wanted.notify_one();
             }
             let (is_awaited, doubt, was_outranked) = Default::default();
             state.latest =
-                Some(Write { number, payload, accepted, dating, is_awaited, doubt, was_outranked });
+                Some(Write { number, message, accepted, dating, is_awaited, doubt, was_outranked });
         }
         drop(state);
         Some(write)

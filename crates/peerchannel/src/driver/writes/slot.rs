@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
+use peerchannel_mesh::Unsent;
 use peerchannel_store::ValueStamp;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
@@ -44,7 +44,7 @@ pub(super) struct State {
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) number: u64,
-    pub(super) payload: Bytes,
+    pub(super) message: Unsent,
     pub(super) accepted: Accepted,
     pub(super) dating: Dating,
     /// Whether the application is waiting for a confirmation.

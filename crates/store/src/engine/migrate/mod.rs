@@ -9,7 +9,7 @@ use std::io::{Read as _, Seek as _, SeekFrom};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_wire::{ChannelName, MeshId};
+use peerchannel_wire::{Attributes, ChannelName, MeshId};
 use redb::{
     Builder, Database, Key, ReadOnlyTable, ReadTransaction, ReadableDatabase as _, ReadableTable as _,
     ReadableTableMetadata as _, TableDefinition, TableError, Value,
@@ -28,7 +28,7 @@ use super::record::{
     Summary, Times, ValueRecord, ValueState, decode,
 };
 use super::write::{Import, entry_record};
-use crate::changes::OutboxEntry;
+use crate::changes::{OutboxEntry, OutboxMessage};
 use crate::disk::Disk;
 use crate::error::Fault;
 use crate::rules::Pool;
@@ -278,7 +278,8 @@ impl Migration {
             let channel = ChannelName::new(&channel).map_err(|_| Fault::invalid("channel"))?;
             let entry =
                 OutboxEntry { channel, key, payload, sent_as: sent_as.map(|id| id.parse()).transpose()? };
-            Ok(Some((entry_record(id.value(), &entry, stamp_ms), entry.payload)))
+            let message = OutboxMessage::new(entry, Attributes::NONE, stamp_ms);
+            Ok(Some((entry_record(id.value(), &message), message.entry.payload)))
         })?;
         let verbatim = |key, value: &[u8]| Record::Property(PropertyRecord { key, value: value.to_vec() });
         self.copy_table(import, SEALS, |id, seal| verbatim(Property::Seal.key(id.to_be_bytes()), seal))?;

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use peerchannel_wire::{Channels, MemberName, Sequence, StreamId};
+use peerchannel_wire::{Attributes, Channels, Headers, MemberName, MessageId, Sequence, StreamId};
 
 use super::snapshot::{Snapshot, Walk};
 use super::{Progress, Tally};
@@ -39,6 +39,17 @@ pub struct StoredMessage {
     pub published_ms: u64,
     /// When an archive first stored the message, in ms since 1970.
     pub stored_ms: u64,
+    /// The message's headers.
+    pub headers: Headers,
+    id: Option<MessageId>,
+}
+
+impl StoredMessage {
+    /// Returns the id that the publisher gave the message, if any.
+    #[must_use]
+    pub fn id(&self) -> Option<&str> {
+        self.id.as_ref().map(MessageId::as_str)
+    }
 }
 
 pub(super) enum Source {
@@ -89,6 +100,7 @@ impl<'a> Records<'a> {
             let name = publisher.map(|publisher| publisher.record.facts().name.clone()).unwrap_or_default();
             for (sequence, _) in batch.messages() {
                 let Some(payload) = batch.payload_of(sequence) else { continue };
+                let Attributes { id, headers, .. } = batch.attributes(sequence);
                 let message = StoredMessage {
                     stream: stream.clone(),
                     name: name.clone(),
@@ -97,6 +109,8 @@ impl<'a> Records<'a> {
                     payload: payload.clone(),
                     published_ms: times.published_ms,
                     stored_ms: times.stored_ms,
+                    headers,
+                    id,
                 };
                 if sink(message, self.progress).is_break() {
                     return Ok(self.tally);

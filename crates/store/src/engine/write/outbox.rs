@@ -3,7 +3,7 @@
 use peerchannel_wire::{ArchiveScope, Position};
 
 use super::transaction::Transaction;
-use crate::changes::{Changes, OutboxEntry};
+use crate::changes::{Changes, OutboxMessage};
 use crate::engine::index::key;
 use crate::engine::index::schema::OUTBOX;
 use crate::engine::record::{self, Mark, MessageId, OutboxRecord, Property, Record, ScopeList};
@@ -18,12 +18,12 @@ pub(super) fn write(transaction: &mut Transaction<'_>, changes: &Changes) -> Res
     if epoch > transaction.view().meta.summary.outbox_epoch {
         transaction.summary_mut().outbox_epoch = epoch;
     }
-    for (id, entry) in &changes.outbox {
+    for (id, message) in &changes.outbox {
         transaction.remove(Property::Mark, id.to_be_bytes())?;
         transaction.remove(Property::Seal, id.to_be_bytes())?;
-        match entry {
-            Some((entry, stamp_ms)) => {
-                transaction.add_with_body(entry_record(*id, entry, *stamp_ms), entry.payload.clone())?;
+        match message {
+            Some(message) => {
+                transaction.add_with_body(entry_record(*id, message), message.entry.payload.clone())?;
             }
             None if exists(transaction, *id)? => transaction.add(Record::RemoveOutbox(*id))?,
             None => {}
@@ -54,14 +54,16 @@ pub(super) fn write(transaction: &mut Transaction<'_>, changes: &Changes) -> Res
     Ok(())
 }
 
-pub(crate) fn entry_record(id: u64, entry: &OutboxEntry, stamp_ms: Option<u64>) -> Record {
+pub(crate) fn entry_record(id: u64, message: &OutboxMessage) -> Record {
+    let OutboxMessage { entry, attributes, stamp_ms } = message;
     Record::Outbox(OutboxRecord {
         id,
         key: record::value_key(&entry.channel, &entry.key),
         sent_as: entry.sent_as.map(MessageId::new),
-        stamp_ms,
-        cost: entry.cost(),
+        stamp_ms: *stamp_ms,
+        cost: message.cost(),
         is_damaged: false,
+        attributes: attributes.to_bytes().into(),
     })
 }
 

@@ -31,7 +31,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerchannel_mesh::{PublishError as Rejection, Published};
-use peerchannel_store::{OutboxEntry, StoreError, Usage};
+use peerchannel_store::{OutboxMessage, StoreError, Usage};
 use peerchannel_wire::limits::KEY_MAX;
 use peerchannel_wire::{ChannelName, Sequence, StreamId};
 use tokio::sync::{Notify, watch};
@@ -147,21 +147,21 @@ impl Outbox {
     pub(crate) async fn publish(
         &self,
         host: &Host,
-        entry: OutboxEntry,
+        message: OutboxMessage,
         when_busy: WhenBusy,
         live: impl Future<Output = Result<Accepted, PublishError>>,
     ) -> Result<Accepted, PublishError> {
         let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.readiness.clone());
         let mut failing = self.writer.failing();
         loop {
-            let (queue, online) = (self.queue(&entry.channel), readiness.borrow_and_update().online);
+            let (queue, online) = (self.queue(&message.entry.channel), readiness.borrow_and_update().online);
             // If the store is failing, live messages bypass the queue.
             if online && (queue == Queue::Empty || *failing.borrow_and_update()) {
                 break;
             }
             let is_short = matches!(queue, Queue::Moving(..=SHORT_QUEUE));
             if !online || !is_short || when_busy == WhenBusy::Fail {
-                match self.enqueue(host, entry.clone()).await {
+                match self.enqueue(host, message.clone()).await {
                     Err(PublishError::Store(_)) if online => break,
                     Err(PublishError::OutboxFull { .. }) if online && when_busy == WhenBusy::Wait => {}
                     result => return result,
@@ -178,7 +178,7 @@ impl Outbox {
             Err(PublishError::Rejected(Rejection::HeldFull { .. } | Rejection::TooManyChannels(_)))
                 if !host.is_online() =>
             {
-                self.enqueue(host, entry).await
+                self.enqueue(host, message).await
             }
             Ok(accepted) => {
                 let is_full = accepted.synced.is_none() && accepted.position > Sequence::ZERO;
@@ -196,8 +196,9 @@ impl Outbox {
         }
     }
 
-    async fn enqueue(&self, host: &Host, entry: OutboxEntry) -> Result<Accepted, PublishError> {
-        let (size, limit, cost) = (entry.payload.len(), host.config.max_message, entry.cost());
+    async fn enqueue(&self, host: &Host, mut message: OutboxMessage) -> Result<Accepted, PublishError> {
+        let entry = &message.entry;
+        let (size, limit, cost) = (entry.payload.len(), host.config.max_message, message.cost());
         if size > limit {
             return Err(Rejection::TooLarge { size, limit }.into());
         }
@@ -209,7 +210,7 @@ impl Outbox {
             epoch: *host.info.epoch.borrow(),
             channel: entry.channel.clone(),
         };
-        let stamp_ms =
+        message.stamp_ms =
             Some(host.core()?.value_stamp(&entry.channel, &entry.key)).filter(|_| !entry.key.is_empty());
         let (sender, queued) = watch::channel(None);
         let receipt = {
@@ -225,7 +226,7 @@ impl Outbox {
                 state.prune_at = 2 * state.waiting.len() + 64;
             }
             state.waiting.insert(id, sender);
-            let receipt = self.writer.submit(|changes| changes.put_outbox_stamped(id, entry, stamp_ms));
+            let receipt = self.writer.submit(|changes| changes.put_outbox_message(id, message));
             state.writes.push_back((kept, receipt.clone()));
             receipt
         };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::PublishError as Rejection;
-use peerchannel_store::{OutboxEntry, SealedBatch, Store, StoreError};
+use peerchannel_store::{OutboxMessage, SealedBatch, Store, StoreError};
 use peerchannel_wire::{ChannelName, StreamId, StreamRange};
 use tokio::time::{sleep, timeout};
 
@@ -40,8 +40,7 @@ struct Page {
 
 struct Row {
     id: u64,
-    entry: OutboxEntry,
-    stamp_ms: Option<u64>,
+    message: OutboxMessage,
     /// The batch in which an earlier run may have sent this entry.
     sent: Option<Sent>,
 }
@@ -61,7 +60,7 @@ pub(in crate::driver::durable) async fn run(host: &Arc<Host>, outbox: &Outbox) -
             sleep(RETRY).await;
             continue;
         };
-        if rows.iter().any(|row| row.stamp_ms.is_some() && row.sent.is_none()) {
+        if rows.iter().any(|row| row.message.stamp_ms.is_some() && row.sent.is_none()) {
             learn_own_values(host).await;
         }
         for (kept, channel) in damaged {
@@ -69,14 +68,14 @@ pub(in crate::driver::durable) async fn run(host: &Arc<Host>, outbox: &Outbox) -
                 outbox.discard_damaged(&[kept]);
             }
         }
-        for Row { id, entry, stamp_ms, sent } in rows {
+        for Row { id, message, sent } in rows {
             let kind = if sent.is_some() { Kind::Sent } else { Kind::Unsent };
-            if !outbox.lock().backlog.take(id, &entry.channel, kind) {
+            if !outbox.lock().backlog.take(id, &message.entry.channel, kind) {
                 continue;
             }
             match sent {
                 Some(sent) => outbox.inherit(sent),
-                None => send(host, outbox, id, &entry, stamp_ms).await?,
+                None => send(host, outbox, id, &message).await?,
             }
         }
         outbox.end_page(next);
@@ -84,17 +83,11 @@ pub(in crate::driver::durable) async fn run(host: &Arc<Host>, outbox: &Outbox) -
 }
 
 /// Publishes an entry through the core, retrying while the core is busy.
-pub(super) async fn send(
-    host: &Host,
-    outbox: &Outbox,
-    id: u64,
-    entry: &OutboxEntry,
-    stamp_ms: Option<u64>,
-) -> Result<(), Left> {
+pub(super) async fn send(host: &Host, outbox: &Outbox, id: u64, message: &OutboxMessage) -> Result<(), Left> {
     tokio::task::coop::consume_budget().await;
     loop {
         let ready = outbox.publish_ready.notified();
-        let result = host.core()?.publish_entry(id, entry, stamp_ms);
+        let result = host.core()?.publish_entry(id, message);
         match result {
             Ok(()) => return Ok(()),
             Err(Rejection::Busy | Rejection::HeldFull { .. } | Rejection::TooManyChannels(_)) => {
@@ -102,8 +95,8 @@ pub(super) async fn send(
             }
             Err(Rejection::Leaving) => return Err(Left),
             Err(error) => {
-                tracing::warn!(channel = %entry.channel, %error, "a message exceeds the current limits and stays in the outbox");
-                outbox.finish(&[EntryRef { id, cost: entry.cost() }], Disposition::Postponed);
+                tracing::warn!(channel = %message.entry.channel, %error, "a message exceeds the current limits and stays in the outbox");
+                outbox.finish(&[EntryRef { id, cost: message.cost() }], Disposition::Postponed);
                 return Ok(());
             }
         }
@@ -113,7 +106,7 @@ pub(super) async fn send(
 /// Reads the first entries in the range `ids` from the store, as many as one read returns. Entries with ids
 /// below `inherited` were left by earlier runs.
 fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Page, StoreError> {
-    let mut intact = store.outbox_stamped(ids.start)?;
+    let mut intact = store.outbox_page(ids.start)?;
     intact.retain(|(id, ..)| *id < ids.end);
     let mut next = intact.last().map_or(ids.end, |(id, ..)| id + 1);
     let mut damaged = Vec::new();
@@ -124,13 +117,13 @@ fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Page, Sto
             Err(_) => next = next.min(id),
         }
     }
-    let rows = intact.into_iter().take_while(|(id, ..)| *id < next).map(|(id, entry, stamp_ms)| {
+    let rows = intact.into_iter().take_while(|(id, ..)| *id < next).map(|(id, message)| {
         let sent = if id < inherited {
-            store.outbox_batch(id)?.and_then(sealed).or_else(|| marked(id, &entry))
+            store.outbox_batch(id)?.and_then(sealed).or_else(|| marked(id, &message))
         } else {
             None
         };
-        Ok(Row { id, entry, stamp_ms, sent })
+        Ok(Row { id, message, sent })
     });
     Ok(Page { damaged, rows: rows.collect::<Result<_, StoreError>>()?, next })
 }
@@ -138,14 +131,14 @@ fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Page, Sto
 fn sealed(SealedBatch { ids, logged, .. }: SealedBatch) -> Option<Sent> {
     let messages = ids.into_iter().zip(logged.batch.messages());
     let entries =
-        messages.map(|(id, (at, _))| EntryRef { id, cost: super::seal::entry_of(&logged, at).cost() });
+        messages.map(|(id, (at, _))| EntryRef { id, cost: super::seal::message_of(&logged, at).cost() });
     let range = StreamRange::new(logged.stream.clone(), logged.batch.first(), logged.batch.last())?;
     Some(Sent::new(range, entries.collect(), Proof::Sealed))
 }
 
-fn marked(id: u64, entry: &OutboxEntry) -> Option<Sent> {
-    let (origin, epoch, sequence) = entry.sent_as?;
-    let stream = StreamId { origin, epoch, channel: entry.channel.clone() };
+fn marked(id: u64, message: &OutboxMessage) -> Option<Sent> {
+    let (origin, epoch, sequence) = message.entry.sent_as?;
+    let stream = StreamId { origin, epoch, channel: message.entry.channel.clone() };
     let range = StreamRange::new(stream, sequence, sequence)?;
-    Some(Sent::new(range, vec![EntryRef { id, cost: entry.cost() }], Proof::Marked))
+    Some(Sent::new(range, vec![EntryRef { id, cost: message.cost() }], Proof::Marked))
 }

@@ -9,9 +9,8 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use peerchannel_mesh::Node;
-use peerchannel_store::OutboxEntry;
+use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{ChannelName, LoggedBatch, Sequence, StreamId, StreamRange};
 use tokio::time::sleep;
 
@@ -34,8 +33,7 @@ const STAGED_MAX: Duration = Duration::from_millis(20);
 /// An entry that is kept in memory until its batch is signed, so that the entry and the signature are written
 /// in one commit.
 pub(super) struct Staged {
-    entry: OutboxEntry,
-    stamp_ms: Option<u64>,
+    message: OutboxMessage,
     promise: Promise,
 }
 
@@ -54,34 +52,27 @@ impl Outbox {
     ///
     /// Returns a receipt for that disk write. Returns `None` if the propagation filter blocked the message,
     /// or if the outbox is full or closed.
-    pub(crate) fn stage(
-        &self,
-        accepted: &Accepted,
-        key: Bytes,
-        payload: Bytes,
-        stamp_ms: Option<u64>,
-    ) -> Option<Receipt> {
+    pub(crate) fn stage(&self, accepted: &Accepted, message: OutboxMessage) -> Option<Receipt> {
         if accepted.position == Sequence::ZERO {
             return None;
         }
         let channel = &accepted.published.stream.channel;
-        let entry = OutboxEntry { channel: channel.clone(), key, payload, sent_as: None };
         let mut state = self.lock();
-        let kept = state.admit(entry.cost(), self.limit)?;
+        let kept = state.admit(message.cost(), self.limit)?;
         state.in_flight.note_accepted(channel, accepted.position, kept);
         self.staged.notify_one();
-        Some(state.stage(kept.id, entry, stamp_ms))
+        Some(state.stage(kept.id, message))
     }
 
     /// Records that the core has accepted a stored entry for sending, and notifies the publisher if it is
     /// waiting.
-    pub(crate) fn note_accepted(&self, id: u64, entry: &OutboxEntry, accepted: &Accepted) {
-        let (mut state, kept) = (self.lock(), EntryRef { id, cost: entry.cost() });
+    pub(crate) fn note_accepted(&self, id: u64, message: &OutboxMessage, accepted: &Accepted) {
+        let (mut state, kept) = (self.lock(), EntryRef { id, cost: message.cost() });
         state.waiting.remove(&id).inspect(|waiting| _ = waiting.send_replace(Some(accepted.clone())));
         if accepted.position == Sequence::ZERO {
             self.finish_locked(&mut state, &[kept], Disposition::Removed);
         } else {
-            state.in_flight.note_accepted(&entry.channel, accepted.position, kept);
+            state.in_flight.note_accepted(&message.entry.channel, accepted.position, kept);
         }
     }
 
@@ -107,15 +98,15 @@ impl Outbox {
             let entry = kept.remove(&position.plus(index)).unwrap_or_else(|| {
                 // The outbox was full, but a batch must be stored whole. The excess is bounded, because the
                 // core limits the number of unacknowledged messages.
-                let entry = entry_of(logged, sequence);
-                let (kept, is_value) = (state.admit_anyway(entry.cost()), !entry.key.is_empty());
-                state.stage(kept.id, entry, is_value.then(|| batch.published_ms()));
+                let message = message_of(logged, sequence);
+                let kept = state.admit_anyway(message.cost());
+                state.stage(kept.id, message);
                 kept
             });
             entries.push(entry);
             if let Some(mut new) = state.staged.remove(&entry.id) {
                 // For compatibility with releases that do not store signatures.
-                new.entry.sent_as = Some((stream.origin, stream.epoch, sequence));
+                new.message.entry.sent_as = Some((stream.origin, stream.epoch, sequence));
                 staged.push((entry.id, new));
             }
         }
@@ -191,8 +182,8 @@ impl Outbox {
         also: impl FnOnce(&mut peerchannel_store::Changes),
     ) -> Receipt {
         self.writer.submit_promised(|changes, promises| {
-            for (id, Staged { entry, stamp_ms, promise }) in staged {
-                changes.put_outbox_stamped(id, entry, stamp_ms);
+            for (id, Staged { message, promise }) in staged {
+                changes.put_outbox_message(id, message);
                 promises.push(promise);
             }
             also(changes);
@@ -210,20 +201,22 @@ impl Outbox {
 }
 
 impl State {
-    fn stage(&mut self, id: u64, entry: OutboxEntry, stamp_ms: Option<u64>) -> Receipt {
+    fn stage(&mut self, id: u64, message: OutboxMessage) -> Receipt {
         let (promise, receipt) = Receipt::promised();
         self.backlog.skip(id);
-        self.staged.insert(id, Staged { entry, stamp_ms, promise });
+        self.staged.insert(id, Staged { message, promise });
         receipt
     }
 }
 
 /// Builds the outbox entry for one message of a batch that this node published.
-pub(super) fn entry_of(logged: &LoggedBatch, sequence: Sequence) -> OutboxEntry {
-    OutboxEntry {
+pub(super) fn message_of(logged: &LoggedBatch, sequence: Sequence) -> OutboxMessage {
+    let entry = OutboxEntry {
         channel: logged.stream.channel.clone(),
         key: logged.batch.key(sequence).cloned().unwrap_or_default(),
         payload: logged.batch.payload_of(sequence).cloned().unwrap_or_default(),
         sent_as: None,
-    }
+    };
+    let stamp_ms = (!entry.key.is_empty()).then(|| logged.batch.published_ms());
+    OutboxMessage::new(entry, logged.batch.attributes(sequence), stamp_ms)
 }

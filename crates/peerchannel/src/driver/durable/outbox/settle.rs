@@ -159,7 +159,7 @@ impl Settler {
     async fn resend(&self, sent: &Sent) -> Result<(), Left> {
         let entries = loop {
             let ids: Vec<u64> = sent.entries.iter().map(|kept| kept.id).collect();
-            match self.outbox.writer.read(move |store| store.outbox_entries(&ids)).await {
+            match self.outbox.writer.read(move |store| store.outbox_messages(&ids)).await {
                 Ok(entries) => break entries,
                 Err(_) => sleep(pump::RETRY).await,
             }
@@ -169,8 +169,8 @@ impl Settler {
         let mut damaged = sent.entries.clone();
         damaged.retain(|kept| entries.iter().all(|(id, ..)| *id != kept.id));
         self.outbox.discard_damaged(&damaged);
-        for (id, entry, stamp_ms) in entries {
-            pump::send(&self.host, &self.outbox, id, &entry, stamp_ms).await?;
+        for (id, message) in entries {
+            pump::send(&self.host, &self.outbox, id, &message).await?;
         }
         Ok(())
     }

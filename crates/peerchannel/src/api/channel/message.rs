@@ -1,0 +1,110 @@
+//! [`Publish`], the builder of a reliable message with a key, an id or headers.
+
+use std::future::IntoFuture;
+use std::pin::Pin;
+
+use bytes::Bytes;
+use peerchannel_wire::{Attributes, HeaderError, Headers, MessageId};
+
+use super::Channel;
+use crate::api::Published;
+use crate::types::PublishError;
+
+/// Messages with headers and ids.
+impl Channel {
+    /// Begins a reliable message that can have a key, an id and headers. Await the result to publish it, as
+    /// [`publish`](Self::publish) does.
+    ///
+    /// The id and the headers are signed with the payload, and archives store them. A member of a release
+    /// without headers forwards and stores them too, but its subscriptions yield only the payload.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// let mut orders = bob.channel("orders").subscribe();
+    /// for _attempt in 0..2 {
+    ///     ann.channel("orders").message("tea").id("order-17").header("table", "4").await?;
+    /// }
+    /// ann.channel("orders").publish("coffee").await?;
+    ///
+    /// let order = orders.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!((order.id(), order.headers.get("table")), (Some("order-17"), Some("4")));
+    /// // The second attempt is not yielded.
+    /// let order = orders.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!(order.text(), "coffee");
+    /// # Ok(()) }
+    /// ```
+    pub fn message(&self, payload: impl Into<Bytes>) -> Publish {
+        let (key, attributes) = (Bytes::new(), Ok(Attributes::NONE));
+        Publish { channel: self.clone(), payload: payload.into(), key, attributes }
+    }
+}
+
+/// A reliable message that is published when it is awaited. Created by [`Channel::message`].
+///
+/// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
+///
+/// # Errors
+/// Those of [`Channel::publish`], and [`PublishError::Header`] for the first invalid header or id.
+#[derive(Debug, Clone)]
+#[must_use = "a message is published only when it is awaited"]
+pub struct Publish {
+    channel: Channel,
+    payload: Bytes,
+    key: Bytes,
+    attributes: Result<Attributes, HeaderError>,
+}
+
+impl Publish {
+    /// Makes the message the value of a key, as [`Channel::publish_keyed`] does. An empty key means no key.
+    pub fn key(self, key: impl Into<Bytes>) -> Self {
+        Self { key: key.into(), ..self }
+    }
+
+    /// Sets the message's id, 1 to 128 bytes, so that the publish can be retried safely.
+    ///
+    /// A subscription skips a message if it has yielded one with the same id in the same channel, from any
+    /// publisher, whose publish time is within [`MESSAGE_ID_WINDOW`](crate::channel::MESSAGE_ID_WINDOW). It
+    /// remembers its newest 65,536 ids, and its [cursor](crate::Subscription::cursor) the newest 1,024. Every
+    /// copy is still sent and stored.
+    ///
+    /// A subscription to [latest values](crate::History::Latest) must end with the value that the mesh has.
+    /// It therefore skips a copy of a keyed message only if the last value that it yielded for the key has
+    /// the same id and payload.
+    pub fn id(self, id: impl AsRef<str>) -> Self {
+        self.change(|attributes| MessageId::new(id.as_ref()).map(|id| attributes.id = Some(id)))
+    }
+
+    /// Adds a header. [`Headers`] gives the limits.
+    pub fn header(self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
+        self.change(|attributes| attributes.headers.append(name, value))
+    }
+
+    /// Adds several headers, such as those of a received message, after any that were added before.
+    pub fn headers(self, headers: Headers) -> Self {
+        self.change(|attributes| {
+            if attributes.headers.is_empty() {
+                attributes.headers = headers;
+                return Ok(());
+            }
+            headers.iter().try_for_each(|(name, value)| attributes.headers.append(name, value))
+        })
+    }
+
+    fn change(self, change: impl FnOnce(&mut Attributes) -> Result<(), HeaderError>) -> Self {
+        let attributes =
+            self.attributes.and_then(|mut attributes| change(&mut attributes).map(|()| attributes));
+        Self { attributes, ..self }
+    }
+}
+
+impl IntoFuture for Publish {
+    type Output = Result<Published, PublishError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { channel, payload, key, attributes } = self;
+        Box::pin(async move { channel.publish_attributed(key, attributes?, payload).await })
+    }
+}
