@@ -15,6 +15,7 @@ mod messages;
 mod operands;
 mod paths;
 mod requests;
+mod since;
 mod store;
 mod store_tools;
 

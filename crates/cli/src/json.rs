@@ -6,6 +6,7 @@
 
 #[cfg(test)]
 mod documented;
+mod message;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -16,12 +17,13 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use peerchannel::{
-    Ban, Direct, Epoch, Gap, Incoming, IncomingDirect, MemberInfo, MeshEvent, MeshSize, Message,
-    neighbor_loss_text,
+    Ban, Direct, Epoch, Gap, Incoming, IncomingDirect, MemberInfo, MeshEvent, MeshSize, neighbor_loss_text,
 };
 use serde::Serialize;
 use serde_json::Value;
 
+pub(crate) use message::Attributes;
+use message::MessageLine;
 use stats::StatsLine;
 use words::{
     certificate_word, gap_word, member_loss_word, neighbor_loss_cause, neighbor_loss_word, refusal_word,
@@ -296,28 +298,6 @@ impl Metadata {
     }
 }
 
-/// The fields of a `message` event.
-#[derive(Debug, Serialize)]
-pub(crate) struct MessageLine {
-    channel: String,
-    from: String,
-    name: String,
-    epoch: u64,
-    seq: u64,
-    lane: String,
-    hops: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    hops_left: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<String>,
-    #[serde(flatten)]
-    body: Body,
-    #[serde(skip_serializing_if = "is_false")]
-    own: bool,
-    #[serde(skip_serializing_if = "is_false")]
-    history: bool,
-}
-
 /// One member in the list of a `members` event.
 #[derive(Debug, Serialize)]
 pub(crate) struct MemberLine {
@@ -558,24 +538,5 @@ impl Line {
     pub(crate) fn bans(reference: Option<Value>, bans: &[Ban]) -> Self {
         let line = |ban: &Ban| BanLine { node: ban.node.to_string(), left_ms: millis(ban.left) };
         Self::Bans { reference, bans: bans.iter().map(line).collect() }
-    }
-}
-
-impl MessageLine {
-    fn new(message: &Message) -> Self {
-        Self {
-            channel: message.channel.as_str().to_owned(),
-            from: message.from.to_string(),
-            name: message.name.as_str().to_owned(),
-            epoch: message.epoch.get(),
-            seq: message.sequence.get(),
-            lane: message.lane.to_string(),
-            hops: message.hops,
-            hops_left: message.hops_left,
-            key: (!message.key.is_empty()).then(|| String::from_utf8_lossy(&message.key).into_owned()),
-            body: Body::new(&message.payload),
-            own: message.own,
-            history: message.history,
-        }
     }
 }

@@ -1,12 +1,16 @@
 //! The options of `publish` and `subscribe`.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use peerchannel::ChannelPattern;
 
+use super::since::parse_since;
 use super::{MeshOptions, Operands, parse_duration};
+
+/// Maximum length of a message id in bytes, as in the library.
+const ID_MAX: usize = 128;
 
 /// Arguments of `publish`.
 #[derive(Debug, Args)]
@@ -21,11 +25,16 @@ With --stored K it exits 0 when K archives have synced them to disk.
 With --store DIR, unacknowledged messages stay in an outbox there and the exit status is 0. The next run
 with that folder sends them first, even without input.
 
+With --id, a failed command can be run again: readers drop a message whose id they have seen in the same
+channel with a publish time within 10 minutes. The second line of stdin gets the id ID#2, the third ID#3,
+and so on, so use a new ID for different input.
+
 Examples:
   peerchannel pub kitchen 'dinner is ready' --channel chat --password-file kitchen.pass
   tail -f app.log | peerchannel pub ops --channel log --password-env OPS_PASSWORD
   gzip < report.csv | peerchannel pub ops --channel reports --file - --password-env OPS_PASSWORD
-  peerchannel pub shop '2 teapots' --channel orders --stored 2 --password-file shop.pass")]
+  peerchannel pub shop '2 teapots' --channel orders --stored 2 --password-file shop.pass
+  peerchannel pub shop '2 teapots' --channel orders --id order-17 --header customer=ann --open")]
 pub(crate) struct PublishArgs {
     #[command(flatten)]
     pub(crate) operands: Operands,
@@ -43,6 +52,12 @@ pub(crate) struct PublishArgs {
     /// `node --json`
     #[arg(long, value_name = "K", conflicts_with = "hops")]
     pub(crate) keyed: Option<String>,
+    /// Add a header to each message (repeatable); together at most 4 KiB
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header, conflicts_with_all = ["hops", "volatile"])]
+    pub(crate) headers: Vec<(String, String)>,
+    /// Give the message an id of up to 128 bytes, so that a retry counts once
+    #[arg(long, value_name = "ID", value_parser = parse_id, conflicts_with_all = ["hops", "volatile"])]
+    pub(crate) id: Option<String>,
     /// Send at the lowest priority
     #[arg(long, conflicts_with_all = ["hops", "volatile"])]
     pub(crate) background: bool,
@@ -61,6 +76,7 @@ pub(crate) struct PublishArgs {
 
 /// Arguments of `subscribe`.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("start").args(["history", "since", "latest", "cursor"]).multiple(true))]
 #[command(after_help = "\
 Prints `name: text` with control characters escaped, after [the key] if there is one and [the channel] if
 several can match. --json prints the events `message`, `gap`, `lagged` and `incomplete` of the `node` command.
@@ -75,7 +91,8 @@ Examples:
   peerchannel sub ops --channel log --raw --password-env OPS_PASSWORD | grep ERROR
   peerchannel sub ops --channel reports --raw --count 1 --timeout 5m --open > report.csv.gz
   peerchannel sub ops --channel '*' --json --password-env OPS_PASSWORD | jq .payload
-  peerchannel sub ops --channel orders --cursor orders.cursor --json --open | ./handle-orders
+  peerchannel sub ops --channel orders --cursor orders.cursor --until-caught-up --json --open >> orders.jsonl
+  peerchannel sub ops --channel log --since 2h --until-caught-up --open
   peerchannel sub plant --match 'sensors/+/temperature' --latest --open
 
 History comes from an `archive` if the mesh has one, otherwise from the newest 64 MiB
@@ -83,7 +100,9 @@ in the neighbors' memory. Loss cannot be reported for a publisher that all of th
 
 With --cursor, a later run with the same channels and patterns prints what was published in between, and
 reports what is no longer retained. The file is updated after the messages are written, so a killed process
-loses none but may repeat the last 100 ms. Whatever was written to a pipe counts as read.")]
+loses none but may repeat the last 100 ms. Whatever was written to a pipe counts as read, so
+`subscribe --cursor F | handler` loses messages if the handler crashes. Use `consume` for that: it
+acknowledges a message only after its handler has succeeded.")]
 pub(crate) struct SubscribeArgs {
     /// Mesh name or ticket; optional with --ticket-file
     #[arg(required_unless_present = "ticket_file")]
@@ -99,13 +118,22 @@ pub(crate) struct SubscribeArgs {
     /// select counts for one of them
     #[arg(long, value_name = "N")]
     pub(crate) history: Option<u32>,
+    /// Start with the retained messages published since then: an age such as 2h or 7d, a date such as
+    /// 2027-01-31, or a time such as 2027-01-31T14:30, in UTC unless an offset such as +01:00 follows
+    #[arg(long, value_name = "WHEN", value_parser = parse_since, conflicts_with_all = ["history", "latest"])]
+    pub(crate) since: Option<SystemTime>,
     /// Start with the latest value of each key (`publish --keyed`)
     #[arg(long, conflicts_with = "history")]
     pub(crate) latest: bool,
-    /// Resume from the position in this file, and keep it updated. The first run starts as --history or
-    /// --latest says and creates the file, with --latest once all values were printed
+    /// Resume from the position in this file, and keep it updated. The first run starts as --history,
+    /// --since or --latest says and creates the file, with --latest once all values were printed
     #[arg(long, value_name = "FILE")]
     pub(crate) cursor: Option<PathBuf>,
+    /// Exit once --history, --since, --latest or --cursor has been read, or earlier at --count; with status
+    /// 1 after a loss report, or if --timeout or a signal comes first. Without --timeout, waits 30 s for a
+    /// member
+    #[arg(long, requires = "start")]
+    pub(crate) until_caught_up: bool,
     /// Exit after N messages in total; exit 1 if interrupted before
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,
@@ -126,6 +154,18 @@ pub(crate) struct SubscribeArgs {
     _lossless: bool,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
+}
+
+fn parse_header(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as content-type=text/csv")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+fn parse_id(text: &str) -> Result<String, String> {
+    match text.len() {
+        1..=ID_MAX => Ok(text.to_owned()),
+        size => Err(format!("expected 1 to {ID_MAX} bytes, not {size}")),
+    }
 }
 
 /// Parses `--delimiter` and resolves its backslash escapes. Escapes are needed because an argument cannot

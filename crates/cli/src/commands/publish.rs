@@ -2,6 +2,7 @@
 //! acknowledged every message.
 
 mod outbox;
+mod template;
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -13,6 +14,7 @@ use peerchannel::{Channel, Mesh, Priority, PublishError, Published, Reached};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use self::template::Template;
 use crate::args::{PublishArgs, Settings};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
@@ -40,6 +42,7 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     }
     let channel = session::channel_name(&args.channel)?;
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
+    let template = Template::new(&args)?;
     let has_store = settings.complete(args.options.clone()).store.is_some();
     let limit = session::config(&settings.complete(args.options.clone())).mesh.max_message;
     let (name, payload) = args.operands.resolve()?;
@@ -59,7 +62,6 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     if args.background {
         channel.set_priority(Priority::Background).await?;
     }
-    let key = args.keyed.unwrap_or_default();
     let lane = match (args.hops, args.volatile) {
         (Some(hops), _) => Lane::Local(hops),
         (None, true) => Lane::Volatile,
@@ -67,11 +69,11 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     };
     let stored = args.stored.map(usize::from);
     if has_store && lane == Lane::Reliable && stored.is_none() && !args.delivered {
-        return outbox::run(&mesh, &channel, (source, &key), args.timeout, stop).await;
+        return outbox::run(&mesh, &channel, (source, &template), args.timeout, stop).await;
     }
     let mut ledger = Ledger { delivered: args.delivered, stored, ..Ledger::default() };
     let why = {
-        let work = publish_all(&mesh, &channel, source, (lane, &key), args.timeout, &mut ledger);
+        let work = publish_all(&mesh, &channel, source, (lane, &template), args.timeout, &mut ledger);
         tokio::select! {
             why = work => why,
             () = stop.requested() => Some("stopped".to_owned()),
@@ -136,7 +138,7 @@ async fn publish_all(
     mesh: &Mesh,
     channel: &Channel,
     mut source: Source,
-    (lane, key): (Lane, &str),
+    (lane, template): (Lane, &Template),
     time_limit: Duration,
     ledger: &mut Ledger,
 ) -> Option<String> {
@@ -156,9 +158,10 @@ async fn publish_all(
                 continue;
             }
         };
+        let message = (ledger.read, payload);
         let published = tokio::select! {
             biased;
-            published = publish(mesh, channel, payload, (lane, key), time_limit) => published,
+            published = publish(mesh, channel, message, (lane, template), time_limit) => published,
             why = ledger.stalled(mesh, time_limit) => return Some(why),
         };
         match published {
@@ -219,21 +222,21 @@ fn unacknowledged(time_limit: Duration) -> String {
     )
 }
 
-/// Publishes one message. If the offline buffer is full, waits for a first link and retries.
+/// Publishes the message at position `number` of the input. If the offline buffer is full, waits for a first
+/// link and retries.
 async fn publish(
     mesh: &Mesh,
     channel: &Channel,
-    payload: Vec<u8>,
-    (lane, key): (Lane, &str),
+    (number, payload): (u64, Vec<u8>),
+    (lane, template): (Lane, &Template),
     time_limit: Duration,
 ) -> Result<Option<Published>, PublishError> {
     let payload = peerchannel::Bytes::from(payload);
-    let key = peerchannel::Bytes::copy_from_slice(key.as_bytes());
     match lane {
         Lane::Local(hops) => channel.publish_hop_limited(hops, payload).await.map(|_| None),
-        Lane::Volatile => channel.publish_volatile(key, payload).await.map(|_| None),
+        Lane::Volatile => channel.publish_volatile(template.key.clone(), payload).await.map(|_| None),
         Lane::Reliable => loop {
-            match channel.publish_keyed(key.clone(), payload.clone()).await {
+            match template.message(channel, number, payload.clone()).await {
                 Err(PublishError::Rejected(PublishRejectReason::HeldFull { .. })) => {
                     mesh.wait_online().await?;
                 }

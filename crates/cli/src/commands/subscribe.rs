@@ -7,11 +7,11 @@ mod selection;
 
 use std::time::Duration;
 
-use peerchannel::{History, Incoming, IncompleteReason, Mesh};
+use peerchannel::{Incoming, IncompleteReason, Mesh};
 
 use self::checkpoint::Checkpoint;
 use self::format::Format;
-use self::selection::{Merged, Selection};
+use self::selection::{Merged, Selection, Start};
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;
 use crate::losses::{DRAIN_TIMEOUT, Losses};
@@ -27,32 +27,41 @@ use crate::watch::{no_member_text, watch};
 /// divided by 256.
 const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_items=1048576"];
 
-/// Prints messages until `--count` is reached, `--timeout` expires or a signal arrives.
+/// How long `--until-caught-up` without `--timeout` waits for a first neighbor; the default of `publish`.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Prints messages until `--count` is reached, `--until-caught-up` is satisfied, `--timeout` expires or a
+/// signal arrives.
 pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let selections = Selection::list(&args.channels, &args.patterns)?;
-    if selections == [Selection::All] && (args.history.is_some() || args.latest || args.cursor.is_some()) {
-        let text = "--history, --latest and --cursor are for one channel or a pattern: name it instead of \
-                    --channel '*', or use --match '#'";
+    let start = args
+        .history
+        .map(Start::Last)
+        .or(args.since.map(Start::Since))
+        .or(args.latest.then_some(Start::Latest));
+    if selections == [Selection::All] && (start.is_some() || args.cursor.is_some()) {
+        let text = "--since, --history, --latest and --cursor are for one channel or a pattern: name it \
+                    instead of --channel '*', or use --match '#'";
         return Err(Failure::usage(text));
     }
+    let goal = Goal { count: args.count, is_catching_up: args.until_caught_up };
     let format = Format::new(&args, &selections);
     let read =
         |file| Checkpoint::read(file, &session::mesh_name(args.mesh.as_deref(), &args.options)?, &selections);
     let mut checkpoint = args.cursor.map(read).transpose()?;
-    let history = args.history.map(History::Last).or(args.latest.then_some(History::Latest));
-    if let Some(checkpoint) = checkpoint.as_mut().filter(|_| history.is_none()) {
+    if let Some(checkpoint) = checkpoint.as_mut().filter(|_| start.is_none()) {
         checkpoint.start_now(&selections).await?;
     }
     let mut options = args.options;
-    if history.is_some() || checkpoint.is_some() {
+    if start.is_some() || checkpoint.is_some() {
         options = settings.complete(options);
         // Insert at the front, so that the user's own tuning overrides these values.
         options.tuning.splice(0..0, WITH_HISTORY.into_iter().flat_map(str::parse));
     }
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
-        return args.count.map_or(Ok(()), |count| Err(interrupted(0, count)));
+        return goal.check(0, Cutoff::Signal);
     };
-    let subscription = begin(&mesh, &selections, history, checkpoint.as_ref()).await?;
+    let subscription = begin(&mesh, &selections, start, checkpoint.as_ref(), goal).await?;
     let (lines, written) = Lines::stdout();
     let mut printer = Printer {
         lines: lines.clone(),
@@ -61,10 +70,11 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         subscription,
         checkpoint,
         unwritten: None,
-        count: args.count,
+        goal,
         losses: if args.raw { Losses::unthrottled() } else { Losses::default() },
     };
     let (mut timed_out, mut stopped, mut refused) = (false, false, None);
+    let member_timeout = (args.until_caught_up && args.timeout.is_none()).then_some(MEMBER_TIMEOUT);
     let work = async {
         tokio::select! {
             read = printer.print() => read?,
@@ -75,7 +85,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let mut read = tokio::select! {
         read = work => read,
         () = stop.requested() => { stopped = true; Ok(()) }
-        failure = watch(&mesh, mesh.events(), None) => { refused = Some(failure); Ok(()) }
+        failure = watch(&mesh, mesh.events(), member_timeout) => { refused = Some(failure); Ok(()) }
         () = lines.closed() => Err(Ended::Closed),
     };
     if stopped {
@@ -97,21 +107,47 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         return Err(failure);
     }
     written?;
-    match (args.count, read) {
+    match read {
         // A closed stdout, as after `head`, is a normal end.
-        (_, Err(Ended::Closed)) => complete,
-        (_, Err(Ended::Checkpoint(failure))) => Err(failure),
-        (Some(count), Ok(())) if timed_out && printed < count => Err(Failure::runtime(format!(
-            "received {printed} of {count} messages within {:?}",
-            args.timeout.unwrap_or_default()
-        ))),
-        (Some(count), Ok(())) if stopped && printed < count => Err(interrupted(printed, count)),
-        _ => complete,
+        Err(Ended::Closed) => complete,
+        Err(Ended::Checkpoint(failure)) => Err(failure),
+        Ok(()) if timed_out => {
+            goal.check(printed, Cutoff::Timeout(args.timeout.unwrap_or_default())).and(complete)
+        }
+        Ok(()) if stopped => goal.check(printed, Cutoff::Signal).and(complete),
+        Ok(()) => complete,
     }
 }
 
-fn interrupted(printed: u64, count: u64) -> Failure {
-    Failure::runtime(format!("interrupted: received {printed} of {count} messages"))
+/// The values of `--count` and `--until-caught-up`.
+#[derive(Clone, Copy)]
+struct Goal {
+    count: Option<u64>,
+    is_catching_up: bool,
+}
+
+/// The event that ended the command before it ended by itself.
+#[derive(Clone, Copy)]
+enum Cutoff {
+    Timeout(Duration),
+    Signal,
+}
+
+impl Goal {
+    /// Fails if the command was cut off short of its goal.
+    fn check(self, printed: u64, cutoff: Cutoff) -> Result<(), Failure> {
+        let text = match (self.count, cutoff) {
+            (Some(count), _) if printed >= count => return Ok(()),
+            (None, _) if !self.is_catching_up => return Ok(()),
+            (Some(count), Cutoff::Timeout(time)) => {
+                format!("received {printed} of {count} messages within {time:?}")
+            }
+            (Some(count), Cutoff::Signal) => format!("interrupted: received {printed} of {count} messages"),
+            (None, Cutoff::Timeout(time)) => format!("did not catch up within {time:?}"),
+            (None, Cutoff::Signal) => "interrupted before catching up".to_owned(),
+        };
+        Err(Failure::runtime(text))
+    }
 }
 
 /// Subscribes to each `--channel` and `--match`, starting from its saved cursor or from the requested
@@ -119,15 +155,16 @@ fn interrupted(printed: u64, count: u64) -> Failure {
 async fn begin(
     mesh: &Mesh,
     selections: &[Selection],
-    history: Option<History>,
+    start: Option<Start>,
     checkpoint: Option<&Checkpoint>,
+    goal: Goal,
 ) -> Result<Merged, Failure> {
     // Only a subscription that begins with history has a cursor.
-    let history = history.or(checkpoint.map(|_| History::Last(0)));
-    let mut merged = Merged::default();
+    let start = start.or(checkpoint.map(|_| Start::Last(0)));
+    let mut merged = Merged::new(goal.is_catching_up);
     for (index, selection) in selections.iter().enumerate() {
         merged
-            .add(mesh, selection, history.clone(), checkpoint.and_then(|checkpoint| checkpoint.cursor(index)))
+            .add(mesh, selection, start, checkpoint.and_then(|checkpoint| checkpoint.cursor(index)))
             .await?;
     }
     Ok(merged)
@@ -165,7 +202,7 @@ struct Printer {
     checkpoint: Option<Checkpoint>,
     // Output taken from the subscription but not yet queued for stdout.
     unwritten: Option<Vec<u8>>,
-    count: Option<u64>,
+    goal: Goal,
     losses: Losses,
 }
 
@@ -177,12 +214,13 @@ impl Printer {
                 self.lines.bytes(bytes.clone()).await?;
                 self.unwritten = None;
             }
-            if self.count.is_some_and(|count| self.printed >= count) {
+            if self.goal.count.is_some_and(|count| self.printed >= count) {
                 return Ok(());
             }
             let Some(incoming) = self.next().await? else { return Ok(()) };
-            // The next run resumes the history from the cursor.
+            // The next run resumes the history from the cursor, but this run has not caught up.
             if self.checkpoint.is_some()
+                && !self.goal.is_catching_up
                 && matches!(&incoming, Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryInterrupted)
             {
                 continue;

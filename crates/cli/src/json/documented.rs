@@ -71,6 +71,8 @@ fn lines() -> Vec<Line> {
     let reference = || Some(Value::from(1));
     let text = || "x".to_owned();
     let addr: SocketAddr = "127.0.0.1:1".parse().unwrap();
+    let mut headers = peerchannel::channel::Headers::new();
+    headers.append("x", "x").unwrap();
     let message = |body: &[u8]| MessageLine {
         channel: text(),
         from: text(),
@@ -80,7 +82,9 @@ fn lines() -> Vec<Line> {
         lane: text(),
         hops: 1,
         hops_left: Some(1),
+        published: 1,
         key: Some(text()),
+        attributes: Attributes::new(Some("x"), &headers),
         body: Body::new(body),
         own: true,
         history: true,

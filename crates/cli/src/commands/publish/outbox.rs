@@ -6,7 +6,7 @@ use std::time::Duration;
 use peerchannel::{Channel, Mesh, MeshEvent, Published};
 use tokio::time::{sleep, timeout};
 
-use super::{Lane, Source, TOO_LARGE_HINT, count, publish};
+use super::{Lane, Source, TOO_LARGE_HINT, Template, count, publish};
 use crate::failure::Failure;
 use crate::input::InputLine;
 use crate::output::say;
@@ -25,13 +25,13 @@ const STOP_GRACE: Duration = Duration::from_secs(1);
 pub(super) async fn run(
     mesh: &Mesh,
     channel: &Channel,
-    input: (Source, &str),
+    input: (Source, &Template),
     time_limit: Duration,
     mut stop: Stop,
 ) -> Result<(), Failure> {
     let (events, mut later_events) = (mesh.events(), mesh.events());
     let (inherited, mut accepted) = (waiting(mesh).await?, 0);
-    let is_keyed = !input.1.is_empty();
+    let is_keyed = !input.1.key.is_empty();
     let mut stop_input = stop.clone();
     let work = async {
         let last = accept((mesh, channel), input, (time_limit, &mut stop_input), &mut accepted).await?;
@@ -99,7 +99,7 @@ pub(super) async fn run(
 /// the accepted messages are a prefix of the input.
 async fn accept(
     (mesh, channel): (&Mesh, &Channel),
-    (mut source, key): (Source, &str),
+    (mut source, template): (Source, &Template),
     (time_limit, stop): (Duration, &mut Stop),
     accepted: &mut u64,
 ) -> Result<Option<Published>, Failure> {
@@ -110,9 +110,11 @@ async fn accept(
         line = source.next() => line,
     } {
         let result = match line {
-            InputLine::Bytes(payload) => publish(mesh, channel, payload, (Lane::Reliable, key), time_limit)
-                .await
-                .map_err(|error| error.to_string()),
+            InputLine::Bytes(payload) => {
+                publish(mesh, channel, (*accepted + 1, payload), (Lane::Reliable, template), time_limit)
+                    .await
+                    .map_err(|error| error.to_string())
+            }
             InputLine::TooLong => Err(format!("longer than {} bytes: {TOO_LARGE_HINT}", source.limit())),
             InputLine::Failed(why) => Err(format!("stdin cannot be read: {why}")),
         };

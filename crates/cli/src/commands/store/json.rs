@@ -8,7 +8,7 @@ use peerchannel::store::{Contents, Damage, Loss, RuleUsage, StoredMessage, Tally
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::json::Body;
+use crate::json::{Attributes, Body};
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "message")]
@@ -25,6 +25,8 @@ struct MessageLine<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
     #[serde(flatten)]
+    attributes: Attributes,
+    #[serde(flatten)]
     body: Body,
 }
 
@@ -40,6 +42,7 @@ pub(super) fn write_message(output: &mut impl Write, message: &StoredMessage) ->
         stored_ms: message.stored_ms,
         key: key.filter(|key| !key.is_empty()),
         key_base64: key.is_none().then(|| BASE64.encode(&message.key)),
+        attributes: Attributes::new(message.id(), &message.headers),
         body: Body::new(&message.payload),
     };
     serde_json::to_writer(&mut *output, &line)?;

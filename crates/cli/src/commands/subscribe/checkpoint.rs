@@ -82,7 +82,7 @@ impl Checkpoint {
     pub(super) async fn start_now(&mut self, selections: &[Selection]) -> Result<(), Failure> {
         if self.is_unfinished {
             return Err(Failure::runtime(format!(
-                "--cursor {}: the first run did not finish: repeat its --history or --latest",
+                "--cursor {}: the first run did not finish: repeat its --history, --since or --latest",
                 self.file.display()
             )));
         }

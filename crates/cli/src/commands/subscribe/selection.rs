@@ -9,7 +9,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel::{
     ChannelName, ChannelPattern, Channels, Cursor, Gap, History, Incoming, Mesh, Message, Subscription,
@@ -17,6 +17,28 @@ use peerchannel::{
 
 use crate::failure::Failure;
 use crate::session;
+
+/// Extra history that is requested for `--since` and then dropped. The library takes an age, and measures it
+/// a moment after the command has.
+const SINCE_MARGIN: Duration = Duration::from_secs(1);
+
+/// Where a selection without a saved cursor starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Start {
+    Last(u32),
+    Since(SystemTime),
+    Latest,
+}
+
+impl Start {
+    fn history(self) -> History {
+        match self {
+            Self::Last(count) => History::Last(count),
+            Self::Since(time) => History::Since(time.elapsed().unwrap_or_default() + SINCE_MARGIN),
+            Self::Latest => History::Latest,
+        }
+    }
+}
 
 /// One `--channel` or `--match`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,23 +130,41 @@ impl fmt::Display for Selection {
 }
 
 /// The subscriptions of all selections, polled round-robin.
-#[derive(Default)]
 pub(super) struct Merged {
-    subscriptions: Vec<(Channels, Subscription)>,
+    subscriptions: Vec<Selected>,
+    // Whether each subscription counts as ended once its history is read.
+    ends_with_history: bool,
     // Index of the subscription to poll first, so that a busy channel cannot starve the others.
     turn: usize,
 }
 
+/// The subscription of one selection.
+struct Selected {
+    channels: Channels,
+    subscription: Subscription,
+    /// The publish time before which history is dropped.
+    since: Option<SystemTime>,
+}
+
 impl Merged {
+    pub(super) const fn new(ends_with_history: bool) -> Self {
+        Self { subscriptions: Vec::new(), ends_with_history, turn: 0 }
+    }
+
     /// Subscribes to one more selection, from its cursor if it has one.
     pub(super) async fn add(
         &mut self,
         mesh: &Mesh,
         selection: &Selection,
-        history: Option<History>,
+        start: Option<Start>,
         cursor: Option<Cursor>,
     ) -> Result<(), Failure> {
-        self.subscriptions.push((selection.channels(), selection.subscribe(mesh, history, cursor).await?));
+        let since = match start {
+            Some(Start::Since(time)) if cursor.is_none() => Some(time),
+            _ => None,
+        };
+        let subscription = selection.subscribe(mesh, start.map(Start::history), cursor).await?;
+        self.subscriptions.push(Selected { channels: selection.channels(), subscription, since });
         Ok(())
     }
 
@@ -136,7 +176,11 @@ impl Merged {
             else {
                 return Some(incoming);
             };
-            if !self.subscriptions[..index].iter().any(|(earlier, _)| earlier.contains(channel)) {
+            let is_too_old = matches!((&incoming, self.subscriptions[index].since),
+                (Incoming::Message(message), Some(since)) if message.history && message.published < since);
+            if !is_too_old
+                && !self.subscriptions[..index].iter().any(|earlier| earlier.channels.contains(channel))
+            {
                 return Some(incoming);
             }
             // A long run of duplicates must not keep timers and signals waiting.
@@ -147,7 +191,13 @@ impl Merged {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<(usize, Incoming)>> {
         let mut result = Poll::Ready(None);
         for index in (self.turn..self.subscriptions.len()).chain(0..self.turn) {
-            match pin!(self.subscriptions[index].1.next()).poll(context) {
+            let subscription = &mut self.subscriptions[index].subscription;
+            let next = if self.ends_with_history {
+                pin!(subscription.next_in_history()).poll(context)
+            } else {
+                pin!(subscription.next()).poll(context)
+            };
+            match next {
                 Poll::Ready(Some(incoming)) => {
                     self.turn = index + 1;
                     return Poll::Ready(Some((index, incoming)));
@@ -161,11 +211,12 @@ impl Merged {
 
     /// Stops accepting new messages. Those already received are still yielded.
     pub(super) fn close(&mut self) {
-        self.subscriptions.iter_mut().for_each(|(_, subscription)| subscription.close());
+        self.ends_with_history = false;
+        self.subscriptions.iter_mut().for_each(|selected| selected.subscription.close());
     }
 
     /// Returns the cursor of each selection, or `None` for one that has none yet.
     pub(super) fn cursors(&self) -> Vec<Option<Cursor>> {
-        self.subscriptions.iter().map(|(_, subscription)| subscription.cursor()).collect()
+        self.subscriptions.iter().map(|selected| selected.subscription.cursor()).collect()
     }
 }
