@@ -46,7 +46,7 @@
 //! * [`Join::store`] makes a member an archive, whose history survives restarts, and gives it an outbox.
 //!   [`Published::stored`] waits until a message is on disk.
 //! * [`Mesh::send_direct`] sends to one member. [`Channel::request`] sends a request to one member and
-//!   returns its reply, [`request_any`](Channel::request_any) returns the first reply of any member, and
+//!   returns its reply, [`request_any`](Channel::request_any) returns the reply of one free worker, and
 //!   [`request_all`](Channel::request_all) the replies of all.
 //! * [`service`]: contracts in `.proto` files as typed proxies and handlers.
 //! * [`Mesh::members`] lists the members with their metadata ([`Mesh::set_metadata`]), and [`Mesh::suspend`]
@@ -144,7 +144,7 @@ pub mod typed {
 ///
 /// Start with [`Channel::request`] and [`Channel::requests`].
 pub mod request {
-    pub use crate::api::{IncomingRequest, Replies, Reply, Request, RequestAll, RequestAny, Requests};
+    pub use crate::api::{IncomingRequest, Outcome, Replies, Reply, Request, RequestAll, RequestAny, Requests};
     pub use crate::net::REQUEST_MAX;
 }
 

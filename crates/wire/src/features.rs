@@ -67,6 +67,11 @@ impl Features {
     /// section 4.17).
     pub const STRIPES: Self = Self(1 << 11);
 
+    /// Request sessions: a byte stream carries consecutive requests, a busy worker declines, and a working one
+    /// sends heartbeats (docs/protocol.md section 5.9). It is offered only together with
+    /// [`BYTE_STREAMS`](Self::BYTE_STREAMS).
+    pub const REQUEST_SESSIONS: Self = Self(1 << 14);
+
     /// The feature by which members notify a node that another process has joined with the same identity.
     /// That happens if the node was cloned or restored from a backup (docs/protocol.md section 3.12).
     pub const EPOCH_RECOVERY: Self = Self(1 << 20);
@@ -80,6 +85,7 @@ impl Features {
             | Self::HISTORY.0
             | Self::RECEIPTS.0
             | Self::BYTE_STREAMS.0
+            | Self::REQUEST_SESSIONS.0
             | Self::LARGE_MESSAGES.0
             | Self::INTEREST.0
             | Self::GRANTS.0

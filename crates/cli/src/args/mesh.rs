@@ -198,6 +198,7 @@ const FEATURES: [(&str, Features); 13] = [
     ("history", Features::HISTORY),
     ("receipts", Features::RECEIPTS),
     ("byte-streams", Features::BYTE_STREAMS),
+    ("request-sessions", Features::REQUEST_SESSIONS),
     ("large-messages", Features::LARGE_MESSAGES),
     ("interest", Features::INTEREST),
     ("grants", Features::GRANTS),

@@ -77,6 +77,7 @@ impl PasswordChange {
             return;
         }
         cx.entry.admission.forget_former_password();
+        cx.listeners.expire_sessions();
         cx.registry.event(MeshEvent::FormerPasswordEnded);
         // Relay clients that have the new password will reconnect.
         cx.entry.relays.own.disconnect(|_| true);
@@ -176,6 +177,7 @@ pub(super) fn password_outdated(node: NodeId) -> Input {
 /// connection stays open if this node is in other meshes, because they may share it.
 pub(super) fn disconnect(cx: &Context, node: NodeId) {
     cx.entry.relays.own.disconnect(|client| client == node);
+    cx.listeners.expire_sessions();
     let state = cx.node.state().clone();
     let connections = state.pool.all(node);
     state.clone().spawn(async move {

@@ -15,9 +15,10 @@ use super::command::{Accepted, Command, PublishLane, PublishRequest, WhenBusy};
 use super::durable::Durable;
 use super::info::{MeshInfo, Readiness};
 use super::publish::PUBLISHERS_MAX;
+use super::requester::Requester;
 use super::shared::SharedCore;
 use crate::dispatch::Registry;
-use crate::net::{Listeners, Turns};
+use crate::net::Listeners;
 use crate::types::{Left, PublishError};
 
 /// A counted reference to a driver, which stops when the last clone is dropped.
@@ -58,13 +59,14 @@ struct Inner {
     /// Permits for publishes in channels with background priority. These publishes have their own semaphore,
     /// so that other publishes never queue behind them.
     background: Semaphore,
-    turns: Turns,
+    requester: Requester,
 }
 
 impl DriverHandle {
     pub(super) fn new(shared: Shared) -> Self {
         let [publishers, background] = [PUBLISHERS_MAX; 2].map(Semaphore::new);
-        let inner = Arc::new(Inner { shared, publishers, background, turns: Turns::default() });
+        let requester = Requester::new(shared.commands.downgrade(), shared.core.clone());
+        let inner = Arc::new(Inner { shared, publishers, background, requester });
         inner.shared.durable.writes().attach(WeakHandle(Arc::downgrade(&inner)));
         Self { inner }
     }
@@ -209,8 +211,8 @@ impl DriverHandle {
         &self.shared().durable
     }
 
-    pub(crate) fn turns(&self) -> &Turns {
-        &self.inner.turns
+    pub(crate) fn requester(&self) -> &Requester {
+        &self.inner.requester
     }
 
     fn shared(&self) -> &Shared {

@@ -95,6 +95,8 @@ const METRICS: &[Metric] = &[
     total("peerchannel_left_behind_total", |s| s.mesh.left_behind, "Times a slow neighbor was excluded from flow control"),
     total("peerchannel_datagrams_dropped_total", |s| s.datagrams_dropped, "Volatile messages dropped before sending"),
     total("peerchannel_requests_refused_total", |s| s.requests_refused, "Incoming requests refused as too many"),
+    total("peerchannel_requests_declined_total", |s| s.requests_declined, "Incoming requests declined because the application was busy"),
+    total("peerchannel_request_failovers_total", |s| s.request_failovers, "Own requests that lost their worker and may run twice"),
     total("peerchannel_filter_panics_total", |s| s.filter_panics, "Propagation filter panics"),
     total("peerchannel_bad_signatures_total", |s| s.mesh.bad_signatures, "Batches or messages with a bad signature"),
     total("peerchannel_violations_total", |s| s.mesh.violations, "Protocol violations; each closed its link"),

@@ -188,8 +188,11 @@ fn answer(node: &NodeState, control: &ControlStream, responder: &mut Responder, 
 async fn hand_over(node: &NodeState, admitted: &Admitted, control: ControlStream, usage: Use) {
     // The node has just left the mesh. The peer sees the stream end and dials another member.
     let Some(entry) = node.mesh(&admitted.mesh) else { return control.reject(CloseReason::Abandoned) };
-    if admitted.features == Features::BYTE_STREAMS {
-        return stream::take(&entry.listeners, control, usage).await;
+    if admitted.features & !Features::REQUEST_SESSIONS == Features::BYTE_STREAMS {
+        // A request session may outlast the mesh, so it must not hold the mesh's entry.
+        let listeners = entry.listeners.clone();
+        drop(entry);
+        return stream::take(&listeners, control, usage).await;
     }
     let opened = Box::new(Opened::new(None, control, admitted.features, usage));
     // If the driver has ended, the failed send drops the link, which closes it.

@@ -4,14 +4,12 @@
 //! later one replaces the earlier one.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-use peerchannel_wire::{ChannelName, NodeId};
+use peerchannel_wire::ChannelName;
 use tokio::sync::mpsc;
 
-use super::permits::{Permit, Permits, REQUESTS_MAX};
+use super::exchange::{Counter, RequestCounters, RequestQueue};
 use super::stream::MemberStream;
 use crate::dispatch::Registry;
 
@@ -42,7 +40,9 @@ pub(crate) struct Listeners {
     tables: Mutex<Tables>,
     // Notified of each new listener, because listening can make this node a custodian.
     registry: Arc<Registry>,
-    requests_refused: AtomicU64,
+    counters: RequestCounters,
+    // A request session is valid only in the generation in which it was admitted.
+    session_generation: Counter,
 }
 
 #[derive(Default)]
@@ -51,13 +51,13 @@ struct Tables {
     closed: bool,
     // This map and `requests` are keyed by the normalized channel name.
     streams: HashMap<ChannelName, StreamListener>,
-    requests: HashMap<ChannelName, RequestListener>,
+    requests: HashMap<ChannelName, Arc<RequestQueue>>,
     builtin: HashMap<&'static str, StreamListener>,
 }
 
 impl Listeners {
     pub(crate) fn new(registry: Arc<Registry>) -> Self {
-        Self { tables: Mutex::default(), registry, requests_refused: AtomicU64::new(0) }
+        Self { tables: Mutex::default(), registry, counters: RequestCounters::default(), session_generation: Counter::default() }
     }
 
     /// Accepts the byte streams of a channel until the receiver is dropped.
@@ -79,27 +79,35 @@ impl Listeners {
         streams
     }
 
-    /// Accepts the requests of a channel until the receiver is dropped.
-    pub(crate) fn accept_requests(&self, channel: &ChannelName) -> mpsc::Receiver<Arrived> {
-        let (arrived, requests) = mpsc::channel(REQUESTS_MAX);
+    /// Accepts the requests of a channel until the queue is closed.
+    pub(crate) fn accept_requests(&self, channel: &ChannelName) -> Arc<RequestQueue> {
         let mut tables = self.lock();
-        if !tables.closed {
-            tables.requests.retain(|_, listener| listener.is_open());
-            tables
-                .requests
-                .insert(channel.normalized(), RequestListener { arrived, permits: Arc::default() });
-            self.registry.note_interest_change();
+        if tables.closed {
+            return RequestQueue::closed();
         }
-        requests
+        let queue = Arc::<RequestQueue>::default();
+        tables.requests.retain(|_, queue| queue.is_open());
+        if let Some(replaced) = tables.requests.insert(channel.normalized(), queue.clone()) {
+            replaced.close();
+        }
+        self.registry.note_interest_change();
+        queue
     }
 
     /// Ends all listeners, including those that are added later.
     pub(crate) fn close(&self) {
-        *self.lock() = Tables { closed: true, ..Tables::default() };
+        let tables = std::mem::replace(&mut *self.lock(), Tables { closed: true, ..Tables::default() });
+        tables.requests.values().for_each(|queue| queue.close());
+        self.expire_sessions();
     }
 
-    pub(super) fn count_refused_request(&self) {
-        self.requests_refused.fetch_add(1, Ordering::Relaxed);
+    /// Makes every requester repeat its admission before its next request.
+    pub(crate) fn expire_sessions(&self) {
+        self.session_generation.increment();
+    }
+
+    pub(super) fn session_generation(&self) -> u64 {
+        self.session_generation.get()
     }
 
     pub(super) fn stream_listener(&self, channel: &ChannelName) -> Option<StreamListener> {
@@ -107,20 +115,19 @@ impl Listeners {
         tables.builtin.get(channel.as_str()).or_else(|| tables.streams.get(&channel.normalized())).cloned()
     }
 
-    pub(super) fn request_listener(&self, channel: &ChannelName) -> Option<RequestListener> {
-        self.lock().requests.get(&channel.normalized()).filter(|listener| listener.is_open()).cloned()
+    pub(super) fn request_queue(&self, channel: &ChannelName) -> Option<Arc<RequestQueue>> {
+        self.lock().requests.get(&channel.normalized()).filter(|queue| queue.is_open()).cloned()
     }
 
     /// Whether the application accepts streams or requests in any channel.
     pub(crate) fn any_open(&self) -> bool {
         let tables = self.lock();
-        tables.requests.values().any(RequestListener::is_open)
+        tables.requests.values().any(|queue| queue.is_open())
             || tables.streams.values().any(|listener| !listener.is_closed())
     }
 
-    /// Returns the number of incoming requests that were refused because too many were pending.
-    pub(crate) fn requests_refused(&self) -> u64 {
-        self.requests_refused.load(Ordering::Relaxed)
+    pub(crate) const fn counters(&self) -> &RequestCounters {
+        &self.counters
     }
 
     fn lock(&self) -> MutexGuard<'_, Tables> {
@@ -129,34 +136,3 @@ impl Listeners {
 }
 
 type StreamListener = mpsc::Sender<MemberStream>;
-
-/// The sending end of a channel's request queue.
-#[derive(Clone)]
-pub(super) struct RequestListener {
-    arrived: mpsc::Sender<Arrived>,
-    permits: Arc<Permits>,
-}
-
-impl RequestListener {
-    pub(super) fn permit(&self, from: NodeId, bytes: usize) -> Option<Permit> {
-        self.permits.take(from, bytes)
-    }
-
-    /// Queues a request for the application. The queue is large enough for the maximum number of pending
-    /// requests, so this fails only if the receiver was dropped. The request is then dropped, and the
-    /// requester sees its stream end.
-    pub(super) fn hand_over(&self, arrived: Arrived) {
-        let _ = self.arrived.try_send(arrived);
-    }
-
-    fn is_open(&self) -> bool {
-        !self.arrived.is_closed()
-    }
-}
-
-/// A request that was received in full.
-pub(crate) struct Arrived {
-    pub(crate) stream: MemberStream,
-    pub(crate) permit: Permit,
-    pub(crate) payload: Bytes,
-}

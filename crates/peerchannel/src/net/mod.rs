@@ -20,26 +20,22 @@ mod listeners;
 mod nat;
 mod node;
 mod opener;
-mod permits;
 mod pool;
 mod relayed;
 mod relays;
 mod state;
 pub(crate) mod stream;
-mod turns;
 
 pub use self::exchange::REQUEST_MAX;
 pub use self::stream::MemberStream;
 
 pub(crate) use self::dial::{AdmittedStream, DialError, PeerRoute, dial};
 pub(crate) use self::inbox::{Arrival, LinkEvent, Opened};
-pub(crate) use self::listeners::{Arrived, Builtin, Listeners};
+pub(crate) use self::listeners::{Builtin, Listeners};
 pub(crate) use self::nat::Exposure;
 pub(crate) use self::node::LocalNode;
 pub(crate) use self::opener::{Proof, prove};
-pub(crate) use self::permits::Permit;
 pub(crate) use self::pool::Use;
 pub(crate) use self::relayed::{RelayTarget, first, relay_session};
 pub(crate) use self::relays::{Home, Relays};
 pub(crate) use self::state::{MeshEntry, NodeSetup, NodeState, Reservation};
-pub(crate) use self::turns::Turns;

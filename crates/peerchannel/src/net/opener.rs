@@ -22,15 +22,19 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum Purpose {
     /// A link of the mesh.
     Link,
-    /// An application byte stream. The dialer signals this purpose by offering only the byte stream feature.
+    /// An application byte stream. The dialer signals this purpose by offering only the features of byte
+    /// streams and requests.
     Bytes,
 }
 
 impl Purpose {
     fn offer(self, all: Offer) -> Offer {
+        let of_streams = Features::BYTE_STREAMS | Features::REQUEST_SESSIONS;
         let features = match self {
-            Self::Link => all.features & !Features::BYTE_STREAMS,
-            Self::Bytes => all.features & Features::BYTE_STREAMS,
+            Self::Link => all.features & !of_streams,
+            // Without byte streams there are no requests either.
+            Self::Bytes if !all.features.contains(Features::BYTE_STREAMS) => Features::NONE,
+            Self::Bytes => all.features & of_streams,
         };
         Offer { features, ..all }
     }

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use peerchannel_transport::{ByteStream, CloseReason, ControlStream, StreamError as ControlError};
+use peerchannel_transport::{ByteStream, CloseReason, Connection, ControlStream, StreamError as ControlError};
 use peerchannel_wire::{ChannelName, Features, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
@@ -45,6 +45,10 @@ pub struct MemberStream {
 impl MemberStream {
     pub(super) fn new(control: ControlStream, usage: Use) -> Result<Self, ControlError> {
         Ok(Self { bytes: control.into_bytes()?, _usage: usage })
+    }
+
+    pub(super) fn connection(&self) -> &Connection {
+        self.bytes.connection()
     }
 
     /// Returns the member at the other end, authenticated by its key.
@@ -140,6 +144,10 @@ pub(super) fn frame(text: impl AsRef<[u8]>) -> Bytes {
 /// Passes an admitted member's stream or request to the application, or refuses it.
 pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usage: Use) {
     let Ok(Ok(Some(name))) = timeout(ACCEPT_TIMEOUT, control.recv()).await else { return };
+    if name == exchange::SESSION {
+        let Ok(stream) = MemberStream::new(control, usage) else { return };
+        return exchange::serve_session(listeners, stream).await;
+    }
     let (asks, name) = match name.strip_prefix(&[exchange::ENQUIRY]) {
         Some(name) => (true, name),
         None => (false, &*name),
@@ -148,7 +156,8 @@ pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usag
         return control.reject(CloseReason::ProtocolViolation);
     };
     if asks {
-        return exchange::take(listeners, &channel, control, usage).await;
+        let Ok(stream) = MemberStream::new(control, usage) else { return };
+        return exchange::serve_single(listeners, &channel, stream).await;
     }
     let listener = listeners.stream_listener(&channel);
     let (answer, permit) = match listener.map(mpsc::Sender::try_reserve_owned) {

@@ -189,7 +189,7 @@ impl Proxy {
         Request::new(member, self.channel.request_spec(envelope(method, message)).with_decoder(R::decode))
     }
 
-    /// Calls a method of any member and returns the first reply; see [`Channel::request_any`].
+    /// Calls a method of one free member that serves it; see [`Channel::request_any`].
     pub fn ask_any<R>(&self, method: &str, message: &impl prost::Message) -> RequestAny<R>
     where
         R: prost::Message + Default,

@@ -368,8 +368,8 @@ pub enum RequestError {
     /// There is no such member, or it is known to be gone.
     #[error(transparent)]
     Absent(#[from] peerchannel_mesh::DirectError),
-    /// This node knows no other member.
-    #[error("no other member is known: `Mesh::wait_members` waits for them")]
+    /// This node found no other member before the timeout.
+    #[error("no other member was found")]
     Nobody,
     /// The member could not be reached; the text gives the cause.
     #[error("the member cannot be reached: {0}")]
@@ -379,16 +379,16 @@ pub enum RequestError {
         "the member's release does not support requests, or one of the two nodes has disabled byte streams"
     )]
     Unsupported,
-    /// The member's application accepts no requests in this channel.
-    #[error("the member's application answers no requests in this channel: it must call `Channel::requests`")]
+    /// No member that was asked accepts requests in this channel.
+    #[error("no member that was asked answers requests in this channel: one must call `Channel::requests`")]
     NotTaken,
-    /// The member's application has too many pending requests.
-    #[error("the member is handling too many requests: try again later")]
+    /// The member has too many pending requests, or no worker became free before the timeout.
+    #[error("every worker that was asked is busy: try again later")]
     Busy,
     /// The connection to the member was lost before its reply arrived.
     #[error("lost the member or the connection to it: {0}; it may have handled the request")]
     Gone(String),
-    /// The timeout expired.
+    /// The timeout expired while a member had the request.
     #[error("no reply within {} s; the request may have been handled", .0.as_secs_f32())]
     TimedOut(Duration),
     /// The member's application dropped the request without replying.
@@ -427,6 +427,11 @@ impl RequestError {
                 | Self::Invalid(_)
                 | Self::NoQuorum { .. }
         )
+    }
+
+    /// Returns the error of a request whose time ran out while this node was connecting.
+    pub(crate) fn no_connection() -> Self {
+        Self::Unreachable("it did not answer in time".to_owned())
     }
 }
 

@@ -138,6 +138,11 @@ pub struct MeshStats {
     /// Incoming requests refused because too many were pending; see
     /// [`Channel::requests`](crate::Channel::requests).
     pub requests_refused: u64,
+    /// Incoming requests to any worker that this node declined because its application was busy.
+    pub requests_declined: u64,
+    /// Times that a request of this node lost its worker and went back to waiting for one. Each may have
+    /// caused a second run.
+    pub request_failovers: u64,
     /// Messages that live delivery missed and that running subscriptions recovered later.
     pub recovered: u64,
     /// Incoming admissions that ended in a refusal; see

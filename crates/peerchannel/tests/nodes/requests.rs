@@ -26,6 +26,11 @@ fn ask(from: &Mesh, to: &Mesh) -> JoinHandle<Result<Bytes, RequestError>> {
     tokio::spawn(from.channel("c").request(to.node_id(), "x").within(HANG).into_future())
 }
 
+/// Sends a request that does not wait for a listener or for capacity.
+async fn ask_now(from: &Mesh, to: &Mesh) -> Result<Bytes, RequestError> {
+    within(from.channel("c").request(to.node_id(), "x").within(HANG).no_wait().into_future()).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn responder_can_identify_the_sender_of_a_request_and_reply_to_it() {
     let (ann, bob) = pair("answers").await;
@@ -47,11 +52,11 @@ async fn responder_can_identify_the_sender_of_a_request_and_reply_to_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_request_returns_its_specific_cause() {
     let (ann, bob) = pair("no answers").await;
-    let refused = async || within(ask(&ann, &bob)).await.unwrap().unwrap_err();
+    let refused = async || ask_now(&ann, &bob).await.unwrap_err();
     assert_eq!(refused().await, RequestError::NotTaken);
     drop(bob.channel("c").requests());
     assert_eq!(refused().await, RequestError::NotTaken, "taken no longer");
-    let to = |node, payload: Vec<u8>| within(ann.channel("c").request(node, payload).into_future());
+    let to = |node, payload: Vec<u8>| within(ann.channel("c").request(node, payload).no_wait().into_future());
     assert!(matches!(to(Identity::generate().node_id(), vec![]).await, Err(RequestError::Absent(_))));
     let (size, limit) = (REQUEST_MAX + 1, REQUEST_MAX);
     assert_eq!(to(bob.node_id(), vec![0; size]).await, Err(RequestError::TooLarge { size, limit }));
@@ -139,7 +144,7 @@ async fn requests_above_memory_budget_are_refused() {
             open.push((within(requests.next()).await.unwrap(), asked));
         }
     }
-    assert_eq!(within(ask(&ann, &bob)).await.unwrap(), Err(RequestError::Busy));
+    assert_eq!(ask_now(&ann, &bob).await, Err(RequestError::Busy));
     assert_eq!(bob.stats().await.unwrap().requests_refused, 1);
     let (request, asked) = open.pop().unwrap();
     within(request.reply("done")).await.unwrap();
@@ -181,7 +186,7 @@ async fn requests_to_any_or_all_members_also_reach_non_neighbors() {
     let question = ann.channel("c");
     assert!(ann.status().await.unwrap().neighbors.len() < 4, "not everybody is a neighbor");
 
-    let nobody = within(question.request_any("x").within(HANG).into_future()).await;
+    let nobody = within(question.request_any("x").into_future()).await;
     assert_eq!(nobody.unwrap_err(), RequestError::NotTaken);
     // One member stays silent, one fails, one answers, and one does not serve the channel.
     let mut failing = nodes[2].channel("c").requests();
@@ -197,7 +202,17 @@ async fn requests_to_any_or_all_members_also_reach_non_neighbors() {
     }
     let silent = nodes[1].channel("c").requests();
     answer_all(&nodes[3], "c");
-    let reply = within(question.request_any("x").within(HANG / 2).into_future()).await.unwrap();
+    // Requests rotate over the two free workers, and the silent member gets none.
+    let reply = within(async {
+        loop {
+            match question.request_any("x").within(HANG).await {
+                Ok(reply) => break reply,
+                Err(error) => assert_eq!(error, RequestError::Failed("no".into())),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
     assert_eq!((reply.from, &reply.body[..]), (nodes[3].node_id(), &b"ann to dana: x"[..]));
 
     let all = within(question.request_all("x").into_future()).await.unwrap();

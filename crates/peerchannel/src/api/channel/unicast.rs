@@ -8,6 +8,7 @@ use super::Channel;
 use crate::api::request::RequestSpec;
 use crate::api::{Request, RequestAll, RequestAny, Requests, Streams};
 use crate::driver::connect_to_member;
+use crate::net::exchange::RequestQueue;
 use crate::net::{MemberStream, stream};
 use crate::types::StreamError;
 
@@ -16,10 +17,11 @@ impl Channel {
     /// Sends a request to one member and returns its reply: at most 1 MiB each way, with a timeout of 10 s
     /// unless [`within`](Request::within) sets another.
     ///
-    /// The member's application must accept [`requests`](Self::requests) in this channel. This node connects
-    /// to the member in the same way as [`open_stream`](Self::open_stream) does. This node has at most 8
-    /// requests in flight per member; further ones wait. Dropping the future cancels the request and notifies
-    /// the responder.
+    /// The request waits until the member is present and its application accepts
+    /// [`requests`](Self::requests) in this channel, unless [`no_wait`](Request::no_wait) is set. It runs at
+    /// most once. This node connects to the member in the same way as [`open_stream`](Self::open_stream)
+    /// does, and has at most 8 requests in flight per member; further ones wait. Dropping the future cancels
+    /// the request and notifies the responder.
     ///
     /// # Errors
     /// [`RequestError`](crate::RequestError); its
@@ -44,12 +46,20 @@ impl Channel {
         Request::new(member, self.request_spec(payload))
     }
 
-    /// Sends a request to the known members, one after the other in random order, until one replies. Use it
-    /// for requests that any member can answer. The next member is tried when one fails or is silent for a
-    /// quarter of the request's timeout, so several members may handle the same request.
+    /// Sends a request to one free worker: another member that accepts [`requests`](Self::requests) in this
+    /// channel. If all workers are busy or there is none yet, the request waits until its timeout of 10 s, or
+    /// the one set with [`within`](RequestAny::within).
+    ///
+    /// The request stays with the worker that took it, however long that takes, and the worker's error is
+    /// final. It moves to another worker only if the first declines it or is gone: disconnected, or silent for
+    /// 5 s. A worker that is gone may have run the request, or may be running it behind a partition;
+    /// [`no_failover`](RequestAny::no_failover) rules out a second run. Dropping the future cancels the
+    /// request and notifies the worker.
     ///
     /// # Errors
-    /// [`RequestError`](crate::RequestError): the most informative one, if all fail.
+    /// [`RequestError`](crate::RequestError). When the timeout expires, the error names what the request was
+    /// waiting for: `Nobody` or `NotTaken` if there was no worker, `Busy` if none was free, `TimedOut` if a
+    /// worker had the request, and `Gone` if that worker was lost and no other took over.
     ///
     /// # Examples
     /// ```
@@ -101,11 +111,11 @@ impl Channel {
     /// # Ok(()) }
     /// ```
     pub fn requests(&self) -> Requests {
-        let arrived = match &self.name {
+        let queue = match &self.name {
             Ok(name) => self.driver.listeners().accept_requests(name),
-            Err(_) => closed_receiver(),
+            Err(_) => RequestQueue::closed(),
         };
-        Requests::new(arrived, self.driver.clone())
+        Requests::new(queue, self.driver.clone())
     }
 
     /// Opens a byte stream to one member, for a file, a call or a custom protocol. Returns once the member's

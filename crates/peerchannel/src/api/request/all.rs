@@ -4,11 +4,14 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_wire::NodeId;
+use peerchannel_wire::{MemberStatus, NodeId};
+use rand::seq::SliceRandom as _;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{InFlight, Reply, RequestFuture, RequestSpec};
-use crate::types::RequestError;
+use super::{Reply, Request, RequestFuture, RequestSpec};
+use crate::driver::{Command, DriverHandle};
+use crate::types::{Left, MemberInfo, RequestError, log_target};
 
 /// Maximum number of members queried concurrently: each may need its own connection (a guess).
 const CONCURRENCY_MAX: usize = 32;
@@ -93,9 +96,9 @@ async fn gather<T: Send + 'static>(
     let within = spec.within;
     // Unlike adding to an `Instant`, `sleep` cannot overflow.
     let mut deadline = std::pin::pin!(sleep(within));
-    let mut candidates = spec.candidates().await?;
+    let mut candidates = candidates(spec.channel.driver()).await?;
     let mut gathered = Replies { replies: Vec::new(), failures: Vec::new() };
-    let mut in_flight = InFlight::new(spec);
+    let mut in_flight = InFlight { spec, tasks: JoinSet::new() };
     let mut waiting = Vec::new();
     loop {
         let replied = gathered.replies.len();
@@ -107,7 +110,7 @@ async fn gather<T: Send + 'static>(
         {
             return Err(RequestError::NoQuorum { replied, quorum });
         }
-        while in_flight.len() < CONCURRENCY_MAX
+        while in_flight.tasks.len() < CONCURRENCY_MAX
             && let Some(member) = candidates.pop()
         {
             waiting.push(member);
@@ -134,6 +137,42 @@ async fn gather<T: Send + 'static>(
                 let late = waiting.into_iter().chain(candidates);
                 gathered.failures.extend(late.map(|member| (member, RequestError::TimedOut(within))));
                 return Ok(gathered);
+            }
+        }
+    }
+}
+
+/// Returns the other known members that are alive and not suspended, in random order.
+async fn candidates(driver: &DriverHandle) -> Result<Vec<NodeId>, Left> {
+    let members = driver.ask(Command::Members).await?;
+    let is_active =
+        |member: &&MemberInfo| member.status == MemberStatus::Alive && !member.suspended && !member.own;
+    let mut candidates: Vec<NodeId> = members.iter().filter(is_active).map(|member| member.node).collect();
+    candidates.shuffle(&mut rand::rng());
+    Ok(candidates)
+}
+
+/// Concurrent requests to several members. Dropping it cancels them.
+struct InFlight<T> {
+    spec: RequestSpec<T>,
+    tasks: JoinSet<(NodeId, Result<T, RequestError>)>,
+}
+
+impl<T: Send + 'static> InFlight<T> {
+    fn send(&mut self, member: NodeId) {
+        let request = Request::new(member, self.spec.clone()).no_wait();
+        self.tasks.spawn(async move { (member, request.send().await) });
+    }
+
+    /// Waits for the next request to finish; `None` if none is in flight. Cancel safe.
+    async fn next(&mut self) -> Option<(NodeId, Result<T, RequestError>)> {
+        loop {
+            match self.tasks.join_next().await? {
+                Ok(outcome) => return Some(outcome),
+                // The decoder does not panic, so the task was cancelled by a runtime shutdown.
+                Err(error) => tracing::debug!(
+                    target: log_target::REQUEST, %error, "a request ended without a result"
+                ),
             }
         }
     }

@@ -1,32 +1,61 @@
-//! Hedged requests: members are tried in turn, and the first reply wins.
+//! [`RequestAny`], a request that runs once, on a free worker.
+//!
+//! The request is offered to one worker at a time. It moves on only if that worker has certainly not given it
+//! to its application or, unless failover is off, if the worker is gone.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until, timeout};
+use peerchannel_wire::{ChannelName, NodeId};
+use tokio::time::timeout;
 
-use super::{InFlight, Reply, RequestFuture, RequestSpec};
-use crate::types::RequestError;
+use super::{Reply, RequestFuture, RequestSpec};
+use crate::driver::{Lease, Sessions, Workers};
+use crate::net::exchange::{Delivery, Unserved};
+use crate::types::{RequestError, log_target};
 
-/// Divisor for the hedging delay: a request waits for its timeout divided by this number before it tries the
-/// next member. With this value, three unresponsive members do not use up the whole timeout (a guess).
-const HEDGE_DIVISOR: u32 = 4;
+/// How long a request waits for a session to its worker before it tries another (a guess). A probe, which has
+/// more time, then connects to that worker.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A request to any member: set options, then `.await` the first reply and its sender.
+/// A request to any free worker: set options, then `.await` the reply and its sender.
 ///
 /// Created by [`Channel::request_any`](crate::Channel::request_any). Dropping the future cancels it.
 #[must_use = "a request is sent when it is awaited"]
 pub struct RequestAny<T = Bytes> {
     spec: RequestSpec<T>,
+    has_failover: bool,
+}
+
+/// The result of a [`RequestAny`], with the worker that it came from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outcome<T = Bytes> {
+    /// The last worker that has or may have received the request; `None` if none has.
+    pub worker: Option<NodeId>,
+    /// The reply, or why there is none.
+    pub result: Result<T, RequestError>,
+}
+
+/// How far a request has got, which decides its error when the timeout expires.
+#[derive(Default)]
+struct Progress {
+    /// The worker that the request is waiting to be sent to.
+    connecting: Option<NodeId>,
+    /// The worker that the request was sent to, until it responds.
+    sent: Option<NodeId>,
+    /// The last worker that was lost while it had the request, and how.
+    lost: Option<(NodeId, RequestError)>,
 }
 
 impl<T> RequestAny<T> {
     pub(crate) const fn new(spec: RequestSpec<T>) -> Self {
-        Self { spec }
+        Self { spec, has_failover: true }
     }
 
-    /// Sets the overall timeout; default 10 s.
+    /// Sets the overall timeout, which includes the wait for a free worker; default 10 s.
     ///
     /// # Examples
     /// ```
@@ -41,6 +70,109 @@ impl<T> RequestAny<T> {
         self.spec.within = within;
         self
     }
+
+    /// Fails with [`RequestError::Gone`] if the worker is lost, instead of moving to another worker. The
+    /// request then runs at most once, even during a partition. It still moves on from a worker that declines
+    /// it.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob, responder)]
+    /// let reply = ann.channel("clock").request_any("what time is it?").no_failover().await?;
+    /// assert_eq!(reply.body, "half past ten");
+    /// # Ok(()) }
+    /// ```
+    pub const fn no_failover(mut self) -> Self {
+        self.has_failover = false;
+        self
+    }
+
+    /// Sends the request like `.await`, but also names the worker if the request fails. Dropping the future
+    /// cancels the request.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let mut requests = bob.channel("orders").requests();
+    /// let pending = tokio::spawn(ann.channel("orders").request_any("tea").outcome());
+    ///
+    /// requests.next().await.expect("a request").fail("sold out").await?;
+    /// let outcome = pending.await?;
+    /// assert!(outcome.result.is_err());
+    /// assert_eq!(outcome.worker, Some(bob.node_id()));
+    /// # Ok(()) }
+    /// ```
+    pub async fn outcome(self) -> Outcome<T> {
+        let Outcome { worker, result } = match self.spec.check() {
+            Ok(channel) => self.send(channel).await,
+            Err(error) => Outcome { worker: None, result: Err(error) },
+        };
+        Outcome { worker, result: result.and_then(|reply| self.spec.decode(reply)) }
+    }
+
+    async fn send(&self, channel: &ChannelName) -> Outcome {
+        let workers = self.spec.channel.driver().requester().workers(channel);
+        let mut progress = Progress::default();
+        let ended = self.spec.until_timeout(self.dispatch(channel, &workers, &mut progress)).await;
+        let Progress { connecting, sent, lost } = progress;
+        let worker = sent.or(lost.as_ref().map(|(worker, _)| *worker));
+        let result = ended.unwrap_or_else(|interruption| {
+            Err(match (sent, lost, connecting) {
+                (Some(_), ..) => interruption.after_sending(),
+                (None, Some((_, error)), _) => error,
+                (None, None, Some(_)) => interruption.before_sending(RequestError::no_connection()),
+                (None, None, None) => interruption.before_sending(workers.shortage()),
+            })
+        });
+        Outcome { worker, result }
+    }
+
+    /// Offers the request to one worker after another, until one answers.
+    async fn dispatch(
+        &self,
+        channel: &ChannelName,
+        workers: &Arc<Workers>,
+        progress: &mut Progress,
+    ) -> Result<Bytes, RequestError> {
+        let (driver, ticket) = (self.spec.channel.driver(), workers.ticket());
+        let sessions = driver.requester().sessions();
+        loop {
+            let assignment = workers.assign(ticket).await;
+            let worker = assignment.worker;
+            progress.connecting = Some(worker);
+            let lease = connect(sessions, worker).await;
+            progress.connecting = None;
+            let result = match lease {
+                Ok(mut lease) => {
+                    progress.sent = Some(worker);
+                    lease.session().ask(channel, &self.spec.payload, Delivery::Offered).await
+                }
+                Err(unserved) => Err(unserved),
+            };
+            assignment.end(&result);
+            match result {
+                Ok(reply) => return Ok(reply),
+                Err(Unserved::Error(error @ RequestError::Gone(_))) if self.has_failover => {
+                    tracing::debug!(target: log_target::REQUEST, worker = %worker.short(), %error, "failing over");
+                    driver.listeners().counters().failovers.increment();
+                    sessions.close_idle(worker);
+                    progress.lost = Some((worker, error));
+                }
+                Err(Unserved::Error(error)) if error.may_have_arrived() => return Err(error),
+                Err(Unserved::Expired) => sessions.close_idle(worker),
+                Err(_) => {}
+            }
+            progress.sent = None;
+        }
+    }
+}
+
+/// Leases a session to a worker, unless that would hold the request back from other workers.
+async fn connect(sessions: &Arc<Sessions>, worker: NodeId) -> Result<Lease, Unserved> {
+    if sessions.is_saturated(worker) {
+        return Err(Unserved::Declined);
+    }
+    Ok(timeout(CONNECT_TIMEOUT, sessions.lease(worker)).await.map_err(|_| RequestError::no_connection())??)
 }
 
 impl<T: Send + 'static> IntoFuture for RequestAny<T> {
@@ -48,53 +180,15 @@ impl<T: Send + 'static> IntoFuture for RequestAny<T> {
     type IntoFuture = RequestFuture<Reply<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let within = self.spec.within;
         Box::pin(async move {
-            timeout(within, first(self.spec)).await.unwrap_or(Err(RequestError::TimedOut(within)))
+            let Outcome { worker, result } = self.outcome().await;
+            result.map(|body| Reply { from: worker.expect("a reply comes from a worker"), body })
         })
-    }
-}
-
-async fn first<T: Send + 'static>(spec: RequestSpec<T>) -> Result<Reply<T>, RequestError> {
-    let hedge_delay = spec.within / HEDGE_DIVISOR;
-    let mut candidates = spec.candidates().await?.into_iter().peekable();
-    let mut in_flight = InFlight::new(spec);
-    let mut best_error = RequestError::Nobody;
-    loop {
-        if let Some(member) = candidates.next() {
-            in_flight.send(member);
-        }
-        let due = Instant::now() + hedge_delay;
-        tokio::select! {
-            outcome = in_flight.next() => match outcome {
-                Some((from, Ok(body))) => return Ok(Reply { from, body }),
-                Some((_, Err(error))) => best_error = std::cmp::max_by_key(best_error, error, rank),
-                None => return Err(best_error),
-            },
-            () = sleep_until(due), if candidates.peek().is_some() => {}
-        }
-    }
-}
-
-/// Ranks an error by how informative it is: the further the request got, the higher the rank.
-const fn rank(error: &RequestError) -> u8 {
-    match error {
-        RequestError::Nobody | RequestError::NoQuorum { .. } => 0,
-        RequestError::Absent(_) | RequestError::Unsupported => 1,
-        RequestError::NotTaken => 2,
-        // Unlike in the cases above, this member may well handle such requests.
-        RequestError::Unreachable(_) => 3,
-        RequestError::Busy => 4,
-        RequestError::Gone(_) | RequestError::TimedOut(_) => 5,
-        RequestError::Unanswered => 6,
-        RequestError::Failed(_) | RequestError::Invalid(_) => 7,
-        // Local errors, which are the same for every member.
-        RequestError::Name(_) | RequestError::TooLarge { .. } | RequestError::Left(_) => 8,
     }
 }
 
 impl<T> fmt::Debug for RequestAny<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RequestAny").finish_non_exhaustive()
+        f.debug_struct("RequestAny").field("has_failover", &self.has_failover).finish_non_exhaustive()
     }
 }

@@ -2,16 +2,16 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_core::Stream;
 use peerchannel_wire::{MemberName, NodeId};
-use tokio::io::AsyncReadExt as _;
-use tokio::sync::mpsc;
 
 use crate::driver::DriverHandle;
-use crate::net::{Arrived, MemberStream, Permit, REQUEST_MAX, exchange};
+use crate::net::REQUEST_MAX;
+use crate::net::exchange::{Answer, RequestQueue, Responder, Taken};
 use crate::types::ReplyError;
 
 /// A request from another member. The requester waits until this value is used to reply, or is dropped.
@@ -23,14 +23,14 @@ pub struct IncomingRequest {
     pub name: MemberName,
     /// The request's payload.
     pub payload: Bytes,
-    stream: MemberStream,
-    _permit: Permit,
+    responder: Responder,
 }
 
 impl IncomingRequest {
     /// Sends a reply of at most 1 MiB ([`REQUEST_MAX`]), and returns once the requester's node has it.
     ///
-    /// Dropping the future before the reply is sent notifies the requester that there is none.
+    /// Dropping the future before its first poll notifies the requester that there is no reply. After that,
+    /// the reply is sent anyway.
     ///
     /// # Errors
     /// [`ReplyError`]. If the reply is too large, the requester is notified.
@@ -47,20 +47,20 @@ impl IncomingRequest {
     /// assert_eq!(pending.await??, "coming up");
     /// # Ok(()) }
     /// ```
-    pub async fn reply(mut self, reply: impl Into<Bytes> + Send) -> Result<(), ReplyError> {
+    pub async fn reply(self, reply: impl Into<Bytes> + Send) -> Result<(), ReplyError> {
         let reply = reply.into();
         if reply.len() > REQUEST_MAX {
             let error = ReplyError::TooLarge { size: reply.len(), limit: REQUEST_MAX };
             self.fail(error.to_string()).await?;
             return Err(error);
         }
-        Ok(exchange::reply(&mut self.stream, Ok(&reply)).await?)
+        Ok(self.responder.answer(Answer::Reply(reply)).await?)
     }
 
     /// Fails the request. The requester receives up to 1 KiB of `reason` as
     /// [`RequestError::Failed`](crate::RequestError::Failed).
     ///
-    /// Dropping the future before the reason is sent notifies the requester that there is no reply.
+    /// Dropping the future has the same effect as for [`reply`](Self::reply).
     ///
     /// # Errors
     /// [`ReplyError::Gone`].
@@ -77,8 +77,8 @@ impl IncomingRequest {
     /// assert_eq!(pending.await?, Err(RequestError::Failed("sold out".into())));
     /// # Ok(()) }
     /// ```
-    pub async fn fail(mut self, reason: impl AsRef<str> + Send) -> Result<(), ReplyError> {
-        Ok(exchange::reply(&mut self.stream, Err(reason.as_ref())).await?)
+    pub async fn fail(self, reason: impl AsRef<str> + Send) -> Result<(), ReplyError> {
+        Ok(self.responder.answer(Answer::Failure(reason.as_ref().to_owned())).await?)
     }
 
     /// Waits until the requester has cancelled the request or disconnected. Cancel safe.
@@ -95,8 +95,7 @@ impl IncomingRequest {
     /// # Ok(()) }
     /// ```
     pub async fn cancelled(&mut self) {
-        // The requester sends nothing after the request, so this read returns only when the stream ends.
-        let _ = self.stream.read_u8().await;
+        self.responder.cancelled().await;
     }
 }
 
@@ -111,15 +110,47 @@ impl fmt::Debug for IncomingRequest {
 
 /// A listener that yields other members' requests in one channel. Like every handle, it keeps the mesh
 /// joined.
+///
+/// The application counts as a free worker while it waits in [`next`](Self::next) and is below its
+/// [`concurrency`](Self::concurrency). At other times, requests from
+/// [`request_any`](crate::Channel::request_any) are declined and go to another worker. A loop that handles one
+/// request at a time therefore needs no setting. Requests that name this member wait in a queue instead.
 #[must_use = "requests are refused once it is dropped"]
 pub struct Requests {
-    arrived: mpsc::Receiver<Arrived>,
+    queue: Arc<RequestQueue>,
     driver: DriverHandle,
 }
 
 impl Requests {
-    pub(crate) const fn new(arrived: mpsc::Receiver<Arrived>, driver: DriverHandle) -> Self {
-        Self { arrived, driver }
+    pub(crate) const fn new(queue: Arc<RequestQueue>, driver: DriverHandle) -> Self {
+        Self { queue, driver }
+    }
+
+    /// Limits the number of unanswered requests; by default there is no limit but those of
+    /// [`next`](Self::next). While `limit` requests have been yielded and neither answered nor dropped,
+    /// `next` yields no further one, and requests to any worker are declined at once. A limit of 0 declines
+    /// all of them.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let mut requests = bob.channel("shout").requests().concurrency(4);
+    /// tokio::spawn(async move {
+    ///     while let Some(request) = requests.next().await {
+    ///         // At most four of these tasks work at a time.
+    ///         tokio::spawn(async move {
+    ///             let upper = request.payload.to_ascii_uppercase();
+    ///             request.reply(upper).await.ok();
+    ///         });
+    ///     }
+    /// });
+    ///
+    /// assert_eq!(ann.channel("shout").request_any("tea").await?.body, "TEA");
+    /// # Ok(()) }
+    /// ```
+    pub fn concurrency(self, limit: usize) -> Self {
+        self.queue.set_concurrency(limit);
+        self
     }
 
     /// Waits for the next request; `None` once this node has left the mesh, or a newer listener for the same
@@ -135,13 +166,18 @@ impl Requests {
 impl Stream for Requests {
     type Item = IncomingRequest;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<IncomingRequest>> {
-        let Some(Arrived { stream, permit, payload }) = ready!(self.arrived.poll_recv(context)) else {
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<IncomingRequest>> {
+        let Some(Taken { from, payload, responder }) = ready!(self.queue.poll_take(context)) else {
             return Poll::Ready(None);
         };
-        let from = stream.member();
         let name = self.driver.name_of(from).unwrap_or_default();
-        Poll::Ready(Some(IncomingRequest { from, name, payload, stream, _permit: permit }))
+        Poll::Ready(Some(IncomingRequest { from, name, payload, responder }))
+    }
+}
+
+impl Drop for Requests {
+    fn drop(&mut self) {
+        self.queue.abandon();
     }
 }
 

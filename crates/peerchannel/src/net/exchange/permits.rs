@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerchannel_wire::NodeId;
 
-use super::exchange::REQUEST_MAX;
+use super::REQUEST_MAX;
 
 /// Maximum number of requests per channel that are queued or being answered (a guess).
-pub(super) const REQUESTS_MAX: usize = 64;
+const REQUESTS_MAX: usize = 64;
 
 /// Maximum number of concurrent requests from one member. It is half of the QUIC stream limit of a
 /// connection.
@@ -55,7 +55,7 @@ impl Sum {
 
 /// Capacity for one request, released on drop.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub(super) struct Permit {
     permits: Arc<Permits>,
     from: NodeId,
     bytes: usize,

@@ -13,7 +13,7 @@ use super::permits::REQUESTS_PER_MEMBER_MAX;
 ///
 /// It is half of what a member accepts from one peer. The margin is needed because the member frees a
 /// request's permit slightly after this node has read the reply.
-const IN_FLIGHT_MAX: usize = REQUESTS_PER_MEMBER_MAX / 2;
+pub(crate) const IN_FLIGHT_MAX: usize = REQUESTS_PER_MEMBER_MAX / 2;
 
 /// The per-member semaphores for this node's outgoing requests.
 #[derive(Debug, Default)]
@@ -24,6 +24,12 @@ impl Turns {
     pub(crate) async fn take(&self, member: NodeId) -> Option<OwnedSemaphorePermit> {
         // The semaphore is never closed, so this always returns a permit.
         self.of(member).acquire_owned().await.ok()
+    }
+
+    /// Returns whether all permits for a member are taken.
+    pub(crate) fn is_exhausted(&self, member: NodeId) -> bool {
+        let turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        turns.get(&member).and_then(Weak::upgrade).is_some_and(|turns| turns.available_permits() == 0)
     }
 
     fn of(&self, member: NodeId) -> Arc<Semaphore> {

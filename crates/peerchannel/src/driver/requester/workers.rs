@@ -1,0 +1,156 @@
+//! The requests that wait for a worker of one channel. They are assigned to workers oldest first.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
+
+use peerchannel_wire::{ChannelName, NodeId};
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+use super::roster::{Demand, Roster};
+use super::sessions::Sessions;
+use super::{lock, scout};
+use crate::net::exchange::Unserved;
+use crate::types::RequestError;
+
+/// The workers of one channel, and the requests that wait for them.
+pub(crate) struct Workers {
+    pub(super) channel: ChannelName,
+    pub(super) sessions: Arc<Sessions>,
+    /// Notified when a request has to wait, so that the scout looks for a worker.
+    pub(super) demand: Notify,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) roster: Roster,
+    // Whether a request was assigned since the last call of `take_use`.
+    was_used: bool,
+    scout: Option<AbortHandle>,
+    waiting: BTreeMap<Ticket, Waker>,
+    tickets: u64,
+}
+
+/// A request's position in the order of assignment, which it retains if a worker declines it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ticket(u64);
+
+/// A worker's capacity for one request, released on drop.
+pub(crate) struct Assignment<'a> {
+    workers: &'a Workers,
+    pub(crate) worker: NodeId,
+    result: Option<Result<(), Unserved>>,
+}
+
+impl Workers {
+    pub(super) fn new(channel: ChannelName, sessions: Arc<Sessions>) -> Self {
+        Self { channel, sessions, demand: Notify::new(), state: Mutex::default() }
+    }
+
+    pub(crate) fn ticket(&self) -> Ticket {
+        let mut state = lock(&self.state);
+        state.tickets += 1;
+        Ticket(state.tickets)
+    }
+
+    /// Waits until a worker is believed to be free and no older request waits. Cancel safe.
+    pub(crate) async fn assign(self: &Arc<Self>, ticket: Ticket) -> Assignment<'_> {
+        let _waiting = Waiting { workers: self, ticket };
+        let worker = poll_fn(|context| self.poll_assign(ticket, context)).await;
+        Assignment { workers: self, worker, result: None }
+    }
+
+    /// Returns why a request has found no worker.
+    pub(crate) fn shortage(&self) -> RequestError {
+        lock(&self.state).roster.shortage()
+    }
+
+    pub(super) fn abort_scout(&self) {
+        if let Some(scout) = lock(&self.state).scout.take() {
+            scout.abort();
+        }
+    }
+
+    /// Accesses the state without waking a request.
+    pub(super) fn with<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
+        access(&mut lock(&self.state))
+    }
+
+    /// Changes the state, and wakes the oldest waiting request.
+    pub(super) fn update(&self, change: impl FnOnce(&mut State)) {
+        let oldest = self.with(|state| {
+            change(state);
+            state.waiting.values().next().cloned()
+        });
+        if let Some(oldest) = oldest {
+            oldest.wake();
+        }
+    }
+
+    fn poll_assign(self: &Arc<Self>, ticket: Ticket, context: &Context<'_>) -> Poll<NodeId> {
+        let mut state = lock(&self.state);
+        // A scout also ends if the runtime of the request that spawned it shuts down.
+        if state.scout.as_ref().is_none_or(AbortHandle::is_finished) {
+            state.roster.cancel_probes();
+            state.scout = Some(tokio::spawn(scout::run(self.clone())).abort_handle());
+        }
+        let is_oldest = state.waiting.keys().next().is_none_or(|oldest| ticket <= *oldest);
+        if is_oldest && let Some(worker) = state.roster.assign() {
+            state.was_used = true;
+            return Poll::Ready(worker);
+        }
+        state.waiting.insert(ticket, context.waker().clone());
+        if is_oldest {
+            self.demand.notify_one();
+        }
+        Poll::Pending
+    }
+}
+
+impl State {
+    pub(super) fn demand(&self) -> Demand {
+        if self.waiting.is_empty() { Demand::Met } else { Demand::Waiting }
+    }
+
+    /// Returns whether a request is waiting, or was assigned since the last call.
+    pub(super) fn take_use(&mut self) -> bool {
+        std::mem::take(&mut self.was_used) || !self.waiting.is_empty()
+    }
+
+    /// Unregisters the scout unless a request needs it, and returns whether it did.
+    pub(super) fn retire_scout(&mut self) -> bool {
+        let is_unused = !self.was_used && self.waiting.is_empty();
+        self.scout.take_if(|_| is_unused);
+        is_unused
+    }
+}
+
+impl Assignment<'_> {
+    /// Records the worker's response, and releases its capacity.
+    pub(crate) fn end<T>(mut self, result: &Result<T, Unserved>) {
+        self.result = Some(result.as_ref().map(drop).map_err(Clone::clone));
+    }
+}
+
+impl Drop for Assignment<'_> {
+    fn drop(&mut self) {
+        let result = self.result.as_ref().map(|result| result.as_ref().copied());
+        self.workers.update(|state| state.roster.request_ended(self.worker, result, Instant::now()));
+    }
+}
+
+/// Removes a request from the waiting ones on drop.
+struct Waiting<'a> {
+    workers: &'a Workers,
+    ticket: Ticket,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.workers.update(|state| drop(state.waiting.remove(&self.ticket)));
+    }
+}
