@@ -59,6 +59,8 @@ pub(crate) struct Publisher {
     /// The signed batches that the driver has not taken yet. `None` unless the driver has called
     /// `Node::hold_signed`.
     signed: Option<Vec<LoggedBatch>>,
+    /// Whether the driver has asked for this node's own messages with `Node::enable_echo`.
+    echo: bool,
 }
 
 /// The lower-layer components that [`Publisher`] borrows for the duration of one call.
@@ -98,6 +100,10 @@ impl Publisher {
             self.peers.check(links);
             self.publishing.check();
         }
+    }
+
+    pub(crate) const fn enable_echo(&mut self) {
+        self.echo = true;
     }
 
     pub(crate) fn poll_event(&mut self) -> Option<PublishEvent> {

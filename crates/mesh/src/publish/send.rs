@@ -116,7 +116,7 @@ impl Publisher {
         self.publishing.streams += usize::from(sequence.get() == 1);
         env.cx.stats.published += 1;
         env.broadcast.note_published(now);
-        if echoes(env.cx, verdict) {
+        if echoes(env.cx, verdict) || self.echo && verdict.delivers() {
             let (stream, lane) = (stream.clone(), DeliveryLane::Reliable);
             let delivery =
                 Delivery { stream, sequence, lane, hops: 0, published_ms, key, payload, own: true };

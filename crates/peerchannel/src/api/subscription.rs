@@ -71,6 +71,16 @@ struct Progress<T> {
 /// messages have such items.
 type ToItem<T> = fn(Incomplete) -> T;
 
+/// The variants of a subscription with history.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Plain,
+    /// Also yields this node's own messages.
+    Echo,
+    /// Resumes from a cursor in latest values.
+    ResumeLatest,
+}
+
 impl<T> Subscribed<T> {
     pub(crate) fn new(
         receiver: QueueReceiver<T>,
@@ -328,7 +338,19 @@ impl Subscribed<Incoming> {
     /// # Ok(()) }
     /// ```
     pub async fn history(self, history: History) -> Result<Self, HistoryError> {
-        self.begin(history, false).await
+        self.begin(history, Mode::Plain).await
+    }
+
+    /// Starts like [`history`](Self::history), and also yields this node's own messages, even if the node's
+    /// [echo](crate::Join::echo) is off. Other subscriptions are not affected. The history does not come from
+    /// members of release 0.1.0.
+    ///
+    /// Dropping the future drops the subscription.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    pub async fn history_with_echo(self, history: History) -> Result<Self, HistoryError> {
+        self.begin(history, Mode::Echo).await
     }
 
     /// Resumes a subscription that began with [`History::Latest`]. Like [`History::From`], but it leaves out
@@ -356,11 +378,12 @@ impl Subscribed<Incoming> {
     /// # Ok(()) }
     /// ```
     pub async fn resume_latest(self, cursor: Cursor) -> Result<Self, HistoryError> {
-        self.begin(History::From(cursor), true).await
+        self.begin(History::From(cursor), Mode::ResumeLatest).await
     }
 
-    async fn begin(self, mut history: History, resumes_latest: bool) -> Result<Self, HistoryError> {
+    async fn begin(self, mut history: History, mode: Mode) -> Result<Self, HistoryError> {
         let Self { receiver: before, driver, channels, as_message, .. } = self;
+        let resumes_latest = mode == Mode::ResumeLatest;
         let (largest, lossless) = (before.largest(), before.is_lossless());
         let channels = channels?;
         let name = match &channels {
@@ -387,6 +410,7 @@ impl Subscribed<Incoming> {
             lossless,
             history,
             resumes_latest,
+            echo: mode == Mode::Echo,
             reply,
         };
         let Started { prelude, receiver, start } = driver.ask(begin).await?;

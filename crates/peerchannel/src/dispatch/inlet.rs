@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub(crate) struct Inlet {
     began_ms: u64,
     sleep: SleepClock,
     due: Notify,
+    // Whether the subscription has asked for this node's own messages.
+    echo: AtomicBool,
 }
 
 impl Inlet {
@@ -45,7 +48,17 @@ impl Inlet {
             began: Instant::now(),
             sleep: SleepClock::new(),
             due: Notify::new(),
+            echo: AtomicBool::new(false),
         }
+    }
+
+    /// Sets whether the subscription yields this node's own messages even if the node's echo is off.
+    pub(crate) fn set_echo(&self, echo: bool) {
+        self.echo.store(echo, Ordering::Relaxed);
+    }
+
+    pub(crate) fn echoes(&self) -> bool {
+        self.echo.load(Ordering::Relaxed)
     }
 
     /// See [`QueueSender::offer_with`].

@@ -45,6 +45,8 @@ const REJECTION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Registry {
     limits: QueueLimits,
     clock: WallClock,
+    // Whether every subscription yields this node's own live messages.
+    echo: bool,
     subscribed: Mutex<Subscribers>,
     // Set when the subscribed channels may have changed, and cleared by the driver.
     interest_changed: AtomicBool,
@@ -90,6 +92,7 @@ impl Registry {
         Self {
             limits,
             clock,
+            echo: true,
             subscribed,
             interest_changed,
             interest: Notify::new(),
@@ -98,6 +101,12 @@ impl Registry {
             deduplicated: AtomicU64::new(0),
             admissions_refused: AtomicU64::new(0),
         }
+    }
+
+    /// Sets whether subscriptions yield this node's own live messages without asking for them.
+    pub(crate) const fn with_echo(mut self, echo: bool) -> Self {
+        self.echo = echo;
+        self
     }
 
     /// Subscribes to the messages of `channels` that have at most `largest` bytes.
@@ -305,10 +314,13 @@ impl Registry {
 
     /// Delivers items of one channel in order.
     pub(crate) fn deliver(&self, channel: &ChannelName, items: &[Incoming]) {
+        let needs_echo = !self.echo && matches!(items, [Incoming::Message(message), ..] if message.own);
         self.deliver_with(
             channel,
-            |feed| feed.send(items.to_vec()),
-            |early| items.iter().for_each(|item| early.keep(channel, item.clone())),
+            |feed| {
+                if needs_echo && !feed.inlet().echoes() { feed.is_open() } else { feed.send(items.to_vec()) }
+            },
+            |early| items.iter().filter(|_| !needs_echo).for_each(|item| early.keep(channel, item.clone())),
         );
     }
 

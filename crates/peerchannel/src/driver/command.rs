@@ -37,6 +37,8 @@ pub(crate) enum Command {
         history: History,
         /// Whether the cursor to resume from belongs to a subscription to latest values.
         resumes_latest: bool,
+        /// Whether the subscription yields this node's own messages even if the node's echo is off.
+        echo: bool,
         reply: oneshot::Sender<Started>,
     },
     /// Counts the members that have a message published by this node.

@@ -17,8 +17,8 @@ impl Driver {
             Command::Publish(request) => {
                 self.publishing.publish(&cx.core, &cx.info, self.links.datagram_limit(), request);
             }
-            Command::History { channels, largest, lossless, history, resumes_latest, reply } => {
-                let request = Request { channels, largest, lossless, history, resumes_latest };
+            Command::History { channels, largest, lossless, history, resumes_latest, echo, reply } => {
+                let request = Request { channels, largest, lossless, history, resumes_latest, echo };
                 if let Some(begun) = self.subscriptions.histories().subscribe(cx, &mut self.tasks, request) {
                     let _ = reply.send(begun);
                 }

@@ -26,6 +26,8 @@ pub(super) struct Request {
     pub(super) history: History,
     /// Whether the cursor to resume from belongs to a subscription to latest values.
     pub(super) resumes_latest: bool,
+    /// Whether the subscription yields this node's own messages even if the node's echo is off.
+    pub(super) echo: bool,
 }
 
 /// The subscriptions whose history the core is gathering, keyed by the token that the core assigned to each
@@ -59,7 +61,7 @@ impl Histories {
     /// Subscribes to live messages and requests the earlier ones in a single step, so that no message falls
     /// between the two. Returns `None` for `Channels::All`, which has no history.
     pub(super) fn subscribe(&mut self, cx: &Context, tasks: &mut Tasks, request: Request) -> Option<Started> {
-        let Request { channels, largest, lossless, history, resumes_latest } = request;
+        let Request { channels, largest, lossless, history, resumes_latest, echo } = request;
         let name = match &channels {
             Channels::One(name) => name.clone(),
             Channels::Matching(pattern) => pattern.as_name().clone(),
@@ -67,6 +69,10 @@ impl Histories {
         };
         let arrivals = Arc::default();
         let (beginning, inlet, receiver) = cx.registry.messages_after(&channels, largest, &arrivals);
+        if echo {
+            cx.core.with(|core, _| core.enable_echo());
+            inlet.upgrade().inspect(|inlet| inlet.set_echo(true));
+        }
         if lossless {
             cx.registry.make_lossless(&receiver);
         }
@@ -76,7 +82,7 @@ impl Histories {
         let ((output, prelude), start) = (prelude(largest), Arc::default());
         let wall_ms = cx.registry.clock().now_ms();
         let pending = Pending {
-            began: ReplayStart { channels, name, history, resumes_latest, wall_ms, arrivals },
+            began: ReplayStart { channels, name, history, resumes_latest, echo, wall_ms, arrivals },
             output,
             beginning,
             inlet,
@@ -205,11 +211,11 @@ pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
 /// Returns whether a replay task can stream this history. If not, the core gathers the history from the
 /// neighbors. Unlike a replay, gathering works with members of release 0.1.0, and needs no request for a
 /// history of zero messages.
-fn can_replay(cx: &Context, ReplayStart { channels, history, .. }: &ReplayStart) -> bool {
+fn can_replay(cx: &Context, ReplayStart { channels, history, echo, .. }: &ReplayStart) -> bool {
     let host = cx.durable.host();
     let needs_replay = matches!(history, History::From(cursor)
         if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
-    if needs_replay || channels.name().is_none() || host.knows_archive(&Channels::All) {
+    if needs_replay || *echo || channels.name().is_none() || host.knows_archive(&Channels::All) {
         return true;
     }
     *history != History::Last(0) && host.knows_members() && !cx.core.with(|core, _| core.has_legacy_member())
@@ -256,6 +262,7 @@ mod tests {
             name: channel(name),
             history: History::Last(1),
             resumes_latest: false,
+            echo: false,
             wall_ms: 0,
             arrivals,
         };

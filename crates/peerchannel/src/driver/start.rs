@@ -90,7 +90,8 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let kind = plan.credential_kind();
     let mesh = mesh_id(&plan.mesh, kind);
     let reservation = Reservation::new(node.state().clone(), mesh, &plan.mesh)?;
-    let registry = Arc::new(Registry::new(QueueLimits::new(&plan.config), node.state().clock.clone()));
+    let registry = Registry::new(QueueLimits::new(&plan.config), node.state().clock.clone());
+    let registry = Arc::new(registry.with_echo(plan.config.mesh.echo));
     let listeners = Arc::new(Listeners::new(registry.clone()));
     let (password, ticket) = match plan.password {
         Some(Secret::Password(password)) => {

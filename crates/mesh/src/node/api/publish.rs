@@ -218,6 +218,12 @@ impl Node {
         published
     }
 
+    /// Delivers the reliable messages that this node publishes from now on, as [`Config::echo`](crate::Config::echo)
+    /// does. Unlike that setting, it does not affect history.
+    pub const fn enable_echo(&mut self) {
+        self.publish.enable_echo();
+    }
+
     /// Sets a channel's priority relative to this node's other channels. The priority applies from the
     /// channel's next message on.
     ///

@@ -239,7 +239,7 @@ impl Follower {
             (cut, _) = self.follow_live().await?;
         }
         self.progress.fill_window(&survey);
-        let silent = (!self.host.config.echo).then_some(self.host.info.node);
+        let silent = (!self.host.config.echo && !self.inlet.echoes()).then_some(self.host.info.node);
         let live = Live { cut: &cut, standing: &standing, silent, age_ms: millis(self.inlet.age()) };
         let draft = self.progress.missed(&mut survey, &live);
         Ok((survey, draft))

@@ -65,6 +65,8 @@ pub(crate) struct ReplayStart {
     pub(crate) name: ChannelName,
     pub(crate) history: History,
     pub(crate) resumes_latest: bool,
+    /// Whether the subscription yields this node's own messages even if the node's echo is off.
+    pub(crate) echo: bool,
     /// The subscription's start time in ms since 1970.
     pub(crate) wall_ms: u64,
     pub(crate) arrivals: Arc<Arrivals>,
@@ -85,6 +87,7 @@ pub(crate) struct Replay {
     /// latest values.
     latest: Option<Latest>,
     started: bool,
+    echo: bool,
     /// Whether the replay has stopped requesting further pages of the archives' stream listings. It stops if
     /// only an absent archive knows which of the listed messages the subscription has already read.
     is_blocked: bool,
@@ -109,15 +112,16 @@ impl Replay {
         sender: PreludeSender<Incoming>,
         former: Beginning<Incoming>,
     ) -> Self {
-        let ReplayStart { channels, name, mut history, resumes_latest, wall_ms, arrivals } = began;
+        let ReplayStart { channels, name, mut history, resumes_latest, echo, wall_ms, arrivals } = began;
         former.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         former.abandon();
-        let (silent, sender) = ((!host.config.echo).then_some(host.info.node), Arc::new(sender));
+        let (silent, sender) = ((!echo && !host.config.echo).then_some(host.info.node), Arc::new(sender));
         Self {
             latest: Latest::of(&channels, &mut history, resumes_latest),
             progress: Progress::new(name, history, wall_ms, silent),
             output: Output::new(host.clone(), turns, Target::Prelude(sender.clone())),
             started: false,
+            echo,
             is_blocked: false,
             surveyed: None,
             host,
@@ -156,6 +160,7 @@ impl Replay {
         let mut lookups = 0..LOOKUP_PASSES_MAX;
         loop {
             let (inlet, receiver) = registry.inlet(&self.channels, self.sender.largest());
+            inlet.set_echo(self.echo);
             inlet.set_parks(self.host.knows_archive(&self.channels) || self.progress.relies_on_archive());
             if is_stalled {
                 self.park_unfinished(&inlet);
