@@ -12,6 +12,9 @@
 //!    │ └──── lease expired, worker gone ─── claimed by another ──> outcome
 //!    └── task first received
 //! ```
+//!
+//! A ledger can also have a *standing task*, which every worker knows and which never finishes. Claiming it
+//! elects one worker, such as the dispatcher of a consumer group.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -36,7 +39,7 @@ pub(crate) const STEP: Duration = Duration::from_millis(250);
 pub(crate) const LEASE: Duration = Duration::from_secs(15);
 
 /// Interval between lease renewals. It is short enough for a lease to survive two lost renewals.
-const RENEWED_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const RENEWED_EVERY: Duration = Duration::from_secs(5);
 
 /// Initial delay before a submitter republishes a task that no worker has claimed. The delay doubles with
 /// each republish, up to `REPEATED_AFTER_MAX`.
@@ -114,6 +117,7 @@ pub(crate) struct Ledger {
     /// them at `newcomers_at`.
     newcomers: bool,
     newcomers_at: Time,
+    standing: Option<TaskId>,
     pub(crate) actions: VecDeque<Action>,
 }
 
@@ -131,8 +135,35 @@ impl Ledger {
             renew_at: Time::ZERO,
             newcomers: false,
             newcomers_at: Time::ZERO,
+            standing: None,
             actions: VecDeque::new(),
         }
+    }
+
+    /// Creates a ledger with a standing task. This member follows the claims on that task, and makes its own
+    /// only after [`contend`](Self::contend).
+    pub(crate) fn with_standing_task(me: NodeId, id: TaskId) -> Self {
+        Self { standing: Some(id), ..Self::new(me) }
+    }
+
+    /// Starts competing for the standing task.
+    pub(crate) fn contend(&mut self, now: Time) {
+        if let Some(id) = self.standing {
+            self.insert_task(now, self.me, id, Bytes::new());
+            self.assign(now);
+        }
+    }
+
+    /// Returns the worker that has claimed the standing task, and its claim.
+    pub(crate) fn standing_claim(&self) -> Option<(NodeId, ClaimFrame)> {
+        let id = self.standing?;
+        let entry = self.tasks.get(&id)?;
+        Some((entry.claim?.by, ClaimFrame { id: id.to_bytes(), attempt: entry.attempt }))
+    }
+
+    /// Iterates over the known workers, including this member if it serves.
+    pub(crate) fn workers(&self) -> impl Iterator<Item = NodeId> {
+        self.workers.iter()
     }
 
     /// Sets the number of tasks that this member runs concurrently. When the number becomes nonzero, this
@@ -215,6 +246,16 @@ impl Ledger {
                     self.actions.push_back(Action::Stop(id));
                 }
                 self.settle(id, if failure.is_empty() { Ok(result) } else { Err(failure) });
+            }
+            News::Ready(ReadyFrame { answer }) if self.standing.is_some() => {
+                if !answer {
+                    // The worker has restarted, so it holds no claim and knows of none.
+                    self.gone(now, from, None);
+                    let own = self.standing_claim().filter(|(by, _)| *by == self.me);
+                    let ready = News::Ready(ReadyFrame { answer: true });
+                    self.publish(own.map_or(ready, |(_, claim)| News::Claim(claim)));
+                }
+                self.add_worker(from, epoch);
             }
             News::Ready(ReadyFrame { answer }) => {
                 let new = self.add_worker(from, epoch);
@@ -412,7 +453,8 @@ impl Ledger {
     fn repeat_at(&self, entry: &Entry) -> Option<Time> {
         let own = entry.task.as_ref().is_some_and(|(from, _)| *from == self.me);
         let missed = entry.attempt > 0 || self.workers.has_others();
-        (own && entry.claim.is_none() && missed).then(|| entry.free_since + entry.repeat)
+        (own && entry.claim.is_none() && missed && self.standing.is_none())
+            .then(|| entry.free_since + entry.repeat)
     }
 
     fn repeat_lost(&mut self, now: Time) {

@@ -1,4 +1,8 @@
-//! A distributed work queue for a mesh, without a server.
+//! Distributed processing for a mesh, without a server.
+//!
+//! - A [`WorkQueue`] runs tasks whose submitter waits for the result. The rest of this page describes it.
+//! - A consumer [`Group`] works through the messages of a channel. Its progress is stored in the mesh, so the
+//!   publishers and the workers need never be online together.
 //!
 //! # How it works
 //! Any member can [submit](WorkQueue::submit) tasks, and any member that [serves](WorkQueue::serve) runs some
@@ -50,6 +54,7 @@
 
 mod driver;
 mod frames;
+mod group;
 mod ledger;
 mod task;
 mod workers;
@@ -62,6 +67,10 @@ use peerchannel::{Left, Mesh, PublishError};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
+pub use crate::group::{
+    Backlog, Consumer, ConsumerEvent, ConsumerStats, Group, GroupError, GroupStatus, Job, Start,
+    WorkerStatus, groups,
+};
 pub use crate::task::{Task, TaskId};
 
 use crate::driver::{Command, Driver};

@@ -34,6 +34,10 @@ impl Workers {
         self.known.insert(worker, Some(epoch)) != Some(Some(epoch))
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = NodeId> {
+        self.known.keys().copied()
+    }
+
     /// Returns whether any other member is a worker.
     pub(crate) fn has_others(&self) -> bool {
         self.known.keys().any(|worker| *worker != self.me)

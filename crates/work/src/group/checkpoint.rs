@@ -1,0 +1,161 @@
+//! The stored progress of a consumer group (docs/protocol.md section 10.3).
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+use peerchannel::{Cursor, NodeId};
+use prost::Message;
+
+use super::frames::WirePosition;
+
+/// The format version that this release writes, and the highest that it reads.
+const VERSION: u32 = 1;
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Checkpoint {
+    #[prost(uint32, tag = "1")]
+    pub(super) version: u32,
+    #[prost(string, tag = "2")]
+    pub(super) group: String,
+    /// The channel's name or the pattern's text.
+    #[prost(string, tag = "3")]
+    pub(super) selection: String,
+    #[prost(bool, tag = "4")]
+    pub(super) is_pattern: bool,
+    #[prost(string, tag = "5")]
+    pub(super) dead_letter_channel: String,
+    #[prost(message, required, tag = "6")]
+    pub(super) place: Place,
+    #[prost(message, required, tag = "7")]
+    pub(super) jobs: Jobs,
+    /// The workers, including the dispatcher.
+    #[prost(message, repeated, tag = "8")]
+    pub(super) workers: Vec<Worker>,
+    /// Whether the dispatcher stopped in order, so that it assigned no job after this checkpoint.
+    #[prost(bool, tag = "9")]
+    pub(super) is_final: bool,
+}
+
+/// The read position before the oldest unfinished message.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Place {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(super) cursor: Bytes,
+    /// The number of messages that the group had read at the cursor.
+    #[prost(uint64, tag = "2")]
+    pub(super) index: u64,
+    /// The time from which the group consumes, in ms since 1970. Zero if it began with the oldest message.
+    #[prost(uint64, tag = "3")]
+    pub(super) start_ms: u64,
+}
+
+/// The state of the messages after the cursor, and the group's counters.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Jobs {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) finished: Vec<FinishedRange>,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) attempts: Vec<Attempts>,
+    /// The ids of the most recently finished messages.
+    #[prost(message, repeated, tag = "3")]
+    pub(super) ids: Vec<FinishedId>,
+    #[prost(message, required, tag = "4")]
+    pub(super) totals: Totals,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct FinishedRange {
+    #[prost(message, required, tag = "1")]
+    pub(super) first: WirePosition,
+    #[prost(uint64, tag = "2")]
+    pub(super) last: u64,
+    /// The read index of the last message, if the range lies before the cursor.
+    #[prost(uint64, optional, tag = "3")]
+    pub(super) passed_at: Option<u64>,
+}
+
+/// The number of attempts started for an unfinished message.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Attempts {
+    #[prost(message, required, tag = "1")]
+    pub(super) position: WirePosition,
+    #[prost(uint32, tag = "2")]
+    pub(super) count: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct FinishedId {
+    #[prost(fixed64, tag = "1")]
+    pub(super) hash: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) published_ms: u64,
+}
+
+/// Counters over the whole life of a group.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Totals {
+    #[prost(uint64, tag = "1")]
+    pub(super) acknowledged: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) retries: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) dead_letters: u64,
+    /// Messages that were reported as gaps.
+    #[prost(uint64, tag = "4")]
+    pub(super) lost: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Worker {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(super) node: Bytes,
+    #[prost(uint32, tag = "2")]
+    pub(super) slots: u32,
+    #[prost(uint32, tag = "3")]
+    pub(super) running: u32,
+}
+
+impl Checkpoint {
+    /// Returns an empty checkpoint in the current format.
+    pub(super) fn empty() -> Self {
+        Self { version: VERSION, ..Self::default() }
+    }
+
+    /// Decodes a checkpoint. The error describes the problem to the user.
+    pub(super) fn parse(bytes: Bytes) -> Result<Self, String> {
+        let checkpoint = Self::decode(bytes).map_err(|error| format!("it is damaged: {error}"))?;
+        if checkpoint.version != VERSION {
+            return Err(format!("it has version {}, so it needs a later release", checkpoint.version));
+        }
+        Cursor::from_bytes(&checkpoint.place.cursor).map_err(|error| error.to_string())?;
+        Ok(checkpoint)
+    }
+}
+
+impl Place {
+    pub(super) fn parse_cursor(&self) -> Option<Cursor> {
+        Cursor::from_bytes(&self.cursor).ok()
+    }
+
+    /// Returns a key that orders two places by preference. The one with the earlier start wins, since the
+    /// other has skipped messages. With equal starts, the one that has read further wins.
+    pub(super) const fn preference(&self) -> (Reverse<u64>, u64) {
+        (Reverse(self.start_ms), self.index)
+    }
+}
+
+impl Totals {
+    /// Combines two copies of the counters. Work that two sides of a partition did separately is undercounted.
+    pub(super) fn merge(&mut self, other: &Self) {
+        self.acknowledged = self.acknowledged.max(other.acknowledged);
+        self.retries = self.retries.max(other.retries);
+        self.dead_letters = self.dead_letters.max(other.dead_letters);
+        self.lost = self.lost.max(other.lost);
+    }
+}
+
+impl Worker {
+    pub(super) fn node_id(&self) -> Option<NodeId> {
+        self.node[..].try_into().ok().map(NodeId::from_bytes)
+    }
+}

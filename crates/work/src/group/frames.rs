@@ -1,0 +1,156 @@
+//! The frames on the stream between a worker and its dispatcher (docs/protocol.md section 10.2).
+
+use bytes::Bytes;
+use peerchannel::Message;
+use prost::{Enumeration, Oneof};
+
+use super::position::{Position, published_ms};
+
+/// Maximum length of a failure's reason in bytes. It leaves room in a dead letter's headers.
+const REASON_MAX: usize = 512;
+
+/// One frame. A frame without content is a heartbeat.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Envelope {
+    #[prost(oneof = "Frame", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub(super) frame: Option<Frame>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub(super) enum Frame {
+    /// To a worker: run this job.
+    #[prost(message, tag = "1")]
+    Job(Box<JobFrame>),
+    /// To a worker: a stored checkpoint includes this many of the results sent on this stream.
+    #[prost(uint64, tag = "2")]
+    Saved(u64),
+    /// To a worker, in reply to `Slots(0)`: no more jobs follow.
+    #[prost(bool, tag = "3")]
+    Drained(bool),
+    /// To a worker: the group has finished every message.
+    #[prost(bool, tag = "4")]
+    CaughtUp(bool),
+    /// To the dispatcher: the state of a job.
+    #[prost(message, tag = "5")]
+    Report(Report),
+    /// To the dispatcher: the worker's concurrency. The first such frame ends the worker's initial reports.
+    #[prost(uint32, tag = "6")]
+    Slots(u32),
+    /// To the dispatcher: the encoded checkpoint of a worker that was the dispatcher before.
+    #[prost(bytes = "bytes", tag = "7")]
+    Handover(Bytes),
+}
+
+/// A [`Position`] on the wire.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(super) struct WirePosition {
+    #[prost(fixed64, tag = "1")]
+    stream_high: u64,
+    #[prost(fixed64, tag = "2")]
+    stream_low: u64,
+    #[prost(uint64, tag = "3")]
+    sequence: u64,
+}
+
+impl From<Position> for WirePosition {
+    fn from(Position { stream: (stream_high, stream_low), sequence }: Position) -> Self {
+        Self { stream_high, stream_low, sequence }
+    }
+}
+
+impl From<WirePosition> for Position {
+    fn from(wire: WirePosition) -> Self {
+        Self { stream: (wire.stream_high, wire.stream_low), sequence: wire.sequence }
+    }
+}
+
+/// A message, and the number of the attempt to process it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct JobFrame {
+    #[prost(message, required, tag = "1")]
+    pub(super) position: WirePosition,
+    #[prost(uint32, tag = "2")]
+    pub(super) attempt: u32,
+    #[prost(string, tag = "3")]
+    pub(super) channel: String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) from: Bytes,
+    #[prost(string, tag = "5")]
+    pub(super) name: String,
+    #[prost(uint64, tag = "6")]
+    pub(super) epoch: u64,
+    #[prost(uint64, tag = "7")]
+    pub(super) published_ms: u64,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub(super) key: Bytes,
+    #[prost(bytes = "bytes", tag = "9")]
+    pub(super) payload: Bytes,
+    #[prost(message, repeated, tag = "10")]
+    pub(super) headers: Vec<Header>,
+    #[prost(string, optional, tag = "11")]
+    pub(super) id: Option<String>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Header {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(string, tag = "2")]
+    pub(super) value: String,
+}
+
+impl JobFrame {
+    pub(super) fn new(position: Position, message: Message) -> Self {
+        let header = |(name, value): (&str, &str)| Header { name: name.to_owned(), value: value.to_owned() };
+        Self {
+            position: position.into(),
+            attempt: 0,
+            channel: message.channel.as_str().to_owned(),
+            from: Bytes::copy_from_slice(message.from.as_bytes()),
+            name: message.name.as_str().to_owned(),
+            epoch: message.epoch.get(),
+            published_ms: published_ms(&message),
+            headers: message.headers.iter().map(header).collect(),
+            id: message.id().map(str::to_owned),
+            key: message.key,
+            payload: message.payload,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Report {
+    #[prost(message, required, tag = "1")]
+    pub(super) position: WirePosition,
+    #[prost(uint32, tag = "2")]
+    pub(super) attempt: u32,
+    #[prost(enumeration = "Outcome", tag = "3")]
+    pub(super) outcome: i32,
+    /// Why the job failed.
+    #[prost(string, tag = "4")]
+    pub(super) reason: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Enumeration)]
+pub(super) enum Outcome {
+    /// The job has no result yet. Sent only among a worker's initial reports.
+    Running = 0,
+    Acknowledged = 1,
+    Failed = 2,
+    /// The worker returns the job without having started it, so the attempt does not count.
+    Released = 3,
+}
+
+impl Report {
+    pub(super) fn new(position: Position, attempt: u32, outcome: Outcome, reason: &str) -> Self {
+        Self { position: position.into(), attempt, outcome: outcome.into(), reason: shorten(reason) }
+    }
+}
+
+/// Limits a reason to [`REASON_MAX`] bytes, and marks the cut.
+pub(super) fn shorten(reason: &str) -> String {
+    if reason.len() <= REASON_MAX {
+        return reason.to_owned();
+    }
+    format!("{}...", &reason[..reason.floor_char_boundary(REASON_MAX - 3)])
+}

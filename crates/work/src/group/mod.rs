@@ -1,0 +1,278 @@
+//! Consumer groups: each message of a channel goes to one worker, which acknowledges it.
+//!
+//! ```text
+//!  archives ─► reader ─► schedule ─► link ─► worker ─► Job ─► application
+//!                           │  ▲                │
+//!  archives ◄─ checkpoint ◄─┘  └──── reports ◄──┘
+//!  └──────────── the dispatcher ─────┘
+//! ```
+//!
+//! The workers elect a *dispatcher* by claiming a standing task in the work queue's ledger (`election`). Only
+//! the dispatcher reads the channel, so two workers never compete for a message. It publishes the group's
+//! progress as a latest value, the *checkpoint*, from which its successor continues.
+//!
+//! # Invariants
+//! * A checkpoint counts a message as finished only if it was acknowledged or dead-lettered. Any checkpoint is
+//!   therefore safe to resume from, and an outdated one only repeats work.
+//! * A worker takes jobs from one dispatcher at a time, and first tells it what it is running and has finished.
+//! * A dispatcher assigns nothing until every known worker has done so, or has timed out.
+//!
+//! docs/protocol.md section 10 specifies the frames and the checkpoint.
+
+mod checkpoint;
+mod consumer;
+mod dead_letter;
+mod dispatcher;
+mod election;
+mod finished;
+mod frames;
+mod job;
+mod link;
+mod names;
+mod position;
+mod progress;
+mod reader;
+mod reports;
+mod schedule;
+mod stats;
+mod status;
+mod supervisor;
+mod worker;
+
+use std::time::Duration;
+
+use peerchannel::Mesh;
+use peerchannel::channel::ChannelName;
+use peerchannel::error::{NameError, PatternError};
+use thiserror::Error;
+
+pub use self::consumer::{Consumer, ConsumerEvent};
+pub use self::job::Job;
+pub use self::stats::ConsumerStats;
+pub use self::status::{Backlog, GroupStatus, WorkerStatus, groups};
+
+use self::names::Names;
+use self::schedule::{JOBS_MAX, RetryPolicy};
+
+/// The options of a worker in a consumer group. [`join`](Self::join) starts the worker.
+///
+/// Workers with the same group name and the same channel or pattern share its messages. Another group on the
+/// same channel gets every message again. Give all workers of a group the same options, apart from
+/// [`concurrency`](Self::concurrency): those of any one of them may apply to the whole group.
+///
+/// # Guarantees
+/// - **At least once.** A message is offered until a worker acknowledges it, or it is dead-lettered.
+/// - **Once if nothing fails.** A message runs again only after its handler failed, a worker died or was cut
+///   off, or the stored progress was lost. Workers can join and [`close`](Consumer::close) at any time.
+/// - **Order.** Messages with the same key run one at a time, in each publisher's order. A message that waits
+///   for a retry holds back later ones with its key. Messages without a key only start in roughly that order.
+/// - **Partitions.** Each side that has a worker processes the messages that it can reach. A message that
+///   both sides have can run on both, even at the same time.
+///
+/// Messages and progress outlive the members only if the mesh has an [archive](peerchannel::Join::store).
+/// Hop-limited and volatile messages are not jobs.
+///
+/// # Examples
+/// ```
+/// use peerchannel::Mesh;
+/// use peerchannel_work::Group;
+///
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let here = "127.0.0.1:0".parse()?;
+/// # let shop = Mesh::join("shop").open().listen(here).resolver("none").await?;
+/// # let near_shop = format!("static:{}", shop.local_address());
+/// # let mesh = Mesh::join("shop").open().listen(here).resolver(near_shop).await?;
+/// shop.channel("orders").publish("2 teapots").await?;
+///
+/// let mut consumer = Group::new(&mesh, "billing").channel("orders").join()?;
+/// let job = consumer.next_job().await.expect("a job");
+/// assert_eq!((job.text().as_ref(), job.attempt), ("2 teapots", 1));
+/// job.ack();
+/// consumer.close().await?; // waits until the acknowledgement is saved
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+#[must_use = "the worker starts with `join`"]
+pub struct Group {
+    mesh: Mesh,
+    name: String,
+    selection: Option<Selection>,
+    dead_letters: Option<String>,
+    concurrency: usize,
+    retry: RetryPolicy,
+    start: Start,
+    until_caught_up: bool,
+}
+
+/// The channels of a group, as the application wrote them.
+#[derive(Debug, Clone)]
+enum Selection {
+    Channel(String),
+    Pattern(String),
+}
+
+/// The first message of a new group. A group that has saved progress continues from there instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Start {
+    /// The oldest message that the mesh still has.
+    #[default]
+    Oldest,
+    /// The next message that is published.
+    New,
+    /// The oldest message that is no older than this duration, by its publisher's clock.
+    Since(Duration),
+}
+
+/// The reason why an operation on a consumer group failed.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum GroupError {
+    /// The group's name is invalid. No worker was started.
+    #[error("a group's name must have 1 to 64 bytes, and no control character, `/`, `+` or `#`")]
+    GroupName,
+    /// Neither [`Group::channel`] nor [`Group::matching`] was called. No worker was started.
+    #[error("the group has no channel: give it a channel or a pattern")]
+    NoChannel,
+    /// The name of the group's channel or of its dead-letter channel is invalid. No worker was started.
+    #[error(transparent)]
+    Channel(#[from] NameError),
+    /// The pattern is invalid. No worker was started.
+    #[error(transparent)]
+    Pattern(#[from] PatternError),
+    /// The group would read its own dead letters or progress, in this channel. No worker was started.
+    #[error("the group would consume \"{0}\", to which it publishes: choose another channel or group name")]
+    Feedback(String),
+    /// An option is out of range. No worker was started.
+    #[error("{option} must be between 1 and {max}")]
+    #[non_exhaustive]
+    OutOfRange {
+        /// The option's name.
+        option: &'static str,
+        /// The largest valid value.
+        max: usize,
+    },
+    /// The worker has stopped, but this many of its results are not known to be saved. Those jobs may run
+    /// again.
+    #[error("the results of {0} jobs were not saved, so they may run again: is an archive running?")]
+    Unsaved(usize),
+    /// No archive or neighbor answered the request for the groups' progress.
+    #[error("no member answered the request for the groups' progress: is an archive running?")]
+    Unanswered,
+    /// A later worker of the same group on this node has replaced this one.
+    #[error("this node joined the group again: use one worker per node, and raise its concurrency")]
+    Replaced,
+    /// This node has left the mesh. Jobs whose results were not saved may run again.
+    #[error("this node has left the mesh")]
+    Left,
+}
+
+/// The validated options of a worker.
+#[derive(Debug)]
+struct Settings {
+    mesh: Mesh,
+    names: Names,
+    dead_letters: ChannelName,
+    retry: RetryPolicy,
+    start: Start,
+}
+
+impl Group {
+    /// Creates the options of a worker in the group `name`, which has 1 to 64 bytes.
+    pub fn new(mesh: &Mesh, name: impl Into<String>) -> Self {
+        Self {
+            mesh: mesh.clone(),
+            name: name.into(),
+            selection: None,
+            dead_letters: None,
+            concurrency: 1,
+            retry: RetryPolicy::default(),
+            start: Start::default(),
+            until_caught_up: false,
+        }
+    }
+
+    /// Consumes one channel. Default: none; either this or [`matching`](Self::matching) is required.
+    pub fn channel(mut self, name: impl Into<String>) -> Self {
+        self.selection = Some(Selection::Channel(name.into()));
+        self
+    }
+
+    /// Consumes the channels that match a [pattern](Mesh::subscribe_matching). Default: none.
+    pub fn matching(mut self, pattern: impl Into<String>) -> Self {
+        self.selection = Some(Selection::Pattern(pattern.into()));
+        self
+    }
+
+    /// Sets how many unfinished jobs this worker holds at a time, from 1 to 4,096. Default: 1.
+    ///
+    /// Each job costs a round trip to the group's dispatcher, so very short jobs need a high value.
+    pub const fn concurrency(mut self, jobs: usize) -> Self {
+        self.concurrency = jobs;
+        self
+    }
+
+    /// Sets how often a message is tried before it is dead-lettered, at least once. An attempt whose worker
+    /// dies counts too. Default: 5.
+    pub const fn attempts(mut self, attempts: u32) -> Self {
+        self.retry.attempts = attempts;
+        self
+    }
+
+    /// Sets the delay before the first retry. It doubles for each further one, up to 64 times this value.
+    /// Default: 1 s.
+    pub const fn backoff(mut self, first: Duration) -> Self {
+        self.retry.backoff = first;
+        self
+    }
+
+    /// Sets the channel to which a message is moved after its last attempt. Default: `$dead/` followed by the
+    /// group's name, which every archive keeps.
+    ///
+    /// A dead letter has the original payload and headers, and further headers that begin with `dead-letter-`.
+    /// If the group has an archive, the message counts as finished only once an archive has the dead letter.
+    pub fn dead_letters(mut self, channel: impl Into<String>) -> Self {
+        self.dead_letters = Some(channel.into());
+        self
+    }
+
+    /// Sets where the group starts if it is new. Default: [`Start::Oldest`].
+    pub const fn start(mut self, start: Start) -> Self {
+        self.start = start;
+        self
+    }
+
+    /// Ends the consumer once the whole group has finished every message, including retries. Default: it
+    /// waits for new messages.
+    pub const fn until_caught_up(mut self) -> Self {
+        self.until_caught_up = true;
+        self
+    }
+
+    /// Starts the worker. Must be called within a tokio runtime. Jobs arrive once this node has found the mesh.
+    ///
+    /// A node can have one worker per group. This function subscribes to the mesh's events, so an application
+    /// that wants the events from its own join must call [`Mesh::events`] first.
+    ///
+    /// # Errors
+    /// [`GroupError`] if an option is invalid.
+    pub fn join(self) -> Result<Consumer, GroupError> {
+        let Self { mesh, name, selection, dead_letters, concurrency, retry, start, until_caught_up } = self;
+        if !(1..=JOBS_MAX).contains(&concurrency) {
+            return Err(GroupError::OutOfRange { option: "concurrency", max: JOBS_MAX });
+        }
+        if retry.attempts == 0 {
+            return Err(GroupError::OutOfRange { option: "attempts", max: u32::MAX as usize });
+        }
+        let names = Names::new(&name, &selection.ok_or(GroupError::NoChannel)?)?;
+        let dead_letters = ChannelName::new(&dead_letters.unwrap_or_else(|| names.default_dead_letters()))?;
+        names.check_feedback(&dead_letters)?;
+        Ok(Consumer::start(
+            Settings { mesh, names, dead_letters, retry, start },
+            concurrency,
+            until_caught_up,
+        ))
+    }
+}

@@ -1,0 +1,54 @@
+//! Compact identifiers of messages.
+
+use std::time::UNIX_EPOCH;
+
+use peerchannel::channel::ChannelName;
+use peerchannel::{Epoch, Message, NodeId};
+
+/// A 128-bit hash of a stream's publisher, epoch and channel. It consists of two halves, as on the wire.
+pub(super) type StreamHash = (u64, u64);
+
+/// The stream and sequence number of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    pub(super) stream: StreamHash,
+    pub(super) sequence: u64,
+}
+
+/// Computes the positions of messages, and caches the hash of the last stream.
+#[derive(Debug, Default)]
+pub(super) struct Positions(Option<(NodeId, Epoch, ChannelName, StreamHash)>);
+
+impl Positions {
+    pub(super) fn of(&mut self, message: &Message) -> Position {
+        let Message { from, epoch, channel, .. } = message;
+        let stream = match &self.0 {
+            Some(last) if (&last.0, &last.1, &last.2) == (from, epoch, channel) => last.3,
+            _ => {
+                let parts = [from.as_bytes(), &epoch.get().to_be_bytes()[..], channel.as_str().as_bytes()];
+                self.0.insert((*from, *epoch, channel.clone(), hash(&parts.concat()))).3
+            }
+        };
+        Position { stream, sequence: message.sequence.get() }
+    }
+}
+
+/// Returns a hash of a message's channel and id, if it has an id.
+pub(super) fn id_hash(message: &Message) -> Option<u64> {
+    let id = message.id()?;
+    Some(hash(&[message.channel.as_str().as_bytes(), &[0], id.as_bytes()].concat()).0)
+}
+
+/// Returns a message's publish time in ms since 1970.
+pub(super) fn published_ms(message: &Message) -> u64 {
+    let since = message.published.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns the first two big-endian words of the BLAKE3 hash of `bytes`.
+fn hash(bytes: &[u8]) -> StreamHash {
+    let hash = blake3::hash(bytes);
+    let word =
+        |offset: usize| u64::from_be_bytes(std::array::from_fn(|index| hash.as_bytes()[offset + index]));
+    (word(0), word(8))
+}

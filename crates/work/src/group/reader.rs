@@ -1,0 +1,192 @@
+//! The dispatcher's subscription, and the cursors from which a successor could resume it.
+//!
+//! Each message gets a *read index*, which counts the messages before it. The reader periodically saves its
+//! cursor as a *mark*. The group's cursor is the last mark before its oldest unfinished message.
+
+use std::collections::VecDeque;
+
+use peerchannel::channel::Lane;
+use peerchannel::{Cursor, History, Incoming, Message, Subscription};
+
+use super::checkpoint::{FinishedId, Place};
+use super::frames::JobFrame;
+use super::position::{Positions, id_hash, published_ms};
+use super::schedule::Loaded;
+use super::{GroupError, Settings, Start};
+
+/// Number of messages after which the reader makes a mark, even if no checkpoint is due.
+const MARK_INTERVAL: u64 = 1024;
+
+/// Maximum number of marks. At the limit, a new mark replaces the newest.
+const MARKS_MAX: usize = 16;
+
+/// What the reader yields.
+pub(super) enum Read {
+    Message(Loaded),
+    /// A gap, or a report that messages may be missing.
+    Loss(Incoming),
+    /// The history has been read. Live messages follow.
+    CaughtUp,
+    /// The subscription has dropped messages, so a new reader must start at the group's cursor.
+    Overflow,
+    /// This node has left the mesh.
+    End,
+}
+
+pub(super) struct Reader {
+    subscription: Subscription,
+    positions: Positions,
+    /// The read index of the next message.
+    index: u64,
+    /// Read indexes with their cursors, oldest first. Empty until the history of a new group has begun.
+    marks: VecDeque<(u64, Cursor)>,
+    /// [`Place::start_ms`], or `None` until the first mark of a group that does not start with the oldest message.
+    start_ms: Option<u64>,
+    in_history: bool,
+    /// Whether messages may be missing that can still arrive.
+    is_incomplete: bool,
+}
+
+impl Reader {
+    /// Starts reading at `place`, or at the start of a new group.
+    ///
+    /// With an archive, messages that overflow the subscription can be read again. Without one, publishers
+    /// must wait for the group instead.
+    pub(super) async fn open(
+        settings: &Settings,
+        place: Option<&Place>,
+        has_archive: bool,
+    ) -> Result<Self, GroupError> {
+        let mark = place.and_then(|place| Some((place.index, place.parse_cursor()?)));
+        let history = match (&mark, settings.start) {
+            (Some((_, cursor)), _) => History::From(cursor.clone()),
+            (None, Start::Oldest) => History::Last(u32::MAX),
+            (None, Start::New) => History::Last(0),
+            (None, Start::Since(age)) => History::Since(age),
+        };
+        let subscription = settings.names.subscribe(&settings.mesh);
+        let subscription = if has_archive { subscription } else { subscription.lossless() };
+        Ok(Self {
+            subscription: subscription.history_with_echo(history).await.map_err(|_| GroupError::Left)?,
+            positions: Positions::default(),
+            index: mark.as_ref().map_or(0, |(index, _)| *index),
+            marks: mark.into_iter().collect(),
+            start_ms: place.map(|place| place.start_ms).or((settings.start == Start::Oldest).then_some(0)),
+            in_history: true,
+            is_incomplete: false,
+        })
+    }
+
+    /// Waits for the next item. Cancel safe.
+    pub(super) async fn next(&mut self) -> Read {
+        loop {
+            let item = if self.in_history {
+                self.subscription.next_in_history().await
+            } else {
+                self.subscription.next().await
+            };
+            match item.map(|item| self.convert(item)) {
+                Some(Some(read)) => return read,
+                Some(None) => {}
+                None if self.in_history => {
+                    self.in_history = false;
+                    self.mark();
+                    return Read::CaughtUp;
+                }
+                None => return Read::End,
+            }
+        }
+    }
+
+    /// Returns the next item if one is ready.
+    pub(super) fn try_next(&mut self) -> Option<Read> {
+        loop {
+            let item = self.subscription.try_next()?;
+            if let Some(read) = self.convert(item) {
+                return Some(read);
+            }
+        }
+    }
+
+    /// Returns whether the history has been read.
+    pub(super) const fn is_live(&self) -> bool {
+        !self.in_history
+    }
+
+    /// Returns the read index, if the reader has read every message that is known to exist.
+    pub(super) fn caught_up_at(&self) -> Option<u64> {
+        (!self.in_history && !self.is_incomplete).then_some(self.index)
+    }
+
+    /// Returns whether [`advance`](Self::advance) is due.
+    pub(super) fn needs_mark(&self) -> bool {
+        self.marks.back().is_some_and(|(index, _)| self.index.saturating_sub(*index) >= MARK_INTERVAL)
+    }
+
+    /// Makes a mark, and moves the group's cursor as far as its oldest unfinished message allows. Returns the
+    /// cursor's read index.
+    pub(super) fn advance(&mut self, oldest_unfinished: Option<u64>) -> u64 {
+        self.mark();
+        while self.marks.get(1).is_some_and(|(index, _)| *index <= oldest_unfinished.unwrap_or(u64::MAX)) {
+            self.marks.pop_front();
+        }
+        self.marks.front().map_or(0, |(index, _)| *index)
+    }
+
+    /// Returns the group's cursor, once it has one.
+    pub(super) fn place(&self) -> Option<Place> {
+        let (index, cursor) = self.marks.front()?;
+        Some(Place { cursor: cursor.to_bytes().into(), index: *index, start_ms: self.start_ms? })
+    }
+
+    /// Returns whether the group has ever read from an archive.
+    pub(super) fn relies_on_archive(&self) -> bool {
+        self.marks.back().is_some_and(|(_, cursor)| cursor.relies_on_archive())
+    }
+
+    fn convert(&mut self, item: Incoming) -> Option<Read> {
+        match item {
+            Incoming::Message(message) if message.lane == Lane::Reliable && message.sequence.get() > 0 => {
+                if self.marks.is_empty() {
+                    self.mark_before(&message);
+                }
+                let id =
+                    id_hash(&message).map(|hash| FinishedId { hash, published_ms: published_ms(&message) });
+                let job = Box::new(JobFrame::new(self.positions.of(&message), message));
+                let index = self.index;
+                self.index = index.saturating_add(1);
+                Some(Read::Message(Loaded { index, id, job }))
+            }
+            Incoming::Message(_) => None,
+            Incoming::Lagged(_) if !self.marks.is_empty() => Some(Read::Overflow),
+            loss => {
+                self.is_incomplete |= !matches!(loss, Incoming::Gap(_));
+                Some(Read::Loss(loss))
+            }
+        }
+    }
+
+    fn mark(&mut self) {
+        if let Some(cursor) = self.subscription.cursor() {
+            self.push_mark(cursor);
+        }
+    }
+
+    /// Makes the first mark of a new group. The subscription's cursor is already past its first message.
+    fn mark_before(&mut self, first: &Message) {
+        if let Some(mut cursor) = self.subscription.cursor() {
+            let stream = (cursor.author(first.from, &first.channel), first.epoch);
+            cursor.positions.insert(stream, first.sequence.previous());
+            cursor.take_message_ids();
+            self.push_mark(cursor);
+        }
+    }
+
+    fn push_mark(&mut self, cursor: Cursor) {
+        self.start_ms.get_or_insert(cursor.since_ms);
+        if self.marks.len() == MARKS_MAX || self.marks.back().is_some_and(|(index, _)| *index == self.index) {
+            self.marks.pop_back();
+        }
+        self.marks.push_back((self.index, cursor));
+    }
+}

@@ -1,0 +1,65 @@
+//! The concurrency and the current load of each worker.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use peerchannel::NodeId;
+
+use crate::group::checkpoint::Worker;
+
+#[derive(Debug, Default)]
+pub(super) struct Slots {
+    workers: BTreeMap<NodeId, Load>,
+    /// Number of jobs assigned so far.
+    assigned: u64,
+}
+
+#[derive(Debug, Default)]
+struct Load {
+    slots: usize,
+    running: usize,
+    /// The value of `Slots::assigned` when the worker last got a job.
+    last_job: u64,
+}
+
+impl Slots {
+    pub(super) fn set(&mut self, worker: NodeId, slots: usize) {
+        self.workers.entry(worker).or_default().slots = slots;
+    }
+
+    pub(super) fn remove(&mut self, worker: NodeId) {
+        self.workers.remove(&worker);
+    }
+
+    /// Returns the worker with a free slot that runs the fewest jobs. Equally busy workers take turns.
+    pub(super) fn least_busy(&self) -> Option<NodeId> {
+        let free = self.workers.iter().filter(|(_, load)| load.running < load.slots);
+        free.min_by_key(|(_, load)| (load.running, load.last_job)).map(|(worker, _)| *worker)
+    }
+
+    pub(super) fn occupy(&mut self, worker: NodeId) {
+        self.assigned += 1;
+        let load = self.workers.entry(worker).or_default();
+        (load.running, load.last_job) = (load.running + 1, self.assigned);
+    }
+
+    pub(super) fn release(&mut self, worker: NodeId) {
+        if let Some(load) = self.workers.get_mut(&worker) {
+            load.running -= 1;
+        }
+    }
+
+    pub(super) fn running(&self, worker: NodeId) -> usize {
+        self.workers.get(&worker).map_or(0, |load| load.running)
+    }
+
+    pub(super) fn snapshot(&self) -> Vec<Worker> {
+        let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let worker = |(node, load): (&NodeId, &Load)| Worker {
+            node: Bytes::copy_from_slice(node.as_bytes()),
+            slots: narrow(load.slots),
+            running: narrow(load.running),
+        };
+        self.workers.iter().map(worker).collect()
+    }
+}

@@ -1,0 +1,226 @@
+//! The task behind a [`Consumer`](super::Consumer). It keeps the worker linked to the elected dispatcher, and
+//! runs the dispatcher while this node is elected.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel::NodeId;
+use peerchannel::direct::Streams;
+use peerchannel::error::StreamError;
+use prost::Message as _;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::sleep;
+
+use super::checkpoint::Checkpoint;
+use super::dispatcher::{self, Arrival, Ending};
+use super::election::{self, Election, Roster, has_departed};
+use super::link::{self, Duplex, JOB_FRAME_MAX};
+use super::worker::Worker;
+use super::{GroupError, Settings};
+
+/// The first and the longest delay before a worker connects to its dispatcher again (a guess).
+const RECONNECT_MIN: Duration = Duration::from_millis(20);
+const RECONNECT_MAX: Duration = Duration::from_secs(1);
+
+/// Maximum number of new links that wait for the dispatcher. Further ones are dropped, and their workers retry.
+const ARRIVALS_MAX: usize = 64;
+
+/// Capacity of the pipe between the dispatcher and the worker on the same node, in bytes.
+const PIPE_BYTES: usize = 256 << 10;
+
+/// The reason why a dispatcher's term has ended for this worker.
+enum Change {
+    Elected,
+    Closed,
+    Dropped,
+    Failed(GroupError),
+}
+
+pub(super) struct Supervisor {
+    connector: Connector,
+    roster: watch::Receiver<Roster>,
+    streams: Streams,
+    stop: oneshot::Receiver<()>,
+}
+
+/// The worker's side of its links.
+struct Connector {
+    settings: Arc<Settings>,
+    worker: Arc<Worker>,
+    /// Notifies the election of a dispatcher that no longer exists.
+    absent: mpsc::Sender<NodeId>,
+    /// The last checkpoint of this node as the dispatcher.
+    handover: Option<Bytes>,
+}
+
+impl Supervisor {
+    /// Starts listening, and returns the future that runs the worker until `stop` fires or is dropped.
+    pub(super) fn start(
+        settings: Settings,
+        worker: Arc<Worker>,
+        stop: oneshot::Receiver<()>,
+    ) -> impl Future<Output = ()> {
+        let settings = Arc::new(settings);
+        let ((elected, roster), (absent, absences)) = (watch::channel(Roster::default()), mpsc::channel(1));
+        let election = Election::new(&settings, elected);
+        let streams = settings.mesh.channel(settings.names.workers()).streams();
+        let connector =
+            Connector { settings: settings.clone(), worker: worker.clone(), absent, handover: None };
+        let supervisor = Self { connector, roster, streams, stop };
+        async move {
+            let outcome = tokio::select! {
+                biased;
+                () = election.run(absences) => Err(GroupError::Left),
+                outcome = supervisor.run() => outcome,
+            };
+            match outcome {
+                Ok(()) => election::resign(&settings).await,
+                // The listener also ends when this node leaves the mesh.
+                Err(_) if settings.mesh.size().await.is_err() => worker.abort(GroupError::Left),
+                Err(error) => worker.abort(error),
+            }
+        }
+    }
+
+    async fn run(mut self) -> Result<(), GroupError> {
+        loop {
+            let elected = self.roster.borrow_and_update().dispatcher;
+            let change = if elected == Some(self.connector.settings.mesh.node_id()) {
+                self.dispatch().await
+            } else {
+                let Self { connector, roster, streams, stop } = &mut self;
+                tokio::select! {
+                    biased;
+                    change = next_change(roster, elected, stop) => change,
+                    change = accept(streams, None) => change,
+                    never = connector.follow(elected) => match never {},
+                }
+            };
+            self.connector.worker.disconnect();
+            match change {
+                Change::Elected => {}
+                Change::Closed | Change::Dropped => return Ok(()),
+                Change::Failed(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Runs the dispatcher on this node, for as long as the node is elected.
+    async fn dispatch(&mut self) -> Change {
+        let Self { connector, roster, streams, stop } = self;
+        let (me, (arrivals, arrived)) = (connector.settings.mesh.node_id(), mpsc::channel(ARRIVALS_MAX));
+        let (end, ending) = oneshot::channel();
+        let (settings, worker) = (connector.settings.clone(), connector.worker.clone());
+        // A task of its own lets the dispatcher and the worker run in parallel. The set aborts it when dropped.
+        let mut task = JoinSet::new();
+        task.spawn(dispatcher::run(settings, worker, roster.clone(), arrived, ending));
+        let (change, checkpoint) = {
+            let mut local = std::pin::pin!(connector.follow_local(me, &arrivals));
+            let change = tokio::select! {
+                biased;
+                change = next_change(roster, Some(me), stop) => change,
+                change = accept(streams, Some(&arrivals)) => change,
+                ended = task.join_next() => {
+                    last_checkpoint(ended);
+                    Change::Failed(GroupError::Left)
+                }
+                never = &mut local => match never {},
+            };
+            let _ = match change {
+                Change::Elected => end.send(Ending::Deposed),
+                Change::Closed => end.send(Ending::Resigned),
+                Change::Dropped | Change::Failed(_) => return change,
+            };
+            // The local link keeps running, because the dispatcher waits for its links to end.
+            tokio::select! {
+                biased;
+                ended = task.join_next() => (change, last_checkpoint(ended)),
+                never = local => match never {},
+            }
+        };
+        connector.handover = checkpoint.or(connector.handover.take());
+        change
+    }
+}
+
+/// Returns the encoded result of the dispatcher's task, or propagates its panic.
+fn last_checkpoint(ended: Option<Result<Option<Checkpoint>, JoinError>>) -> Option<Bytes> {
+    match ended? {
+        Ok(checkpoint) => Some(checkpoint?.encode_to_vec().into()),
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(_) => None,
+    }
+}
+
+impl Connector {
+    /// Keeps the worker linked to the dispatcher on another node.
+    async fn follow(&self, dispatcher: Option<NodeId>) -> Infallible {
+        let Some(dispatcher) = dispatcher else { return pending().await };
+        let mesh = &self.settings.mesh;
+        let (channel, mut delay) = (mesh.channel(self.settings.names.workers()), RECONNECT_MIN);
+        loop {
+            match channel.open_stream(dispatcher).await {
+                Ok(stream) => self.serve(stream).await,
+                Err(error)
+                    if matches!(error, StreamError::NotTaken) || has_departed(mesh, dispatcher).await =>
+                {
+                    let _ = self.absent.try_send(dispatcher);
+                }
+                Err(error) => tracing::debug!(%error, "cannot reach the dispatcher of a consumer group"),
+            }
+            sleep(delay).await;
+            delay = (delay * 2).min(RECONNECT_MAX);
+        }
+    }
+
+    /// Keeps the worker linked to the dispatcher on this node.
+    async fn follow_local(&self, me: NodeId, arrivals: &mpsc::Sender<Arrival>) -> Infallible {
+        loop {
+            let (near, far) = tokio::io::duplex(PIPE_BYTES);
+            if arrivals.send((me, Box::new(far))).await.is_err() {
+                return pending().await;
+            }
+            self.serve(near).await;
+            sleep(RECONNECT_MIN).await;
+        }
+    }
+
+    async fn serve(&self, stream: impl Duplex) {
+        let outbox = self.worker.connect(self.handover.clone());
+        link::run(stream, &outbox, JOB_FRAME_MAX, |frames| {
+            self.worker.on_frames(frames);
+            std::future::ready(())
+        })
+        .await;
+        self.worker.disconnect();
+    }
+}
+
+/// Waits until `elected` is no longer the dispatcher, or the consumer stops.
+async fn next_change(
+    roster: &mut watch::Receiver<Roster>,
+    elected: Option<NodeId>,
+    stop: &mut oneshot::Receiver<()>,
+) -> Change {
+    tokio::select! {
+        biased;
+        stopped = stop => if stopped.is_ok() { Change::Closed } else { Change::Dropped },
+        changed = roster.wait_for(|roster| roster.dispatcher != elected) => match changed {
+            Ok(_) => Change::Elected,
+            Err(_) => Change::Failed(GroupError::Left),
+        },
+    }
+}
+
+/// Passes the links of other workers to the dispatcher on this node, or drops them if there is none. Returns
+/// when the listener ends.
+async fn accept(streams: &mut Streams, dispatcher: Option<&mpsc::Sender<Arrival>>) -> Change {
+    while let Some(stream) = streams.next().await {
+        dispatcher.map(|arrivals| arrivals.try_send((stream.member(), Box::new(stream))));
+    }
+    Change::Failed(GroupError::Replaced)
+}
