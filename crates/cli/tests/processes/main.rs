@@ -19,6 +19,7 @@ mod files;
 mod finding;
 #[cfg(target_os = "linux")]
 mod floods;
+mod headers;
 mod healing;
 #[cfg(unix)]
 mod hints;

@@ -36,6 +36,7 @@ macro_rules! both_directions {
 }
 
 mod before_0_2;
+mod headers;
 mod since_0_2;
 
 both_directions!(

@@ -4,6 +4,7 @@
 mod archives;
 mod catch_up;
 mod cursors;
+mod headers;
 mod outbox;
 mod patterns;
 mod store;

@@ -1,9 +1,10 @@
 //! The publishers and subscribers in the randomized test of durable channels.
 
+use peerchannel::channel::Publish;
 use peerchannel::{History, Mesh, Role, SimulatedDisk, StoreOptions};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::oracle::Reader;
+use super::oracle::{NUMBER_HEADER, Reader};
 use super::{OUTBOXES, READERS, Site, ms};
 
 /// Starts readers that run until the test scenario ends, on one shared node or on one node each.
@@ -51,10 +52,7 @@ pub(super) async fn burst(site: &Site, channels: u16) {
     let (mesh, mut pending) = (site.join(4).role(Role::Transient).await.unwrap(), Vec::new());
     for channel in 0..channels {
         let payload = site.oracle.unique();
-        pending.push((
-            mesh.channel(format!("log/burst/{channel}")).publish(payload.clone()).await.unwrap(),
-            payload,
-        ));
+        pending.push((entry(&mesh, &format!("log/burst/{channel}"), &payload, 0).await.unwrap(), payload));
     }
     let deadline = Instant::now() + ms(10_000);
     for (published, payload) in pending {
@@ -98,13 +96,32 @@ pub(super) async fn steady_writer(site: &Site) {
     }
 }
 
-/// Runs short-lived processes that each publish one message, and set or delete one key.
+/// Runs short-lived processes that each publish one message, and set or delete one key. Some are followed by
+/// processes that retry a message.
 pub(super) async fn one_shot_writers(site: &Site) {
     while site.pause(6000).await {
         let mesh = site.join(3 + site.below(2)).role(Role::Transient).await.unwrap();
         super::values::write(site, &mesh).await;
         append(site, &mesh, "log/one-shot").await;
         mesh.leave().await;
+        if site.below(2) == 0 {
+            publish_with_retries(site).await;
+        }
+    }
+}
+
+/// Publishes one message with an id from two or three successive processes, each of which crashes before or
+/// after the message is confirmed.
+async fn publish_with_retries(site: &Site) {
+    let payload = site.oracle.unique();
+    for _ in 0..2 + site.below(2) {
+        let mesh = site.join(3 + site.below(2)).role(Role::Transient).await.unwrap();
+        let published = entry(&mesh, "log/retried", &payload, 0).id(&payload).await.unwrap();
+        if published.stored_within(2, ms(site.below(2000).into())).await.is_ok() {
+            site.oracle.stored(payload.clone());
+        }
+        site.world.kill(mesh);
+        site.pause(2000).await;
     }
 }
 
@@ -116,7 +133,7 @@ pub(super) async fn outbox_runs(site: &Site) -> SimulatedDisk {
     first.leave().await;
     while site.pause(10_000).await {
         let (mesh, payload) = (with_outbox(site, &disk).await, site.oracle.unique());
-        mesh.channel("log/outbox").publish(payload.clone()).await.unwrap();
+        entry(&mesh, "log/outbox", &payload, 0).await.unwrap();
         site.oracle.queued(payload);
         if site.below(3) == 0 {
             site.pause(500).await;
@@ -134,6 +151,11 @@ pub(super) async fn with_outbox(site: &Site, disk: &SimulatedDisk) -> Mesh {
     site.join(OUTBOXES).role(Role::Transient).store_with(StoreOptions::on_disk(disk.clone())).await.unwrap()
 }
 
+/// Builds a message of a log, whose header repeats its unique `payload`.
+fn entry(mesh: &Mesh, channel: &str, payload: &str, padding: usize) -> Publish {
+    mesh.channel(channel).message(payload.to_owned() + &" ".repeat(padding)).header(NUMBER_HEADER, payload)
+}
+
 async fn append(site: &Site, mesh: &Mesh, channel: &str) {
     let padding = match site.below(60) {
         0 => 100_000,
@@ -142,7 +164,7 @@ async fn append(site: &Site, mesh: &Mesh, channel: &str) {
         _ => 0,
     };
     let payload = site.oracle.unique();
-    let published = mesh.channel(channel).publish(payload.clone() + &" ".repeat(padding)).await.unwrap();
+    let published = entry(mesh, channel, &payload, padding).await.unwrap();
     if published.stored_within(2, ms(4000)).await.is_ok() {
         site.oracle.stored(payload);
     }

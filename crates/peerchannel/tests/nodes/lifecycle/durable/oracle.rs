@@ -4,11 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Mutex;
 
+use peerchannel::channel::MESSAGE_ID_WINDOW;
 use peerchannel::{Incoming, Message};
 
 use super::OUTBOXES;
 use super::values::{Write, Writes};
 use crate::lifecycle::oracle::Verdict;
+
+/// The name of the header that every message of a log has. Its value is the payload without padding.
+pub(super) const NUMBER_HEADER: &str = "number";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reader {
@@ -56,10 +60,11 @@ impl Oracle {
         self.0.lock().unwrap().stored.push(payload);
     }
 
-    /// Returns the stored payloads that have reached the readers' machine.
+    /// Returns the stored payloads that have reached the readers' machine, except those that may be retried.
     pub(super) fn arrived_so_far(&self) -> Vec<String> {
         let records = self.0.lock().unwrap();
-        let read = records.messages(Reader::Plain).map(|message| message.text().trim_end().to_owned());
+        let read = records.messages(Reader::Plain).filter(|message| message.id().is_none());
+        let read = read.map(|message| message.text().trim_end().to_owned());
         read.filter(|payload| records.stored.contains(payload)).collect()
     }
 
@@ -136,13 +141,23 @@ impl Records {
         // While no archive responds, a new reader can order an outbox's runs only by their timestamps.
         let orders_runs = reader != Reader::LatePlain || !self.outbox_dates_jump;
         let (mut positions, mut payloads, mut last_queued) = (BTreeMap::new(), BTreeSet::new(), None);
+        let mut dates_of_ids = BTreeMap::new();
         for message in self.messages(reader) {
             let payload = message.text().split(' ').next().unwrap().to_owned();
             let before = positions.insert((message.from, message.epoch, &message.channel), message.sequence);
             if before >= Some(message.sequence) {
                 verdict.violations.push(format!("{reader:?} read {payload} out of order"));
             }
-            if payloads.contains(&payload) {
+            if !message.headers.iter().eq([(NUMBER_HEADER, &*payload)]) {
+                verdict.violations.push(format!("{reader:?} read {payload} with {:?}", message.headers));
+            }
+            // A clock step can date a retry outside the window of the copy that was read before it.
+            let earlier = message.id().and_then(|id| dates_of_ids.insert(id, message.published));
+            let is_outside_window = earlier.is_some_and(|earlier| {
+                message.published.duration_since(earlier).unwrap_or_else(|error| error.duration())
+                    > MESSAGE_ID_WINDOW
+            });
+            if payloads.contains(&payload) && !is_outside_window {
                 verdict.violations.push(format!("{reader:?} read {payload} twice"));
             } else if let Some(place) = self.queued.iter().position(|queued| *queued == payload)
                 && orders_runs
