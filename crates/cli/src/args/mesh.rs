@@ -191,7 +191,7 @@ fn parse_preset(text: &str) -> Result<Preset, String> {
 }
 
 /// The protocol features and their names in `--features`.
-const FEATURES: [(&str, Features); 13] = [
+const FEATURES: [(&str, Features); 14] = [
     ("neighborhood", Features::NEIGHBORHOOD),
     ("membership", Features::MEMBERSHIP),
     ("trees", Features::TREES),
