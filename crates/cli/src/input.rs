@@ -29,10 +29,15 @@ pub(crate) enum InputLine {
 
 /// Starts reading lines of at most `max` bytes from stdin. The channel closes at end of input.
 pub(crate) fn lines(max: usize) -> mpsc::Receiver<InputLine> {
+    lines_of(io::stdin(), max)
+}
+
+/// Like [`lines`], but reads from `source`.
+pub(crate) fn lines_of(source: impl io::Read + Send + 'static, max: usize) -> mpsc::Receiver<InputLine> {
     let (sender, receiver) = mpsc::channel(LINES_MAX);
     std::thread::spawn(move || {
         let send = |line| sender.blocking_send(line).is_ok();
-        if let Err(error) = read_lines(io::stdin().lock(), max, send) {
+        if let Err(error) = read_lines(BufReader::new(source), max, send) {
             send(InputLine::Failed(error.to_string()));
         }
     });

@@ -409,7 +409,7 @@ mod tests {
         assert_eq!(parse_features("all"), Ok(Features::SUPPORTED));
         assert_eq!(parse_features("none"), Ok(Features::NONE));
         let listed = "trees, membership, neighborhood,byte-streams,history,receipts,large-messages,interest,\
-                      grants,introductions,custody,stripes,epoch-recovery";
+                      grants,introductions,custody,stripes,epoch-recovery,request-sessions";
         assert_eq!(parse_features(listed), Ok(Features::SUPPORTED));
         assert!(parse_features("flight").unwrap_err().contains("\"flight\" is not a feature"));
     }

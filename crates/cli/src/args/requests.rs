@@ -13,13 +13,20 @@ The payload is MESSAGE, --file, or all of stdin unless that is a terminal; at mo
 The reply is written to stdout byte for byte; on a terminal, control characters are escaped.
 Exits 1 if no reply arrives in time, and with --all also if any member fails.
 
-Members are asked in random order until one replies. The next one is also asked when a member fails or is
-silent for a quarter of --timeout, so several may handle the request. With --to, at most one does.
+The request runs on one free worker, and waits for one until --timeout. The worker's error is final. The
+request moves to another worker only if the first declines it or is gone. A worker that is gone may have run
+it; with --no-failover or --to, the request never runs twice.
+
+With --lines, each line of stdin or --file is a job, sent without its line end. The replies are printed in
+input order, each ending in a newline unless it is empty. A failed job is named on stderr, the others still
+run, and the exit status is 1. Each job has its own --timeout, which includes its wait for a free worker.
 
 Examples:
   peerchannel request ops hello --channel shout --password-file ops.pass
   peerchannel request ops --channel resize --to gpu1 --password-file ops.pass < in.png > out.png
+  ls *.png | peerchannel request ops --channel thumbnail --lines --concurrency 16 --password-file ops.pass
   peerchannel request ops --channel uptime --all --password-file ops.pass")]
+#[allow(clippy::struct_excessive_bools)] // Command-line flags.
 pub(crate) struct RequestArgs {
     #[command(flatten)]
     pub(crate) operands: Operands,
@@ -35,7 +42,19 @@ pub(crate) struct RequestArgs {
     /// With --all: wait for at least N replies, also from members that join meanwhile
     #[arg(long, value_name = "N", requires = "all", conflicts_with = "to", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) count: Option<u32>,
-    /// Write exactly the bytes of each reply, also on a terminal and with --all
+    /// Fail instead of moving to another worker if the first is lost
+    #[arg(long, conflicts_with_all = ["to", "all"])]
+    pub(crate) no_failover: bool,
+    /// Send each input line as a job of its own
+    #[arg(long, conflicts_with = "all")]
+    pub(crate) lines: bool,
+    /// With --lines: how many jobs are in flight, 1 to 1024; at most 8 go to one worker
+    #[arg(long, short = 'P', value_name = "N", default_value_t = 8, requires = "lines", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub(crate) concurrency: u16,
+    /// With --lines: print one JSON object for each job
+    #[arg(long, requires = "lines", conflicts_with = "raw")]
+    pub(crate) json: bool,
+    /// Write exactly the bytes of each reply, also on a terminal and with --all or --lines
     #[arg(long)]
     pub(crate) raw: bool,
     /// How long to wait for members and replies
@@ -52,8 +71,9 @@ Each request runs COMMAND in the shell (sh, or cmd on Windows) with the payload 
 never part of the command line. The reply is its stdout, at most 1 MiB; its stderr stays on this machine.
 If it fails, times out or writes too much, the requester gets an error.
 
-COMMAND is killed when the requester gives up or `reply` exits. On Unix, no process of its process group
-outlives the request. It inherits neither the mesh password nor any PEERCHANNEL_* variable;
+COMMAND is killed when the requester gives up or `reply` exits; in the latter case the request may move to
+another worker. On Unix, no process of its process group outlives the request.
+COMMAND inherits neither the mesh password nor any PEERCHANNEL_* variable;
 PEERCHANNEL_REQUEST_FROM is set to the requester's node id. Every member of the mesh can send requests.
 
 Examples:
@@ -69,7 +89,7 @@ pub(crate) struct ReplyArgs {
     /// The shell command to run for each request
     #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) command: String,
-    /// How many commands may run at once, 1 to 64; further requests wait
+    /// How many commands may run at once, 1 to 64; further requests go to another worker or wait
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) concurrency: u8,
     /// Kill a command that runs longer than this

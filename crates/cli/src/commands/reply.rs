@@ -18,7 +18,7 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// Time that running requests get at shutdown to report their cancellation to the requesters. It is short
+/// Time that running requests get at shutdown to kill their commands or finish their replies. It is short
 /// enough that the whole shutdown, including leaving the mesh, takes under two seconds.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
@@ -36,16 +36,13 @@ pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) ->
     let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
         return interrupted(0);
     };
-    let mut requests = mesh.channel(channel.as_str()).requests();
+    let mut requests = mesh.channel(channel.as_str()).requests().concurrency(args.concurrency.into());
     tell(&format!("answering requests in channel {:?} as node {}", channel.as_str(), mesh.node_id()));
     let (stopping, is_stopping) = watch_channel(false);
-    // At most `--concurrency`. Further requests wait in the library's bounded queue.
     let (mut running, mut taken) = (JoinSet::new(), 0);
     let serve = async {
         while args.count.is_none_or(|count| taken < count) {
-            if running.len() >= usize::from(args.concurrency) {
-                running.join_next().await;
-            }
+            while running.try_join_next().is_some() {}
             let request = requests.next().await.ok_or_else(|| Failure::runtime("left the mesh"))?;
             taken += 1;
             running.spawn(answer(request, command.clone(), is_stopping.clone()));
@@ -60,12 +57,25 @@ pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) ->
         failure = watch(&mesh, mesh.events(), None) => Some(Err(failure)),
     };
     stopping.send_replace(true);
-    let _ = tokio::time::timeout(SHUTDOWN_GRACE, running.join_all()).await;
+    let mut interrupted_requests = Vec::new();
+    let stop_all = async {
+        while let Some(ended) = running.join_next().await {
+            interrupted_requests.extend(ended.ok().flatten());
+        }
+    };
+    let _ = tokio::time::timeout(SHUTDOWN_GRACE, stop_all).await;
     session::leave(&mesh).await;
+    // Dropping a request is an answer. After the leave, its requester sees a lost worker and may fail over.
+    drop(interrupted_requests);
     result.unwrap_or_else(|| interrupted(taken))
 }
 
-async fn answer(mut request: IncomingRequest, command: Arc<ShellCommand>, mut is_stopping: Receiver<bool>) {
+/// Runs the command for a request and sends its result. Returns the request if `reply` is stopped first.
+async fn answer(
+    mut request: IncomingRequest,
+    command: Arc<ShellCommand>,
+    mut is_stopping: Receiver<bool>,
+) -> Option<IncomingRequest> {
     let (from, payload) = (request.from, request.payload.clone());
     let name = match request.name.as_str() {
         "" => from.short(),
@@ -75,8 +85,14 @@ async fn answer(mut request: IncomingRequest, command: Arc<ShellCommand>, mut is
     let result = tokio::select! {
         // No command is started for a request that was cancelled while it waited.
         biased;
-        () = request.cancelled() => return warn("cancelled by the requester"),
-        _ = is_stopping.wait_for(|stopping| *stopping) => Err("`reply` was stopped".to_owned()),
+        () = request.cancelled() => {
+            warn("cancelled by the requester");
+            return None;
+        }
+        _ = is_stopping.wait_for(|stopping| *stopping) => {
+            warn("`reply` was stopped");
+            return Some(request);
+        }
         result = command.run(from, &payload) => result,
     };
     let sent = match result {
@@ -90,4 +106,5 @@ async fn answer(mut request: IncomingRequest, command: Arc<ShellCommand>, mut is
         // A requester may leave with the reply before its acknowledgement arrives.
         tracing::info!(%error, requester = name, "a reply was not acknowledged");
     }
+    None
 }

@@ -1,71 +1,93 @@
-//! `request`: sends one request to any, one or all members, and prints the replies.
+//! `request`: sends a request to a free worker, to one member or to all, and prints the replies.
 
-mod attempts;
+mod all;
+mod jobs;
+mod target;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use peerchannel::{
-    Bytes, Channel, MemberInfo, MemberStatus, Mesh, NodeId, Printable, REQUEST_MAX, RequestError,
-};
-use rand::seq::SliceRandom as _;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use peerchannel::{Bytes, MemberInfo, MemberStatus, Mesh, NodeId, Printable, REQUEST_MAX};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
 
-use self::attempts::{Attempts, Goal};
-use crate::args::{Payload, RequestArgs, Settings, duration_text};
+use self::jobs::Report;
+use self::target::Target;
+use crate::args::{Payload, RequestArgs, Settings};
 use crate::failure::Failure;
+use crate::input::{self, InputLine};
 use crate::output::Lines;
 use crate::printable::printable;
 use crate::signals::Stop;
 use crate::watch::{no_member_failure, watch};
 use crate::{payload, session};
 
-/// Interval between reads of the member list while a request waits. The list is local, so reading it is
+/// Interval between reads of the member list while waiting for members. The list is local, so reading it is
 /// cheap.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Maximum number of failed members listed in the error. The rest are only counted.
+/// Maximum number of members listed in an error. The rest are only counted.
 const NAMED_MAX: usize = 20;
 
-/// Sends the request, and waits for the required replies, the timeout or a signal.
+/// What to send.
+enum Input {
+    Payload(Bytes),
+    Lines(mpsc::Receiver<InputLine>),
+}
+
+/// Sends the requests, and waits for the required replies, the timeout or a signal.
 pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
     let (name, source) = args.operands.resolve()?;
-    let payload = match source.or_else(|| (!std::io::stdin().is_terminal()).then_some(Payload::Stdin)) {
-        Some(source) => {
-            payload::read(source, REQUEST_MAX, "the `send-file` command sends any size", &mut stop).await?
-        }
-        None => Vec::new(),
-    };
+    let input = if args.lines { open_lines(source)? } else { read_payload(source, &mut stop).await? };
     let Some(mesh) = session::visit(name.as_deref(), args.options, settings, &mut stop).await? else {
         return Err(Failure::runtime("stopped before anything was sent"));
     };
-    let goal = match (&args.to, args.all) {
-        (Some(_), _) => Goal::One,
-        (None, true) => Goal::All { replies_min: args.count.unwrap_or(1) as usize },
-        (None, false) => Goal::Any,
-    };
     let format = match (args.raw, args.all, std::io::stdout().is_terminal()) {
+        (true, ..) => Format::Raw,
         (false, true, _) => Format::Named,
         (false, false, true) => Format::Terminal,
-        _ => Format::Raw,
+        (false, false, false) if args.lines => Format::Terminated,
+        (false, false, false) => Format::Raw,
     };
     let (lines, written) = Lines::stdout();
-    let mut requester = Requester {
-        channel: mesh.channel(channel.as_str()),
-        payload: payload.into(),
-        to: args.to,
-        timeout: args.timeout,
-        attempts: Attempts::new(goal, args.timeout),
-        members: Vec::new(),
-        lines: lines.clone(),
-        format,
+    let mut target = Target::new(&mesh, channel.as_str(), args.timeout, !args.no_failover);
+    let ask = async {
+        let began = Instant::now();
+        let remaining = || args.timeout.saturating_sub(began.elapsed());
+        match timeout(args.timeout, mesh.wait_members()).await {
+            Ok(members) => drop(members?),
+            Err(_) => return Err(no_member_failure(&mesh, args.timeout, None).await),
+        }
+        if let Some(to) = &args.to {
+            target.select_member(to, remaining()).await?;
+        }
+        match input {
+            Input::Lines(input) => {
+                let report = if args.json { Report::Json } else { Report::Text(format) };
+                jobs::run(target, input, args.concurrency.into(), report, &lines).await
+            }
+            Input::Payload(payload) if args.all => {
+                let replies_min = args.count.unwrap_or(1) as usize;
+                all::Survey::new(&target, payload, replies_min).run(remaining(), format, &lines).await
+            }
+            Input::Payload(payload) => {
+                let answer = target.ask(payload, remaining()).await;
+                let reply = answer.result.map_err(|failed| Failure::runtime(failed.detail))?;
+                // If stdout is closed, `Written` reports the error.
+                let _ = lines.bytes(format.bytes("", &reply)).await;
+                Ok(())
+            }
+        }
     };
     let result = tokio::select! {
-        result = requester.ask(&mesh) => result,
-        () = stop.requested() => Err(Failure::runtime("interrupted: the request may have been handled")),
+        result = ask => result,
+        () = stop.requested() => Err(Failure::runtime(if args.lines {
+            "interrupted: jobs after the last reported one may have been handled"
+        } else {
+            "interrupted: the request may have been handled"
+        })),
         failure = watch(&mesh, mesh.events(), None) => Err(failure),
     };
     session::leave(&mesh).await;
@@ -75,129 +97,55 @@ pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) 
         _ = lines.flushed() => Ok(()),
         () = stop.requested() => Err(Failure::runtime("interrupted before all replies were written to stdout")),
     };
-    drop((lines, requester));
+    drop(lines);
     result.and(flushed).and(written.wait().await)
 }
 
-struct Requester {
-    channel: Channel,
-    payload: Bytes,
-    to: Option<String>,
-    timeout: Duration,
-    attempts: Attempts,
-    // The member list at the last poll.
-    members: Vec<MemberInfo>,
-    lines: Lines,
-    format: Format,
+async fn read_payload(source: Option<Payload>, stop: &mut Stop) -> Result<Input, Failure> {
+    let payload = match source.or_else(|| (!std::io::stdin().is_terminal()).then_some(Payload::Stdin)) {
+        Some(source) => {
+            payload::read(source, REQUEST_MAX, "the `send-file` command sends any size", stop).await?
+        }
+        None => Vec::new(),
+    };
+    Ok(Input::Payload(payload.into()))
 }
 
-impl Requester {
-    async fn ask(&mut self, mesh: &Mesh) -> Result<(), Failure> {
-        let mut deadline = std::pin::pin!(sleep(self.timeout));
-        // Bounded by `Attempts`. Dropping it cancels the requests that are still open.
-        let mut asking = JoinSet::new();
-        tokio::select! {
-            members = mesh.wait_members() => drop(members?),
-            () = &mut deadline => return Err(no_member_failure(mesh, self.timeout, None).await),
+fn open_lines(source: Option<Payload>) -> Result<Input, Failure> {
+    Ok(Input::Lines(match source {
+        None | Some(Payload::Stdin) => input::lines(REQUEST_MAX),
+        Some(Payload::File(path)) => {
+            let file = std::fs::File::open(&path).map_err(|error| {
+                Failure::runtime(format!("--file {}: cannot read it: {error}", path.display()))
+            })?;
+            input::lines_of(file, REQUEST_MAX)
         }
-        let timed_out = loop {
-            self.members = mesh.members().await?;
-            let (candidates, now) = (self.candidates()?, Instant::now());
-            if self.attempts.is_finished(&candidates, now) {
-                break false;
-            }
-            while let Some(member) = self.attempts.start(&candidates, now) {
-                let request = self.channel.request(member, self.payload.clone()).within(self.timeout);
-                asking.spawn(async move { (member, request.await) });
-            }
-            tokio::select! {
-                biased;
-                Some(Ok((member, result))) = asking.join_next() => {
-                    self.attempts.ended(member, result.as_ref().err().cloned(), Instant::now());
-                    if let Ok(reply) = result {
-                        // If stdout is closed, the other members are still asked; `Written` reports the
-                        // error.
-                        let _ = self.lines.bytes(self.format.bytes(&self.name(member), &reply)).await;
-                    }
-                }
-                () = &mut deadline => break true,
-                () = sleep(POLL) => {}
-            }
-        };
-        self.verdict(timed_out)
-    }
+        Some(Payload::Argument(_)) => {
+            return Err(Failure::usage("--lines reads its jobs from stdin or --file: leave MESSAGE out"));
+        }
+    }))
+}
 
-    /// Returns the members that may be asked, in random order.
-    fn candidates(&self) -> Result<Vec<NodeId>, Failure> {
-        let present =
-            |member: &&MemberInfo| !member.own && member.status == MemberStatus::Alive && !member.suspended;
-        let meant = |member: &&MemberInfo| {
-            self.to.as_deref().is_none_or(|to| match to.parse::<NodeId>() {
-                Ok(node) => member.node == node,
-                Err(_) => member.name.matches(to) || member.node.short() == to,
-            })
-        };
-        let mut nodes: Vec<NodeId> =
-            self.members.iter().filter(present).filter(meant).map(|member| member.node).collect();
-        if let Some(to) = self.to.as_ref().filter(|_| nodes.len() > 1 && !self.attempts.may_be_handled()) {
-            let ids: Vec<String> = nodes.iter().take(NAMED_MAX).map(ToString::to_string).collect();
-            let text =
-                format!("{} members are called {to:?}: give --to one of {}", nodes.len(), ids.join(", "));
-            return Err(Failure::runtime(text));
-        }
-        nodes.shuffle(&mut rand::rng());
-        Ok(nodes)
-    }
+/// Returns the other members that can be asked.
+async fn present_members(mesh: &Mesh) -> Result<Vec<MemberInfo>, Failure> {
+    let mut members = mesh.members().await?;
+    members.retain(|member| !member.own && member.status == MemberStatus::Alive && !member.suspended);
+    Ok(members)
+}
 
-    fn verdict(&self, timed_out: bool) -> Result<(), Failure> {
-        let has_left = |node| {
-            self.members.iter().any(|member| member.node == node && member.status == MemberStatus::Left)
-        };
-        let failures = self.attempts.failures(has_left);
-        let (replies, wanted) = (self.attempts.replies(), self.attempts.replies_min());
-        if replies >= wanted && failures.is_empty() {
-            return Ok(());
-        }
-        let within =
-            if timed_out { format!(" within {}", duration_text(self.timeout)) } else { String::new() };
-        let mut text = match replies {
-            0 => format!("no reply{within}"),
-            _ => format!("{replies} of {} members replied{within}", wanted.max(replies + failures.len())),
-        };
-        if replies == 0 && failures.is_empty() {
-            text += &match &self.to {
-                Some(to) if self.attempts.is_empty() => format!(": {to:?} is not in the mesh"),
-                to => format!(
-                    ": is the `reply` command running{} with the same --channel?",
-                    to.as_ref().map(|to| format!(" on {to:?}")).unwrap_or_default()
-                ),
-            };
-        }
-        for (member, error) in failures.iter().take(NAMED_MAX) {
-            let why = match error {
-                Some(RequestError::Failed(why)) => printable(why),
-                Some(error) => printable(&error.to_string()),
-                None => "still silent; it may have handled the request".to_owned(),
-            };
-            text += &format!("\n  {}: {why}", self.name(*member));
-        }
-        if failures.len() > NAMED_MAX {
-            text += &format!("\n  and {} more", failures.len() - NAMED_MAX);
-        }
-        Err(Failure::runtime(text))
-    }
-
-    fn name(&self, node: NodeId) -> String {
-        let named =
-            self.members.iter().find(|member| member.node == node && !member.name.as_str().is_empty());
-        named.map_or_else(|| node.short(), |member| printable(member.name.as_str()))
-    }
+/// Returns a member's name for a terminal, or its short id if it has none.
+async fn name_of(mesh: &Mesh, node: NodeId) -> String {
+    let members = mesh.members().await.unwrap_or_default();
+    let named = members.iter().find(|member| member.node == node && !member.name.as_str().is_empty());
+    named.map_or_else(|| node.short(), |member| printable(member.name.as_str()))
 }
 
 /// How a reply is written.
 #[derive(Debug, Clone, Copy)]
 enum Format {
     Raw,
+    /// The reply's bytes, and a newline if the last line lacks one.
+    Terminated,
     /// The reply's lines, with control characters escaped.
     Terminal,
     /// Escaped lines, each prefixed with the member's name so that a reply cannot impersonate another member.
@@ -207,7 +155,10 @@ enum Format {
 impl Format {
     fn bytes(self, name: &str, reply: &[u8]) -> Vec<u8> {
         let prefix = match self {
-            Self::Raw => return reply.to_vec(),
+            Self::Terminated if reply.last().is_some_and(|last| *last != b'\n') => {
+                return [reply, b"\n"].concat();
+            }
+            Self::Raw | Self::Terminated => return reply.to_vec(),
             Self::Terminal => String::new(),
             Self::Named => format!("{name}: "),
         };

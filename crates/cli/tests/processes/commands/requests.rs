@@ -3,6 +3,8 @@
 use std::fs::{self, File};
 use std::process::Command;
 
+use serde_json::{Value, json};
+
 use super::at;
 use crate::common::{ONLINE, PASSWORD, Place, Proc, Ran, peerchannel, run, run_to_timeout};
 
@@ -120,6 +122,70 @@ fn reply_command_respects_its_concurrency_limit() {
             scope.spawn(move || assert_eq!(replied(run(request, "", ONLINE)), reply));
         }
     });
+}
+
+#[test]
+fn slow_or_failing_request_runs_on_one_worker() {
+    let mesh = RequestMesh::new();
+    let script = "read -r job; echo $job >> runs; case $job in slow) sleep 6;; bad) exit 3;; esac";
+    let _workers = ["ann", "bob", "cem"].map(|name| mesh.reply(name, script, &[]));
+    run(mesh.command("request", &["slow", "--timeout", "20s"]), "", ONLINE).expect(0, &[]);
+    mesh.request(&["bad"]).expect(1, &["exit status: 3"]);
+    assert_eq!(mesh.read("runs"), "slow\nbad\n");
+}
+
+#[test]
+fn lines_run_concurrently_and_are_reported_in_input_order() {
+    let mesh = RequestMesh::new();
+    // The first job ends only after the last has run, so all others must go to the second worker.
+    let script = "read -r job; touch $job; case $job in bad) exit 3;;
+        first) until [ -e last ]; do sleep 0.1; done;; esac; printf $job";
+    let _workers = ["ann", "bob"].map(|name| mesh.reply(name, script, &["--concurrency", "1"]));
+    let jobs = |more: &[&str], input: &str| {
+        run(
+            mesh.command("request", &[&["--lines", "-P", "2", "--timeout", "45s"], more].concat()),
+            input,
+            ONLINE,
+        )
+    };
+    let ran = jobs(&[], "first\na\nbad\nb\nlast\n");
+    ran.expect(1, &["line 3: no reply", "exit status: 3", "1 of 5 jobs failed"]);
+    assert_eq!(ran.stdout, "first\na\nb\nlast\n");
+
+    let ran = jobs(&["--json"], &format!("a\nbad\n{}\n", "x".repeat((1 << 20) + 1)));
+    let events: Vec<Value> = ran.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let column = |field: &str| Value::from_iter(events.iter().map(|event| event[field].clone()));
+    assert_eq!(column("event"), json!(["job_done", "job_failed", "job_failed"]));
+    assert_eq!(column("line"), json!([1, 2, 3]));
+    assert_eq!(column("payload"), json!(["a", null, null]));
+    assert_eq!(column("reason"), json!([null, "failed", "too_large"]));
+    assert_eq!(column("may_have_arrived"), json!([null, true, false]));
+
+    fs::write(mesh.place.path("jobs"), "a\nb").unwrap();
+    assert_eq!(replied(jobs(&["--file", "jobs"], "")), "a\nb\n");
+    jobs(&["message"], "").expect(2, &["leave MESSAGE out"]);
+    mesh.request(&["--json"]).expect(2, &["--lines"]);
+}
+
+#[cfg(unix)]
+#[test]
+fn request_fails_over_from_a_lost_worker_unless_forbidden() {
+    use crate::common::eventually;
+    let cases: [(_, &[&str], _); 3] = [("TERM", &[], 0), ("STOP", &[], 0), ("TERM", &["--no-failover"], 1)];
+    for (signal, flags, status) in cases {
+        let mesh = RequestMesh::new();
+        let ann = mesh.reply("ann", "echo ann >> runs; sleep 60", &[]);
+        let mut requester =
+            Proc::start("request", mesh.command("request", &[&["x", "--timeout", "45s"], flags].concat()));
+        eventually("the command runs", ONLINE, || mesh.read("runs") == "ann\n");
+        let _bob = mesh.reply("bob", "echo bob >> runs", &[]);
+        ann.signal(signal);
+        assert_eq!(requester.wait_end(ONLINE).0.code(), Some(status), "{}", requester.stderr());
+        assert_eq!(mesh.read("runs"), if status == 0 { "ann\nbob\n" } else { "ann\n" });
+        if signal == "STOP" {
+            ann.signal("CONT");
+        }
+    }
 }
 
 #[cfg(target_os = "linux")]

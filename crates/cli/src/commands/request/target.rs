@@ -1,0 +1,116 @@
+//! The recipient of the `request` command's requests, and the wording of their failures.
+
+use std::time::Duration;
+
+use peerchannel::{Bytes, Channel, Mesh, NodeId, RequestError};
+use tokio::time::{sleep, timeout};
+
+use super::{NAMED_MAX, POLL, name_of, present_members};
+use crate::args::duration_text;
+use crate::failure::Failure;
+use crate::printable::printable;
+
+/// Where requests go: to any free worker of a channel, or to one member.
+#[derive(Clone)]
+pub(super) struct Target {
+    pub(super) mesh: Mesh,
+    pub(super) channel: Channel,
+    /// The value of `--timeout`.
+    pub(super) timeout: Duration,
+    has_failover: bool,
+    member: Option<NodeId>,
+}
+
+/// The result of one request.
+pub(super) struct Answer {
+    /// The last member that has or may have received the request.
+    pub(super) worker: Option<NodeId>,
+    pub(super) result: Result<Bytes, NoReply>,
+}
+
+/// Why a request has no reply.
+pub(super) struct NoReply {
+    pub(super) error: RequestError,
+    /// The cause for people, escaped for a terminal.
+    pub(super) detail: String,
+}
+
+impl Target {
+    pub(super) fn new(mesh: &Mesh, channel: &str, timeout: Duration, has_failover: bool) -> Self {
+        Self { mesh: mesh.clone(), channel: mesh.channel(channel), timeout, has_failover, member: None }
+    }
+
+    /// Waits for the member with the name or id `to`, and sends all later requests to it.
+    pub(super) async fn select_member(&mut self, to: &str, within: Duration) -> Result<(), Failure> {
+        let Ok(found) = timeout(within, find_member(&self.mesh, to)).await else {
+            let waited = duration_text(self.timeout);
+            return Err(Failure::runtime(format!("no reply within {waited}: {to:?} is not in the mesh")));
+        };
+        self.member = Some(found?);
+        Ok(())
+    }
+
+    /// Sends a request, and waits for its result.
+    pub(super) async fn ask(&self, payload: Bytes, within: Duration) -> Answer {
+        let (worker, result) = if let Some(member) = self.member {
+            let result = self.channel.request(member, payload).within(within).await;
+            (result.as_ref().err().is_none_or(RequestError::may_have_arrived).then_some(member), result)
+        } else {
+            let request = self.channel.request_any(payload).within(within);
+            let outcome = if self.has_failover { request } else { request.no_failover() }.outcome().await;
+            (outcome.worker, outcome.result)
+        };
+        let result = match result {
+            Ok(reply) => Ok(reply),
+            Err(error) => Err(NoReply { detail: self.explain(&error, worker.or(self.member)).await, error }),
+        };
+        Answer { worker, result }
+    }
+
+    async fn explain(&self, error: &RequestError, member: Option<NodeId>) -> String {
+        let within = match error {
+            RequestError::Failed(_) | RequestError::Unanswered | RequestError::Gone(_) => String::new(),
+            _ => format!(" within {}", duration_text(self.timeout)),
+        };
+        let member = match member {
+            Some(member) => format!(" {}:", name_of(&self.mesh, member).await),
+            None => String::new(),
+        };
+        format!("no reply{within}:{member} {}", cause(error))
+    }
+}
+
+/// Returns the cause of an error in the terms of the command line, escaped for a terminal.
+pub(super) fn cause(error: &RequestError) -> String {
+    match error {
+        RequestError::Failed(why) => printable(why),
+        RequestError::Nobody | RequestError::NotTaken => {
+            "is the `reply` command running with the same --channel?".to_owned()
+        }
+        RequestError::Busy => "all workers are busy; the request was not handled".to_owned(),
+        RequestError::TimedOut(_) => "no answer yet; it may have handled the request".to_owned(),
+        error => printable(&error.to_string()),
+    }
+}
+
+async fn find_member(mesh: &Mesh, to: &str) -> Result<NodeId, Failure> {
+    loop {
+        let mut members = present_members(mesh).await?;
+        members.retain(|member| match to.parse::<NodeId>() {
+            Ok(node) => member.node == node,
+            Err(_) => member.name.matches(to) || member.node.short() == to,
+        });
+        match &members[..] {
+            [] => sleep(POLL).await,
+            [member] => return Ok(member.node),
+            _ => {
+                let ids: Vec<_> =
+                    members.iter().take(NAMED_MAX).map(|member| member.node.to_string()).collect();
+                let (count, ids) = (members.len(), ids.join(", "));
+                return Err(Failure::runtime(format!(
+                    "{count} members are called {to:?}: give --to one of {ids}"
+                )));
+            }
+        }
+    }
+}
