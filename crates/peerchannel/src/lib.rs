@@ -144,7 +144,9 @@ pub mod typed {
 ///
 /// Start with [`Channel::request`] and [`Channel::requests`].
 pub mod request {
-    pub use crate::api::{IncomingRequest, Outcome, Replies, Reply, Request, RequestAll, RequestAny, Requests};
+    pub use crate::api::{
+        IncomingRequest, Outcome, Replies, Reply, Request, RequestAll, RequestAny, Requests,
+    };
     pub use crate::net::REQUEST_MAX;
 }
 

@@ -37,7 +37,9 @@ pub use self::mesh::Mesh;
 pub use self::node::{Node, NodeOptions};
 pub use self::published::{Published, Sent};
 pub use self::publisher::Publisher;
-pub use self::request::{IncomingRequest, Outcome, Replies, Reply, Request, RequestAll, RequestAny, Requests};
+pub use self::request::{
+    IncomingRequest, Outcome, Replies, Reply, Request, RequestAll, RequestAny, Requests,
+};
 pub use self::streams::Streams;
 pub use self::subscription::{Directs, Events, Subscribed, Subscription};
 pub use self::typed::{TypedChannel, TypedIncoming, TypedSubscription};

@@ -57,7 +57,12 @@ struct Tables {
 
 impl Listeners {
     pub(crate) fn new(registry: Arc<Registry>) -> Self {
-        Self { tables: Mutex::default(), registry, counters: RequestCounters::default(), session_generation: Counter::default() }
+        Self {
+            tables: Mutex::default(),
+            registry,
+            counters: RequestCounters::default(),
+            session_generation: Counter::default(),
+        }
     }
 
     /// Accepts the byte streams of a channel until the receiver is dropped.

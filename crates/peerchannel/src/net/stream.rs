@@ -6,7 +6,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use peerchannel_transport::{ByteStream, CloseReason, Connection, ControlStream, StreamError as ControlError};
+use peerchannel_transport::{
+    ByteStream, CloseReason, Connection, ControlStream, StreamError as ControlError,
+};
 use peerchannel_wire::{ChannelName, Features, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;

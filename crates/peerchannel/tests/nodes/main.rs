@@ -29,4 +29,5 @@ mod shutdown;
 mod spellings;
 mod streams;
 mod uplinks;
+mod workers;
 mod world;

@@ -172,7 +172,9 @@ async fn connect(sessions: &Arc<Sessions>, worker: NodeId) -> Result<Lease, Unse
     if sessions.is_saturated(worker) {
         return Err(Unserved::Declined);
     }
-    Ok(timeout(CONNECT_TIMEOUT, sessions.lease(worker)).await.map_err(|_| RequestError::no_connection())??)
+    Ok(timeout(CONNECT_TIMEOUT, sessions.lease(worker))
+        .await
+        .map_err(|_| RequestError::no_connection())??)
 }
 
 impl<T: Send + 'static> IntoFuture for RequestAny<T> {

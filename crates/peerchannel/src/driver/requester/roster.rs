@@ -109,8 +109,9 @@ impl Roster {
     /// node, and among those the least recently used.
     pub(super) fn assign(&mut self) -> Option<NodeId> {
         let free = self.members.iter_mut().filter(|member| member.in_flight < member.window);
-        let member = free
-            .min_by_key(|member| (member.in_flight, member.standing != Standing::Worker, member.last_assigned))?;
+        let member = free.min_by_key(|member| {
+            (member.in_flight, member.standing != Standing::Worker, member.last_assigned)
+        })?;
         self.assigned += 1;
         member.last_assigned = self.assigned;
         member.in_flight += 1;
@@ -118,7 +119,12 @@ impl Roster {
     }
 
     /// Records the end of an assigned request. `result` is `None` if the request was cancelled.
-    pub(super) fn request_ended(&mut self, node: NodeId, result: Option<Result<(), &Unserved>>, now: Instant) {
+    pub(super) fn request_ended(
+        &mut self,
+        node: NodeId,
+        result: Option<Result<(), &Unserved>>,
+        now: Instant,
+    ) {
         let Some(member) = self.find(node) else { return };
         member.in_flight -= 1;
         match result {
@@ -157,7 +163,12 @@ impl Roster {
     }
 
     /// Records the result of a probe.
-    pub(super) fn probe_ended(&mut self, node: NodeId, result: &Result<Availability, Unserved>, now: Instant) {
+    pub(super) fn probe_ended(
+        &mut self,
+        node: NodeId,
+        result: &Result<Availability, Unserved>,
+        now: Instant,
+    ) {
         let Some(member) = self.find(node) else { return };
         (member.probe, member.checked) = (None, Some(now));
         let availability = match result {

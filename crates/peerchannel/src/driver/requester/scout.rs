@@ -70,7 +70,8 @@ fn start_probes(workers: &Arc<Workers>, demand: Demand, probes: &mut JoinSet<()>
 fn candidates(members: &[MemberInfo]) -> Vec<(NodeId, Epoch)> {
     let is_active =
         |member: &&MemberInfo| member.status == MemberStatus::Alive && !member.suspended && !member.own;
-    let mut active: Vec<_> = members.iter().filter(is_active).map(|member| (member.node, member.epoch)).collect();
+    let mut active: Vec<_> =
+        members.iter().filter(is_active).map(|member| (member.node, member.epoch)).collect();
     active.shuffle(&mut rand::rng());
     active
 }

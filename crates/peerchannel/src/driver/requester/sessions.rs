@@ -89,7 +89,8 @@ impl Sessions {
         }
         let mut pool = lock(&self.pool);
         let idle = pool.idle.get_mut(&member)?;
-        std::iter::from_fn(|| idle.pop()).find_map(|(mut session, _)| session.is_reusable().then_some(session))
+        std::iter::from_fn(|| idle.pop())
+            .find_map(|(mut session, _)| session.is_reusable().then_some(session))
     }
 
     /// Returns whether the core knows no reason against a request to the member.
@@ -98,7 +99,9 @@ impl Sessions {
         core.with(|core, now| {
             !core.is_suspended()
                 && core.bans(now).all(|(banned, _)| banned != member)
-                && core.member(member).is_none_or(|known| known.status == MemberStatus::Alive && !known.suspended)
+                && core
+                    .member(member)
+                    .is_none_or(|known| known.status == MemberStatus::Alive && !known.suspended)
         })
     }
 

@@ -163,7 +163,11 @@ impl Session {
     async fn read_answer(&mut self, status: Status) -> Result<Bytes, Unserved> {
         if matches!(status, Status::Busy | Status::Dropped) {
             self.is_idle = true;
-            return Err(if status == Status::Busy { Unserved::Declined } else { RequestError::Unanswered.into() });
+            return Err(if status == Status::Busy {
+                Unserved::Declined
+            } else {
+                RequestError::Unanswered.into()
+            });
         }
         let answer = self.read_body(status).await?;
         // The answer is valid even if the responder is gone by now.

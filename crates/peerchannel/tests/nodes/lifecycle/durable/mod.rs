@@ -4,6 +4,7 @@
 mod clients;
 mod faults;
 mod oracle;
+mod requests;
 mod values;
 
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
@@ -52,6 +53,8 @@ struct Site {
     clocks: Arc<[AtomicU64; MACHINES as usize]>,
     readers_share_nodes: bool,
     damages_store: bool,
+    /// When each partition began, and the machines on one side of it. An empty side heals the network.
+    partitions: Mutex<Vec<(Instant, Vec<u16>)>>,
     end: Instant,
 }
 
@@ -71,6 +74,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         clocks: Arc::new(std::array::from_fn(|_| AtomicU64::new(SKEW_MAX_S))),
         readers_share_nodes: !seed.is_multiple_of(3),
         damages_store: seed % 5 == 2,
+        partitions: Mutex::default(),
         end: Instant::now() + FAULTS_FOR,
     };
     let mut archives = Archives::start(&site, if seed % 32 == 7 { 17 } else { 0 }).await;
@@ -83,6 +87,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     let readers =
         vec![(Reader::Plain, None), (Reader::History, all.clone()), (Reader::Latest, latest.clone())];
     clients::start_readers(&site, readers).await;
+    let jobs = requests::Jobs::new(seed);
     let (value_outbox, outbox, resumed, ..) = tokio::join!(
         values::outbox_runs(&site),
         clients::outbox_runs(&site),
@@ -93,6 +98,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         clients::one_shot_writers(&site),
         values::identity_runs(&site),
         values::resuming_reader(&site),
+        jobs.run(&site),
         archives.inject_faults(),
         faults::step_clocks(&site, seed % 2 == 1),
     );
@@ -109,7 +115,9 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         }
         sleep(ms(1000)).await;
     }
-    site.oracle.verdict()
+    let mut verdict = site.oracle.verdict();
+    verdict.violations.extend(jobs.violations(&site));
+    verdict
 }
 
 impl Site {
@@ -128,6 +136,7 @@ impl Site {
     fn partition(&self, machines: &[u16]) {
         let hosts = (0..PROCESSES_MAX * MACHINES).filter(|host| machines.contains(&(host % MACHINES)));
         tracing::info!(?machines, "partition");
+        self.partitions.lock().unwrap().push((Instant::now(), machines.to_vec()));
         self.world.network.partition(hosts.map(address));
     }
 
