@@ -178,7 +178,7 @@ fn proxy_method(method: &Method) -> String {
     self.0.ask(member, "{proto_name}", {message})
 }}
 
-/// Asks until one member answers; see `peerchannel::Channel::request_any`.
+/// Asks one free member; see `peerchannel::Channel::request_any`.
 pub fn {name}_any(&self{parameter}) -> ::peerchannel::RequestAny<{output_type}> {{
     self.0.ask_any("{proto_name}", {message})
 }}

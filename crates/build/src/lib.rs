@@ -35,7 +35,7 @@
 //! ```
 //!
 //! A method whose reply is not `google.protobuf.Empty` is a request: `topic(member, ..)` asks one member,
-//! `topic_any(..)` returns the first reply, and `topic_all(..)` asks all members. Streaming methods are
+//! `topic_any(..)` asks one free member, and `topic_all(..)` asks all members. Streaming methods are
 //! rejected with an explanation. `peerchannel::service` documents the guarantees of the calls.
 //!
 //! The program includes the code by the name of the protobuf package:

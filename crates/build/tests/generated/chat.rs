@@ -77,7 +77,7 @@ impl ChatProxy {
     ) -> ::peerchannel::Request<Count> {
         self.0.ask(member, "Heard", message)
     }
-    /// Asks until one member answers; see `peerchannel::Channel::request_any`.
+    /// Asks one free member; see `peerchannel::Channel::request_any`.
     pub fn heard_any(&self, message: &Of) -> ::peerchannel::RequestAny<Count> {
         self.0.ask_any("Heard", message)
     }
