@@ -39,6 +39,7 @@ impl Recorder {
     pub(super) fn new(Settings { mesh, names, .. }: &Settings) -> Self {
         let labels = [
             ("mesh", mesh.mesh_name().to_string()),
+            ("node", mesh.node_id().short()),
             ("group", names.group().to_owned()),
             ("channel", names.selection().to_owned()),
         ];
