@@ -82,8 +82,8 @@ const TABLE: &[Allowed] = &[
             "peerchannel-transport",
             "peerchannel-wire",
         ],
-        // Tests compare the full stack with the simulator's model.
-        dev: &["peerchannel-resolver-service", "peerchannel-sim", "peerchannel-simnet"],
+        // Tests compare the full stack with the model of the simulator, and cross consumer groups with all faults.
+        dev: &["peerchannel-resolver-service", "peerchannel-sim", "peerchannel-simnet", "peerchannel-work"],
         never: &[],
     },
     // It uses only the facade, like any application, so every application has what it needs.

@@ -3,6 +3,7 @@
 
 mod clients;
 mod faults;
+mod groups;
 mod oracle;
 mod requests;
 mod values;
@@ -87,7 +88,8 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     let readers =
         vec![(Reader::Plain, None), (Reader::History, all.clone()), (Reader::Latest, latest.clone())];
     clients::start_readers(&site, readers).await;
-    let jobs = requests::Jobs::new(seed);
+    let (jobs, workers) = (requests::Jobs::new(seed), groups::Workers::new(seed));
+    workers.read_dead_letters(&site).await;
     let (value_outbox, outbox, resumed, ..) = tokio::join!(
         values::outbox_runs(&site),
         clients::outbox_runs(&site),
@@ -99,6 +101,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         values::identity_runs(&site),
         values::resuming_reader(&site),
         jobs.run(&site),
+        workers.run(&site),
         archives.inject_faults(),
         faults::step_clocks(&site, seed % 2 == 1),
     );
@@ -109,7 +112,8 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     clients::start_readers(&site, readers).await;
     let mut quiet = 0;
     for _ in 0..SETTLE_MAX {
-        quiet = if site.oracle.verdict().violations.is_empty() { quiet + 1 } else { 0 };
+        let is_valid = site.oracle.verdict().violations.is_empty() && workers.violations(&site).is_empty();
+        quiet = if is_valid { quiet + 1 } else { 0 };
         if quiet > QUIET_FOR {
             break;
         }
@@ -117,6 +121,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     }
     let mut verdict = site.oracle.verdict();
     verdict.violations.extend(jobs.violations(&site));
+    verdict.violations.extend(workers.violations(&site));
     verdict
 }
 

@@ -68,6 +68,12 @@ impl Oracle {
         read.filter(|payload| records.stored.contains(payload)).collect()
     }
 
+    /// Returns the numbers of the messages that every reader of the whole log must get.
+    pub(super) fn due(&self) -> Vec<u64> {
+        let records = self.0.lock().unwrap();
+        records.stored.iter().chain(&records.queued).map(|payload| payload.parse().unwrap()).collect()
+    }
+
     pub(super) fn late_reader_started(&self, old: Vec<String>) {
         let records = &mut *self.0.lock().unwrap();
         records.late_start = Some((records.payloads, old));

@@ -1,0 +1,222 @@
+//! A consumer group on the logs of the randomized test, and the oracle for its jobs.
+//!
+//! The oracle requires that:
+//! * every stored message is acknowledged in the end, or dead-lettered if its handler always fails;
+//! * a message runs again only after its handler failed, or after a disruption. A disruption is a killed
+//!   worker, a partition, or a worker that reported unsaved results.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use peerchannel::Mesh;
+use peerchannel::channel::MESSAGE_ID_WINDOW;
+use peerchannel_work::{Consumer, ConsumerEvent, Group, Job};
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use tokio::sync::oneshot;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+
+use super::oracle::NUMBER_HEADER;
+use super::{READERS, Site, ms};
+
+/// The machines of the workers.
+const WORKERS: [u16; 3] = [1, 4, READERS];
+
+/// How long a partition can affect the group after it has healed: the sides must find each other, and a
+/// dispatcher's lease must expire or be renewed.
+const AFTERMATH: Duration = Duration::from_secs(30);
+
+/// The actors' RNG and records. The RNG is separate, so that the group does not change the other actors' choices.
+pub(super) struct Workers {
+    rng: Mutex<ChaCha8Rng>,
+    /// Whether workers are killed. Otherwise they only close in order.
+    kills: bool,
+    running: Mutex<Vec<Worker>>,
+    records: Arc<Mutex<Records>>,
+}
+
+struct Worker {
+    mesh: Mesh,
+    close: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+#[derive(Default)]
+struct Records {
+    /// The runs of each message, by its number.
+    runs: BTreeMap<u64, Vec<Run>>,
+    /// When a worker was killed or reported unsaved results.
+    disruptions: Vec<Instant>,
+    dead_letters: BTreeSet<u64>,
+    losses: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Run {
+    began: Instant,
+    published: SystemTime,
+    /// Whether the handler succeeded; `None` until it ends.
+    succeeded: Option<bool>,
+}
+
+const fn always_fails(number: u64) -> bool {
+    number % 23 == 5
+}
+
+impl Workers {
+    pub(super) fn new(seed: u64) -> Self {
+        let rng = Mutex::new(ChaCha8Rng::seed_from_u64(seed.rotate_left(32) ^ 1));
+        Self { rng, kills: seed % 4 < 2, running: Mutex::default(), records: Arc::default() }
+    }
+
+    /// Replaces workers at random until the faults end. The last ones keep running.
+    pub(super) async fn run(&self, site: &Site) {
+        let mut workers = Vec::new();
+        for machine in WORKERS {
+            workers.push(self.start(site, machine).await);
+        }
+        while Instant::now() < site.end {
+            sleep(ms(self.below(8000))).await;
+            // Sometimes all workers stop, so that only the archives have the progress.
+            let stopping = if self.below(5) == 0 { workers.len() } else { 1 };
+            for _ in 0..stopping {
+                let Worker { mesh, close, task } = workers.remove(0);
+                if self.kills && self.below(2) == 0 {
+                    tracing::info!(node = %mesh.node_id().short(), "killing a worker");
+                    self.records.lock().unwrap().disruptions.push(Instant::now());
+                    site.world.kill(mesh);
+                    task.abort();
+                } else {
+                    tracing::info!(node = %mesh.node_id().short(), "closing a worker");
+                    close.send(()).unwrap();
+                    tokio::spawn(async move {
+                        task.await.unwrap();
+                        mesh.leave().await;
+                    });
+                }
+            }
+            sleep(ms(self.below(3000))).await;
+            for _ in 0..stopping {
+                let machine = WORKERS[usize::try_from(self.below(3)).unwrap()];
+                workers.push(self.start(site, machine).await);
+            }
+        }
+        *self.running.lock().unwrap() = workers;
+    }
+
+    pub(super) fn violations(&self, site: &Site) -> Vec<String> {
+        let (records, mut violations) = (self.records.lock().unwrap(), Vec::new());
+        let is_done = |number: &u64| {
+            records.dead_letters.contains(number)
+                || records
+                    .runs
+                    .get(number)
+                    .is_some_and(|runs| runs.iter().any(|run| run.succeeded == Some(true)))
+        };
+        let missing: Vec<u64> = site.oracle.due().into_iter().filter(|number| !is_done(number)).collect();
+        if !missing.is_empty() {
+            violations
+                .push(format!("the group has not finished {missing:?}, and was told {:?}", records.losses));
+        }
+        for (number, runs) in &records.runs {
+            for pair in runs.windows(2).filter(|pair| pair[0].succeeded != Some(false)) {
+                if !is_outside_id_window(&pair[0], &pair[1])
+                    && !records.was_disrupted(site, &pair[0], &pair[1])
+                {
+                    violations.push(format!("the group ran {number} twice: {runs:?}"));
+                }
+            }
+        }
+        for number in records.dead_letters.iter().filter(|number| !always_fails(**number)) {
+            if records.disruptions.is_empty()
+                && site.partitions.lock().unwrap().iter().all(|(_, side)| side.is_empty())
+            {
+                violations.push(format!("the group dead-lettered {number}: {:?}", records.runs.get(number)));
+            }
+        }
+        violations
+    }
+
+    async fn start(&self, site: &Site, machine: u16) -> Worker {
+        let (mesh, (close, closed)) = (site.join(machine).await.unwrap(), oneshot::channel());
+        let group = Group::new(&mesh, "g").matching("log/#").concurrency(4).attempts(3).backoff(ms(300));
+        let task = tokio::spawn(work(group.join().unwrap(), closed, self.records.clone()));
+        Worker { mesh, close, task }
+    }
+
+    /// Starts a reader of the group's dead letters.
+    pub(super) async fn read_dead_letters(&self, site: &Site) {
+        let (mesh, records) = (site.join(READERS).await.unwrap(), self.records.clone());
+        let history = mesh.channel("$dead/g").subscribe().history(peerchannel::History::Last(u32::MAX));
+        let mut letters = history.await.unwrap();
+        tokio::spawn(async move {
+            while let Some(item) = letters.next().await {
+                let number =
+                    item.message().map(|letter| letter.headers.get(NUMBER_HEADER).unwrap().parse::<u64>());
+                records.lock().unwrap().dead_letters.extend(number.map(Result::unwrap));
+            }
+        });
+    }
+
+    fn below(&self, end: u64) -> u64 {
+        self.rng.lock().unwrap().random_range(0..end)
+    }
+}
+
+impl Records {
+    /// Returns whether a disruption explains why `second` repeats `first`.
+    fn was_disrupted(&self, site: &Site, first: &Run, second: &Run) -> bool {
+        let partitions = site.partitions.lock().unwrap();
+        let is_partitioned = partitions.iter().enumerate().any(|(index, (began, side))| {
+            let healed = partitions.get(index + 1).map(|(at, _)| *at + AFTERMATH);
+            !side.is_empty() && *began <= second.began && healed.is_none_or(|healed| first.began <= healed)
+        });
+        is_partitioned || self.disruptions.iter().any(|at| (first.began..=second.began).contains(at))
+    }
+}
+
+/// Returns whether two runs are of retries that a clock step has dated too far apart to count once.
+fn is_outside_id_window(first: &Run, second: &Run) -> bool {
+    second.published.duration_since(first.published).unwrap_or_else(|error| error.duration())
+        > MESSAGE_ID_WINDOW
+}
+
+async fn work(mut consumer: Consumer, mut closed: oneshot::Receiver<()>, records: Arc<Mutex<Records>>) {
+    let mut handlers = JoinSet::new();
+    loop {
+        tokio::select! {
+            biased;
+            _ = &mut closed => break,
+            event = consumer.next() => match event.unwrap() {
+                ConsumerEvent::Job(job) => _ = handlers.spawn(handle(*job, records.clone())),
+                event => {
+                    tracing::info!(%event, "group");
+                    records.lock().unwrap().losses.insert(event.to_string());
+                }
+            },
+        }
+    }
+    let began = Instant::now();
+    if let Err(error) = consumer.close().await {
+        tracing::info!(%error, "closed a worker");
+        records.lock().unwrap().disruptions.extend([began, Instant::now()]);
+    }
+}
+
+/// Runs a job. Its number decides how long it takes, and whether it fails always, once or never.
+async fn handle(job: Job, records: Arc<Mutex<Records>>) {
+    let number: u64 = job.headers.get(NUMBER_HEADER).unwrap().parse().unwrap();
+    tracing::info!(number, attempt = job.attempt, "job");
+    let index = {
+        let mut records = records.lock().unwrap();
+        let runs = records.runs.entry(number).or_default();
+        runs.push(Run { began: Instant::now(), published: job.published, succeeded: None });
+        runs.len() - 1
+    };
+    sleep(ms(if number % 37 == 3 { 18_000 } else { number * 37 % 400 })).await;
+    let succeeds = !always_fails(number) && (index > 0 || number % 7 != 2);
+    records.lock().unwrap().runs.get_mut(&number).unwrap()[index].succeeded = Some(succeeds);
+    if succeeds { job.ack() } else { job.fail("as planned") }
+}
