@@ -231,6 +231,10 @@ impl Ledger {
                 self.add_worker(from, epoch);
                 let Some(id) = TaskId::from_slice(&id) else { return };
                 self.claimed(now, from, id, attempt);
+                // A rival whose claim on the standing task has lost must learn that at once.
+                if let Some((_, own)) = self.standing_claim().filter(|(by, _)| *by == self.me) {
+                    self.publish(News::Claim(own));
+                }
             }
             News::Renew(ids) => {
                 for id in renewed(&ids) {

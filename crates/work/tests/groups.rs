@@ -391,6 +391,22 @@ async fn close_reports_results_that_no_archive_has_stored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn catching_up_without_the_archive_is_an_error() {
+    let mut world = World::new().await;
+    world.publish(0..1).await;
+    let member = world.join().await;
+    let mut first = billing(&member).join().unwrap();
+    job(&mut first).await.ack();
+    first.close().await.unwrap();
+    world.stop_archive().await;
+
+    let mesh = world.prepare().resolver(format!("static:{}", member.local_address())).await.unwrap();
+    let mut second = billing(&mesh).until_caught_up().join().unwrap();
+    assert!(timeout(120 * SECOND, second.next_job()).await.unwrap().is_none());
+    assert_eq!(second.close().await, Err(GroupError::Incomplete));
+}
+
+#[tokio::test(start_paused = true)]
 async fn second_worker_on_a_node_replaces_the_first() {
     let mut world = World::new().await;
     let mesh = world.join().await;

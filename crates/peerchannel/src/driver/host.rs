@@ -77,8 +77,12 @@ impl Host {
         self.archives().live(&Channels::One(channel.clone())).map(Archive::node).collect()
     }
 
+    pub(crate) const fn max_message(&self) -> usize {
+        self.config.max_message
+    }
+
     /// Returns whether any archive may store `channels`: this node, a live archive, or one that may return.
-    pub(super) fn knows_archive(&self, channels: &Channels) -> bool {
+    pub(crate) fn knows_archive(&self, channels: &Channels) -> bool {
         self.keeps(channels) || self.archives().all(channels).next().is_some()
     }
 

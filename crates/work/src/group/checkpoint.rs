@@ -121,6 +121,17 @@ impl Checkpoint {
         Self { version: VERSION, ..Self::default() }
     }
 
+    /// Drops the cursor's message ids if the checkpoint would otherwise exceed `bytes`.
+    pub(super) fn within(mut self, bytes: usize) -> Self {
+        if self.encoded_len() > bytes
+            && let Some(mut cursor) = self.place.parse_cursor()
+        {
+            cursor.take_message_ids();
+            self.place.cursor = cursor.to_bytes().into();
+        }
+        self
+    }
+
     /// Decodes a checkpoint. The error describes the problem to the user.
     pub(super) fn parse(bytes: Bytes) -> Result<Self, String> {
         let checkpoint = Self::decode(bytes).map_err(|error| format!("it is damaged: {error}"))?;

@@ -42,7 +42,7 @@ pub(super) async fn publish(
         }
         sleep(CONFIRM_TIMEOUT).await;
     };
-    while let Err(problem) = confirm(mesh, &published, needs_archive).await {
+    while let Err(problem) = confirm(&published, needs_archive).await {
         warn(problem);
         sleep(CONFIRM_TIMEOUT).await;
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use peerchannel::channel::Lane;
 use peerchannel::membership::MemberStatus;
-use peerchannel::{Channel, Events, Incoming, Mesh, MeshEvent, Message, NodeId, Subscription};
+use peerchannel::{Channel, Epoch, Events, Incoming, Mesh, MeshEvent, Message, NodeId, Subscription};
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -108,8 +108,10 @@ impl Election {
             other => matches!(other, News::Ready(_) | News::Rest(_)),
         };
         // Repair and archives can deliver a reliable notice long after its publisher has stopped.
-        let is_stale =
-            async || message.lane == Lane::Reliable && has_departed(&self.mesh, message.from).await;
+        let is_stale = async || {
+            message.lane == Lane::Reliable
+                && has_departed(&self.mesh, message.from, Some(message.epoch)).await
+        };
         if is_relevant && !message.own && !is_stale().await {
             self.ledger.on_notice(self.began.elapsed(), message.from, message.epoch, news);
         }
@@ -145,10 +147,12 @@ pub(super) async fn resign(settings: &Settings) {
     let _ = timeout(NOTICE_TIMEOUT, channel.publish(encode(News::Rest(RestFrame {})))).await;
 }
 
-/// Returns whether the member table lists a node as having failed or left.
-pub(super) async fn has_departed(mesh: &Mesh, node: NodeId) -> bool {
+/// Returns whether the member table lists a node as having failed or left, in `epoch` or a later one.
+pub(super) async fn has_departed(mesh: &Mesh, node: NodeId, epoch: Option<Epoch>) -> bool {
     let members = mesh.members().await.unwrap_or_default();
-    members.iter().any(|member| member.node == node && member.status != MemberStatus::Alive)
+    members.iter().any(|member| {
+        member.node == node && member.status != MemberStatus::Alive && Some(member.epoch) >= epoch
+    })
 }
 
 fn encode(news: News) -> Vec<u8> {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::position::Position;
 
 /// Number of ranges retained although the cursor has passed them (a guess: 9 kB of a checkpoint).
-const PASSED_MAX: usize = 256;
+pub(super) const PASSED_MAX: usize = 256;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Finished {

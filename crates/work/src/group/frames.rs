@@ -4,7 +4,8 @@ use bytes::Bytes;
 use peerchannel::Message;
 use prost::{Enumeration, Oneof};
 
-use super::position::{Position, published_ms};
+use super::checkpoint::FinishedId;
+use super::position::{Position, id_hash, published_ms};
 
 /// Maximum length of a failure's reason in bytes. It leaves room in a dead letter's headers.
 const REASON_MAX: usize = 512;
@@ -27,7 +28,7 @@ pub(super) enum Frame {
     /// To a worker, in reply to `Slots(0)`: no more jobs follow.
     #[prost(bool, tag = "3")]
     Drained(bool),
-    /// To a worker: the group has finished every message.
+    /// To a worker: the group has finished every message that it could read. `false` if some may be missing.
     #[prost(bool, tag = "4")]
     CaughtUp(bool),
     /// To the dispatcher: the state of a job.
@@ -89,6 +90,9 @@ pub(super) struct JobFrame {
     pub(super) headers: Vec<Header>,
     #[prost(string, optional, tag = "11")]
     pub(super) id: Option<String>,
+    /// What the group remembers of `id`.
+    #[prost(message, optional, tag = "12")]
+    pub(super) id_record: Option<FinishedId>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -112,6 +116,8 @@ impl JobFrame {
             published_ms: published_ms(&message),
             headers: message.headers.iter().map(header).collect(),
             id: message.id().map(str::to_owned),
+            id_record: id_hash(&message)
+                .map(|hash| FinishedId { hash, published_ms: published_ms(&message) }),
             key: message.key,
             payload: message.payload,
         }
@@ -129,6 +135,11 @@ pub(super) struct Report {
     /// Why the job failed.
     #[prost(string, tag = "4")]
     pub(super) reason: String,
+    /// The message's key, if the job is running.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub(super) key: Bytes,
+    #[prost(message, optional, tag = "6")]
+    pub(super) id: Option<FinishedId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Enumeration)]
@@ -143,7 +154,13 @@ pub(super) enum Outcome {
 
 impl Report {
     pub(super) fn new(position: Position, attempt: u32, outcome: Outcome, reason: &str) -> Self {
-        Self { position: position.into(), attempt, outcome: outcome.into(), reason: shorten(reason) }
+        Self {
+            position: position.into(),
+            attempt,
+            outcome: outcome.into(),
+            reason: shorten(reason),
+            ..Self::default()
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The transfer of frames between a worker and its dispatcher, with heartbeats in both directions.
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf as _, BytesMut};
 use prost::Message as _;
@@ -10,13 +10,17 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::frames::{Envelope, Frame};
-use crate::ledger::{LEASE, RENEWED_EVERY};
+use crate::ledger::{BYTES_MAX, LEASE, RENEWED_EVERY};
 
 /// Maximum size of a frame to a worker in bytes: the largest message, plus its metadata.
 pub(super) const JOB_FRAME_MAX: usize = 65 << 20;
 
 /// Maximum size of a frame to the dispatcher in bytes. It covers a checkpoint with the largest cursor.
 pub(super) const REPORT_FRAME_MAX: usize = 8 << 20;
+
+/// Maximum bytes queued for a link. Only a peer that keeps sending without reading reaches it, because a group
+/// holds fewer bytes of jobs.
+const OUTBOX_BYTES_MAX: usize = 2 * BYTES_MAX;
 
 /// Number of bytes that one read or write aims for.
 const CHUNK: usize = 64 << 10;
@@ -27,31 +31,47 @@ pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 /// The frames that wait to be written to one link.
-///
-/// It needs no limit of its own. Jobs and reports are limited by the worker's concurrency, and the link fails
-/// if the peer stops reading.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// The frames, and whether the link ends after them.
-    queue: Mutex<(Vec<Frame>, bool)>,
+    queue: Mutex<Queue>,
     changed: Notify,
 }
 
+#[derive(Debug, Default)]
+struct Queue {
+    frames: Vec<Frame>,
+    /// The approximate memory of `frames`.
+    bytes: usize,
+    /// Whether the link ends after these frames.
+    is_closed: bool,
+}
+
 impl Outbox {
+    /// Queues a frame. If the outbox is full, drops the frame and ends the link.
     pub(super) fn push(&self, frame: Frame) {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner).0.push(frame);
+        let mut queue = self.lock();
+        queue.is_closed |= queue.bytes > OUTBOX_BYTES_MAX;
+        if !queue.is_closed {
+            queue.bytes += size_of::<Frame>() + frame.encoded_len();
+            queue.frames.push(frame);
+        }
         self.changed.notify_one();
     }
 
     /// Ends the link once the queued frames are written.
     pub(super) fn close(&self) {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner).1 = true;
+        self.lock().is_closed = true;
         self.changed.notify_one();
     }
 
-    pub(super) fn take(&self) -> (Vec<Frame>, bool) {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-        (std::mem::take(&mut queue.0), queue.1)
+    fn take(&self) -> (Vec<Frame>, bool) {
+        let mut queue = self.lock();
+        queue.bytes = 0;
+        (std::mem::take(&mut queue.frames), queue.is_closed)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -173,6 +193,14 @@ mod tests {
         for bytes in [&[0, 0, 0, 101][..], &[0, 0, 0, 1, 0xff]] {
             assert!(decode(&mut BytesMut::from(bytes), 100).is_err(), "{bytes:?}");
         }
+    }
+
+    #[test]
+    fn full_outbox_ends_the_link() {
+        let (outbox, mebibyte) = (Outbox::default(), bytes::Bytes::from(vec![0; 1 << 20]));
+        (0..1000).for_each(|_| outbox.push(Frame::Handover(mebibyte.clone())));
+        let (frames, is_closed) = outbox.take();
+        assert_eq!((frames.len(), is_closed), (OUTBOX_BYTES_MAX >> 20, true));
     }
 
     #[tokio::test(start_paused = true)]

@@ -158,6 +158,10 @@ pub enum GroupError {
     /// again.
     #[error("the results of {0} jobs were not saved, so they may run again: is an archive running?")]
     Unsaved(usize),
+    /// A worker with [`Group::until_caught_up`] has stopped, but the group could not read all of the channel.
+    /// Its progress is saved, and a later run gets the missing messages if they are reachable then.
+    #[error("the group may not have got every message: is an archive of its channel running?")]
+    Incomplete,
     /// No archive or neighbor answered the request for the groups' progress.
     #[error("no member answered the request for the groups' progress: is an archive running?")]
     Unanswered,

@@ -93,6 +93,10 @@ impl Names {
         &self.group
     }
 
+    pub(super) const fn channels(&self) -> &Channels {
+        &self.channels
+    }
+
     pub(super) fn selection(&self) -> &str {
         &self.selection
     }

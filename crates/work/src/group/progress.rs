@@ -102,11 +102,11 @@ impl Progress {
         checkpoint: &Checkpoint,
         needs_archive: bool,
     ) -> impl Future<Output = Result<(), String>> + use<> {
-        let (mesh, key, payload) = (self.mesh.clone(), self.key.clone(), checkpoint.encode_to_vec());
-        let (channel, obsolete) = (mesh.channel(&self.channel), std::mem::take(&mut self.obsolete));
+        let (key, payload) = (self.key.clone(), checkpoint.encode_to_vec());
+        let (channel, obsolete) = (self.mesh.channel(&self.channel), std::mem::take(&mut self.obsolete));
         async move {
             let published = channel.publish_keyed(key, payload).await.map_err(|error| error.to_string())?;
-            confirm(&mesh, &published, needs_archive).await?;
+            confirm(&published, needs_archive).await?;
             for key in obsolete {
                 channel.publish_keyed(key, Bytes::new()).await.map_err(|error| error.to_string())?;
             }
@@ -115,19 +115,14 @@ impl Progress {
     }
 }
 
-/// Waits until an archive has stored a message. If the mesh has no archive and the group never had one, it is
-/// enough that the other members have it.
-pub(super) async fn confirm(mesh: &Mesh, published: &Published, needs_archive: bool) -> Result<(), String> {
-    if needs_archive || has_archive(mesh).await {
+/// Waits until an archive has stored a message. Without `needs_archive`, it is enough that
+/// another member has it.
+pub(super) async fn confirm(published: &Published, needs_archive: bool) -> Result<(), String> {
+    if needs_archive {
         published.stored_within(1, CONFIRM_TIMEOUT).await.map_err(|error| error.to_string())
     } else {
         // Without an archive nothing is durable, so a missing custodian must not stop the group.
         let _ = timeout(COMMIT_TIMEOUT, published.committed()).await;
         Ok(())
     }
-}
-
-/// Returns whether the member table lists an archive, running or not.
-pub(super) async fn has_archive(mesh: &Mesh) -> bool {
-    mesh.members().await.is_ok_and(|members| members.iter().any(|member| member.archive))
 }

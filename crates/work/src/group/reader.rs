@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use peerchannel::channel::Lane;
 use peerchannel::{Cursor, History, Incoming, Message, Subscription};
 
-use super::checkpoint::{FinishedId, Place};
+use super::checkpoint::Place;
 use super::frames::JobFrame;
-use super::position::{Positions, id_hash, published_ms};
+use super::position::Positions;
 use super::schedule::Loaded;
 use super::{GroupError, Settings, Start};
 
@@ -52,11 +52,7 @@ impl Reader {
     ///
     /// With an archive, messages that overflow the subscription can be read again. Without one, publishers
     /// must wait for the group instead.
-    pub(super) async fn open(
-        settings: &Settings,
-        place: Option<&Place>,
-        has_archive: bool,
-    ) -> Result<Self, GroupError> {
+    pub(super) async fn open(settings: &Settings, place: Option<&Place>) -> Result<Self, GroupError> {
         let mark = place.and_then(|place| Some((place.index, place.parse_cursor()?)));
         let history = match (&mark, settings.start) {
             (Some((_, cursor)), _) => History::From(cursor.clone()),
@@ -65,7 +61,11 @@ impl Reader {
             (None, Start::Since(age)) => History::Since(age),
         };
         let subscription = settings.names.subscribe(&settings.mesh);
-        let subscription = if has_archive { subscription } else { subscription.lossless() };
+        let subscription = if settings.mesh.has_archive_for(settings.names.channels()) {
+            subscription
+        } else {
+            subscription.lossless()
+        };
         Ok(Self {
             subscription: subscription.history_with_echo(history).await.map_err(|_| GroupError::Left)?,
             positions: Positions::default(),
@@ -113,6 +113,11 @@ impl Reader {
         !self.in_history
     }
 
+    /// Returns whether the subscription has reported that messages may be missing.
+    pub(super) const fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
     /// Returns the read index, if the reader has read every message that is known to exist.
     pub(super) fn caught_up_at(&self) -> Option<u64> {
         (!self.in_history && !self.is_incomplete).then_some(self.index)
@@ -150,12 +155,10 @@ impl Reader {
                 if self.marks.is_empty() {
                     self.mark_before(&message);
                 }
-                let id =
-                    id_hash(&message).map(|hash| FinishedId { hash, published_ms: published_ms(&message) });
                 let job = Box::new(JobFrame::new(self.positions.of(&message), message));
                 let index = self.index;
                 self.index = index.saturating_add(1);
-                Some(Read::Message(Loaded { index, id, job }))
+                Some(Read::Message(Loaded { index, job }))
             }
             Incoming::Message(_) => None,
             Incoming::Lagged(_) if !self.marks.is_empty() => Some(Read::Overflow),

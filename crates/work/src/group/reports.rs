@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::frames::{Outcome, Report};
+use super::frames::{JobFrame, Outcome, Report};
 use super::position::Position;
 
 /// Maximum number of unsaved results, which covers several checkpoint intervals at full speed. Beyond it the
@@ -11,8 +11,8 @@ const UNSAVED_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// The attempt number of each job that this worker holds.
-    running: BTreeMap<Position, u32>,
+    /// The report on each job that this worker holds.
+    running: BTreeMap<Position, Report>,
     unsaved: VecDeque<Report>,
     /// Number of results on the current link that precede the first in `unsaved`.
     removed: u64,
@@ -21,13 +21,17 @@ pub(super) struct Reports {
 impl Reports {
     /// Records a job from the dispatcher. Returns `false` if the worker is already running that message, in
     /// which case the current run stands for the new attempt.
-    pub(super) fn start(&mut self, position: Position, attempt: u32) -> bool {
-        self.running.insert(position, attempt).is_none()
+    pub(super) fn start(&mut self, job: &JobFrame) -> bool {
+        let report = Report::new(job.position.into(), job.attempt, Outcome::Running, "");
+        self.running
+            .insert(job.position.into(), Report { key: job.key.clone(), id: job.id_record, ..report })
+            .is_none()
     }
 
     /// Records a job's result, and returns the report to send.
     pub(super) fn finish(&mut self, position: Position, outcome: Outcome, reason: &str) -> Option<Report> {
-        let report = Report::new(position, self.running.remove(&position)?, outcome, reason);
+        let Report { attempt, id, .. } = self.running.remove(&position)?;
+        let report = Report { id, ..Report::new(position, attempt, outcome, reason) };
         if self.unsaved.len() == UNSAVED_MAX {
             self.on_saved(self.removed + 1);
         }
@@ -38,9 +42,7 @@ impl Reports {
     /// Returns the reports with which a new link begins.
     pub(super) fn relink(&mut self) -> impl Iterator<Item = Report> {
         self.removed = 0;
-        let running =
-            self.running.iter().map(|(at, attempt)| Report::new(*at, *attempt, Outcome::Running, ""));
-        self.unsaved.iter().cloned().chain(running)
+        self.unsaved.iter().chain(self.running.values()).cloned()
     }
 
     /// Forgets the first `count` results of the current link.
@@ -67,6 +69,10 @@ mod tests {
         Position { stream: (1, 1), sequence }
     }
 
+    fn job(sequence: u64, attempt: u32) -> JobFrame {
+        JobFrame { position: at(sequence).into(), attempt, ..JobFrame::default() }
+    }
+
     fn relink(reports: &mut Reports) -> Vec<(u64, Outcome)> {
         reports.relink().map(|report| (Position::from(report.position).sequence, report.outcome())).collect()
     }
@@ -74,7 +80,7 @@ mod tests {
     #[test]
     fn new_link_gets_the_unsaved_results_and_running_jobs() {
         let mut reports = Reports::default();
-        (1..=4).for_each(|sequence| assert!(reports.start(at(sequence), 1)));
+        (1..=4).for_each(|sequence| assert!(reports.start(&job(sequence, 1))));
         (1..=3).for_each(|sequence| _ = reports.finish(at(sequence), Outcome::Acknowledged, ""));
         reports.on_saved(1);
         let acknowledged = |sequence| (sequence, Outcome::Acknowledged);
@@ -87,7 +93,7 @@ mod tests {
     #[test]
     fn job_that_is_assigned_again_while_running_starts_once() {
         let mut reports = Reports::default();
-        assert!(reports.start(at(1), 1) && !reports.start(at(1), 2));
+        assert!(reports.start(&job(1, 1)) && !reports.start(&job(1, 2)));
         assert_eq!(reports.finish(at(1), Outcome::Failed, "no").unwrap().attempt, 2);
     }
 }

@@ -13,7 +13,7 @@ use peerchannel::error::StreamError;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::checkpoint::Checkpoint;
 use super::dispatcher::{self, Arrival, Ending};
@@ -25,6 +25,10 @@ use super::{GroupError, Settings};
 /// The first and the longest delay before a worker connects to its dispatcher again (a guess).
 const RECONNECT_MIN: Duration = Duration::from_millis(20);
 const RECONNECT_MAX: Duration = Duration::from_secs(1);
+
+/// Time for which a worker waits for its former dispatcher to end the link (a guess). Jobs may still be in
+/// flight, and their attempts are already counted.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of new links that wait for the dispatcher. Further ones are dropped, and their workers retry.
 const ARRIVALS_MAX: usize = 64;
@@ -92,13 +96,7 @@ impl Supervisor {
             let change = if elected == Some(self.connector.settings.mesh.node_id()) {
                 self.dispatch().await
             } else {
-                let Self { connector, roster, streams, stop } = &mut self;
-                tokio::select! {
-                    biased;
-                    change = next_change(roster, elected, stop) => change,
-                    change = accept(streams, None) => change,
-                    never = connector.follow(elected) => match never {},
-                }
+                self.work_for(elected).await
             };
             self.connector.worker.disconnect();
             match change {
@@ -107,6 +105,26 @@ impl Supervisor {
                 Change::Failed(error) => return Err(error),
             }
         }
+    }
+
+    /// Works for the dispatcher on another node, for as long as that node is elected.
+    async fn work_for(&mut self, elected: Option<NodeId>) -> Change {
+        let Self { connector, roster, streams, stop } = self;
+        let mut link = std::pin::pin!(connector.follow(elected));
+        let change = tokio::select! {
+            biased;
+            change = next_change(roster, elected, stop) => change,
+            change = accept(streams, None) => change,
+            never = &mut link => match never {},
+        };
+        if matches!(change, Change::Elected) {
+            tokio::select! {
+                biased;
+                _ = timeout(HANDOVER_TIMEOUT, connector.worker.disconnected()) => {}
+                never = link => match never {},
+            }
+        }
+        change
     }
 
     /// Runs the dispatcher on this node, for as long as the node is elected.
@@ -166,7 +184,8 @@ impl Connector {
             match channel.open_stream(dispatcher).await {
                 Ok(stream) => self.serve(stream).await,
                 Err(error)
-                    if matches!(error, StreamError::NotTaken) || has_departed(mesh, dispatcher).await =>
+                    if matches!(error, StreamError::NotTaken)
+                        || has_departed(mesh, dispatcher, None).await =>
                 {
                     let _ = self.absent.try_send(dispatcher);
                 }

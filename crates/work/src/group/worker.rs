@@ -41,6 +41,8 @@ struct State {
     link: Option<Arc<Outbox>>,
     /// Whether the dispatcher on `link` may still send a job.
     expects_jobs: bool,
+    /// Whether the worker stopped as caught up although messages may be missing.
+    may_have_missed: bool,
     /// Why the worker has stopped, unless the application closed it.
     failure: Option<GroupError>,
     recorder: Recorder,
@@ -57,6 +59,7 @@ impl Worker {
             reports: Reports::default(),
             link: None,
             expects_jobs: false,
+            may_have_missed: false,
             failure: None,
             recorder,
         };
@@ -109,6 +112,7 @@ impl Worker {
         let state = self.lock();
         match (state.failure.clone(), state.reports.unsaved()) {
             (Some(failure), _) => Err(failure),
+            (None, 0) if state.may_have_missed => Err(GroupError::Incomplete),
             (None, 0) => Ok(()),
             (None, unsaved) => Err(GroupError::Unsaved(unsaved)),
         }
@@ -137,6 +141,11 @@ impl Worker {
         self.update(|state| (state.link, state.expects_jobs) = (None, false));
     }
 
+    /// Waits until the current link has ended.
+    pub(super) async fn disconnected(&self) {
+        self.wait_for(|state| state.link.is_none().then_some(())).await;
+    }
+
     pub(super) fn on_frames(&self, frames: Vec<Frame>) {
         self.update(|state| {
             for frame in frames {
@@ -147,7 +156,10 @@ impl Worker {
                         state.warning.clear();
                     }
                     Frame::Drained(_) => state.expects_jobs = false,
-                    Frame::CaughtUp(_) if self.until_caught_up => state.drain(),
+                    Frame::CaughtUp(is_complete) if self.until_caught_up && state.slots > 0 => {
+                        state.may_have_missed = !is_complete;
+                        state.drain();
+                    }
                     _ => {}
                 }
             }
@@ -202,7 +214,7 @@ impl Worker {
 impl State {
     fn on_job(&mut self, job: Box<JobFrame>) {
         let position = job.position.into();
-        if !self.reports.start(position, job.attempt) {
+        if !self.reports.start(&job) {
             return;
         }
         if self.slots == 0 || self.jobs.len() >= JOBS_MAX {

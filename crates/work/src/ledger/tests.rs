@@ -190,3 +190,18 @@ fn ledger_limits_the_memory_used_by_open_and_finished_tasks() {
     }
     assert_eq!((ledger.finished.len(), ledger.finished_in_order.len()), (FINISHED_MAX, FINISHED_MAX));
 }
+
+#[test]
+fn holder_of_the_standing_task_answers_new_workers_and_losing_claims() {
+    let mut ledger = Ledger::with_standing_task(node(1), id(7));
+    ledger.serve(NOW, 1);
+    ledger.on_notice(NOW, node(3), epoch(1), claim(7, 1));
+    ledger.contend(NOW);
+    assert!(started(&mut ledger).is_empty());
+    ledger.left(NOW, node(3));
+    assert_eq!(started(&mut ledger), [2]);
+    for news in [News::Ready(ReadyFrame { answer: false }), claim(7, 1)] {
+        ledger.on_notice(NOW, node(2), epoch(1), news);
+        assert_eq!(std::mem::take(&mut ledger.actions), [Action::Publish(claim(7, 2))]);
+    }
+}

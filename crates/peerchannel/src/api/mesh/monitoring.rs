@@ -1,7 +1,7 @@
 //! The methods of [`Mesh`] that report on its message store, links and counters.
 
 use peerchannel_store::{StoreError, Usage};
-use peerchannel_wire::NodeId;
+use peerchannel_wire::{Channels, NodeId};
 
 use super::Mesh;
 use crate::api::Inspector;
@@ -50,6 +50,20 @@ impl Mesh {
     #[must_use]
     pub fn awaited_archives(&self) -> Vec<crate::types::StoreId> {
         self.driver.durable().awaited_archives()
+    }
+
+    /// Returns whether an archive keeps any of `channels`: this node, another member, or one that has recently
+    /// stopped and may return. An archive of release 0.2.0 counts for every channel.
+    #[must_use]
+    pub fn has_archive_for(&self, channels: &Channels) -> bool {
+        self.driver.durable().host().knows_archive(channels)
+    }
+
+    /// Returns the size of the largest message that this node can publish, in bytes; see
+    /// [`max_message`](crate::MeshConfig::max_message).
+    #[must_use]
+    pub fn max_message(&self) -> usize {
+        self.driver.durable().host().max_message()
     }
 
     /// Returns how much this node's [store](crate::Join::store) holds, or `None` without a store.

@@ -119,10 +119,10 @@ impl Links {
     }
 
     /// Notifies each worker once that the group has caught up.
-    pub(super) fn announce_caught_up(&mut self) {
+    pub(super) fn announce_caught_up(&mut self, is_complete: bool) {
         for link in self.links.values_mut().filter(|link| !link.knows_caught_up) {
             link.knows_caught_up = true;
-            link.outbox.push(Frame::CaughtUp(true));
+            link.outbox.push(Frame::CaughtUp(is_complete));
         }
     }
 

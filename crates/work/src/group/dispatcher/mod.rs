@@ -22,7 +22,7 @@ use super::election::Roster;
 use super::frames::Frame;
 use super::link::Duplex;
 use super::position::Position;
-use super::progress::{CONFIRM_TIMEOUT, Progress, has_archive};
+use super::progress::{CONFIRM_TIMEOUT, Progress};
 use super::reader::{Read, Reader};
 use super::schedule::{JOBS_MAX, Schedule};
 use super::worker::Worker;
@@ -94,9 +94,10 @@ impl Dispatcher {
         let (progress, mut checkpoints) = Progress::load(&settings, &worker).await?;
         checkpoints.sort_by_key(|checkpoint| std::cmp::Reverse(checkpoint.place.preference()));
         let place = checkpoints.first().map(|checkpoint| &checkpoint.place);
-        let reader = Reader::open(&settings, place, has_archive(&settings.mesh).await).await?;
+        let reader = Reader::open(&settings, place).await?;
         let members = settings.mesh.members().await.map_err(|_| GroupError::Left)?;
-        let (began, mut schedule, mut links) = (Instant::now(), Schedule::new(settings.retry), Links::new());
+        let (began, mut schedule, mut links) =
+            (Instant::now(), Schedule::new(settings.retry, settings.mesh.max_message()), Links::new());
         for (rank, checkpoint) in checkpoints.iter().enumerate() {
             schedule.merge(&checkpoint.jobs, rank == 0);
             for node in checkpoint.workers.iter().filter_map(|listed| listed.node_id()) {
@@ -134,8 +135,7 @@ impl Dispatcher {
         loop {
             self.read_burst()?;
             if let Some(place) = self.restart.take() {
-                let has_archive = has_archive(&self.settings.mesh).await;
-                self.reader = Reader::open(&self.settings, Some(&place), has_archive).await?;
+                self.reader = Reader::open(&self.settings, Some(&place)).await?;
             }
             let deadline = self.poll(Instant::now());
             if deadline < timer.deadline() || timer.is_elapsed() {
@@ -194,15 +194,10 @@ impl Dispatcher {
             && let Some(letter) = self.schedule.poll_dead_letter()
         {
             let (settings, worker) = (self.settings.clone(), self.worker.clone());
-            self.dead_letters.spawn(dead_letter::publish(
-                settings,
-                worker,
-                letter,
-                self.reader.relies_on_archive(),
-            ));
+            self.dead_letters.spawn(dead_letter::publish(settings, worker, letter, self.needs_archive()));
         }
         if self.has_started && self.reader.is_live() && self.schedule.oldest_unfinished().is_none() {
-            self.links.announce_caught_up();
+            self.links.announce_caught_up(!self.reader.is_incomplete());
         }
         // An earlier checkpoint would omit the workers that have not attached yet.
         let save_at = |dispatcher: &Self| dispatcher.saver.due().filter(|_| dispatcher.has_started);
@@ -238,10 +233,7 @@ impl Dispatcher {
             }
             Read::CaughtUp => self.saver.note_change(),
             Read::Overflow => {
-                if let Some(place) = self.reader.place() {
-                    self.schedule.rewind(place.index);
-                    self.restart = Some(place);
-                }
+                self.read_again();
                 return Ok(());
             }
             Read::End => return Err(GroupError::Left),
@@ -250,6 +242,14 @@ impl Dispatcher {
             self.advance();
         }
         Ok(())
+    }
+
+    /// Replaces the reader by one that starts at the group's cursor.
+    fn read_again(&mut self) {
+        if let Some(place) = self.reader.place().filter(|_| self.restart.is_none()) {
+            self.schedule.rewind(place.index);
+            self.restart = Some(place);
+        }
     }
 
     // ---- workers -------------------------------------------------------------
@@ -264,6 +264,10 @@ impl Dispatcher {
             Frame::Slots(slots) => {
                 if let Some(running) = self.links.attach(worker) {
                     self.schedule.attach(now, worker, &running);
+                    // An old report of missing messages must not fail this worker's wait to catch up.
+                    if self.has_started && self.reader.is_incomplete() {
+                        self.read_again();
+                    }
                 }
                 self.schedule.set_slots(worker, JOBS_MAX.min(slots as usize));
                 if slots == 0 {
@@ -337,7 +341,7 @@ impl Dispatcher {
         }
         let (place, names) = (self.restart.clone().or_else(|| self.reader.place())?, &self.settings.names);
         let (jobs, workers) = self.schedule.snapshot(place.index);
-        Some(Checkpoint {
+        let checkpoint = Checkpoint {
             group: names.group().to_owned(),
             selection: names.selection().to_owned(),
             is_pattern: names.is_pattern(),
@@ -346,12 +350,18 @@ impl Dispatcher {
             jobs,
             workers,
             ..Checkpoint::empty()
-        })
+        };
+        Some(checkpoint.within(self.settings.mesh.max_message()))
+    }
+
+    /// Returns whether progress and dead letters count as saved only once an archive has them.
+    fn needs_archive(&self) -> bool {
+        self.reader.relies_on_archive() || self.settings.mesh.has_archive_for(self.settings.names.channels())
     }
 
     fn save(&mut self) {
         let Some(checkpoint) = self.checkpoint() else { return self.saver.postpone() };
-        let saving = self.progress.save(&checkpoint, self.reader.relies_on_archive());
+        let saving = self.progress.save(&checkpoint, self.needs_archive());
         self.saver.start(Box::pin(saving), self.links.receipts(), checkpoint.encoded_len());
     }
 
@@ -366,7 +376,7 @@ impl Dispatcher {
             self.schedule.remove_worker(self.began.elapsed(), self.settings.mesh.node_id());
             if let Some(checkpoint) = self.checkpoint() {
                 let last = Checkpoint { is_final: true, ..checkpoint };
-                let saving = self.progress.save(&last, self.reader.relies_on_archive());
+                let saving = self.progress.save(&last, self.needs_archive());
                 if timeout(2 * CONFIRM_TIMEOUT, saving).await.is_ok_and(|saved| saved.is_ok()) {
                     self.links.receipts().send();
                 }

@@ -10,6 +10,7 @@
 //! After a change of dispatcher, workers report jobs that the new one has not read yet. Such a job has an
 //! entry without a message until the reader reaches it.
 
+mod inherited;
 mod keys;
 mod slots;
 
@@ -19,10 +20,11 @@ use std::time::Duration;
 use peerchannel::NodeId;
 use peerchannel::channel::MESSAGE_ID_WINDOW;
 
+use self::inherited::Inherited;
 use self::keys::KeyQueues;
 use self::slots::Slots;
 use super::checkpoint::{Attempts, FinishedId, FinishedRange, Jobs, Totals, Worker};
-use super::finished::Finished;
+use super::finished::{Finished, PASSED_MAX};
 use super::frames::{JobFrame, Outcome, Report, shorten};
 use super::position::Position;
 use crate::ledger::{BYTES_MAX, Time};
@@ -30,13 +32,16 @@ use crate::ledger::{BYTES_MAX, Time};
 /// Maximum number of unfinished messages that a group has read. At the limit it reads no more.
 pub(super) const JOBS_MAX: usize = 4096;
 
-/// Number of finished ranges at which the group reads no more until the oldest job has finished. It limits a
-/// checkpoint to about 400 kB.
-const RANGES_MAX: usize = 2 * JOBS_MAX;
+/// Bytes of the mesh's largest message that are set aside for each unfinished message, so that a checkpoint
+/// always fits. The message's attempts and two finished ranges take about 100 of them.
+const CHECKPOINT_BYTES_PER_JOB: usize = 256;
 
-/// Factor by which reports and checkpoints from peers may exceed the two limits above. Beyond it they are
+/// Delay before a message that conflicts with an inherited job is considered again.
+const CONFLICT_DELAY: Duration = Duration::from_millis(100);
+
+/// Factor by which reports and checkpoints from peers may exceed [`JOBS_MAX`]. Beyond it they are
 /// ignored, so their messages run again.
-const PEER_FACTOR: usize = 4;
+const PEER_FACTOR: usize = 8;
 
 /// Number of ready messages that the group reads ahead of its workers (a guess).
 const READ_AHEAD: usize = 512;
@@ -68,7 +73,6 @@ impl Default for RetryPolicy {
 pub(super) struct Loaded {
     /// The number of messages that the group read before this one.
     pub(super) index: u64,
-    pub(super) id: Option<FinishedId>,
     pub(super) job: Box<JobFrame>,
 }
 
@@ -103,6 +107,8 @@ enum State {
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     retry: RetryPolicy,
+    // The limit on `loaded`.
+    jobs_max: usize,
     entries: BTreeMap<Position, Entry>,
     // The read indexes of the entries that have a message, and the total size of their payloads.
     loaded: BTreeSet<u64>,
@@ -111,6 +117,7 @@ pub(super) struct Schedule {
     ready: BTreeMap<u64, Position>,
     delayed: BTreeSet<(Time, Position)>,
     keys: KeyQueues,
+    inherited: Inherited,
     slots: Slots,
     finished: Finished,
     ids: VecDeque<FinishedId>,
@@ -119,16 +126,19 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn new(retry: RetryPolicy) -> Self {
-        Self { retry, ..Self::default() }
+    /// Creates an empty schedule, for a mesh whose messages have at most `max_message` bytes.
+    pub(super) fn new(retry: RetryPolicy, max_message: usize) -> Self {
+        Self { retry, jobs_max: JOBS_MAX.min(max_message / CHECKPOINT_BYTES_PER_JOB), ..Self::default() }
     }
 
     // ---- messages ------------------------------------------------------------
 
     /// Returns whether the reader should supply another message.
     pub(super) fn wants_message(&self) -> bool {
-        let has_room =
-            self.loaded.len() < JOBS_MAX && self.bytes < BYTES_MAX && self.finished.len() < RANGES_MAX;
+        // Finished ranges accumulate while an old job holds the cursor back.
+        let has_room = self.loaded.len() < self.jobs_max
+            && self.bytes < BYTES_MAX
+            && self.finished.len() < PASSED_MAX + 2 * self.jobs_max;
         self.loaded.is_empty() || has_room && self.ready.len() < READ_AHEAD
     }
 
@@ -137,10 +147,6 @@ impl Schedule {
         let position = message.job.position.into();
         if self.finished.note_read(position, message.index) {
             return;
-        }
-        if message.id.is_some_and(|id| self.has_finished_id(id)) {
-            self.remove(position);
-            return self.finished.insert(position, position.sequence, Some(message.index));
         }
         let entry = self.entries.entry(position).or_default();
         if entry.message.is_none() {
@@ -167,7 +173,11 @@ impl Schedule {
     /// Drops all messages, because the reader starts again at `index`. Running jobs continue.
     pub(super) fn rewind(&mut self, index: u64) {
         self.finished.rewind(index);
-        self.entries.values_mut().for_each(|entry| entry.message = None);
+        for (position, entry) in &mut self.entries {
+            if let (Some(Loaded { job, .. }), State::Running(_)) = (entry.message.take(), entry.state) {
+                self.inherited.insert(*position, &job.key, job.id_record);
+            }
+        }
         self.entries.retain(|_, entry| entry.attempts > 0 || entry.state != State::Waiting);
         (self.loaded, self.bytes, self.ready, self.keys) = Default::default();
     }
@@ -215,6 +225,7 @@ impl Schedule {
         }
         if report.outcome() == Outcome::Acknowledged {
             self.totals.acknowledged = self.totals.acknowledged.saturating_add(1);
+            report.id.into_iter().for_each(|id| self.remember_id(id));
             return self.finish(position);
         }
         let entry = self.entries.entry(position).or_default();
@@ -229,7 +240,10 @@ impl Schedule {
         }
         entry.attempts = report.attempt;
         match report.outcome() {
-            Outcome::Running => self.set_state(position, State::Running(worker)),
+            Outcome::Running => {
+                self.set_state(position, State::Running(worker));
+                self.inherited.insert(position, &report.key, report.id);
+            }
             Outcome::Failed => self.fail(now, position, &report.reason),
             Outcome::Released | Outcome::Acknowledged => {
                 entry.attempts = entry.attempts.saturating_sub(1);
@@ -248,6 +262,14 @@ impl Schedule {
             && let Some(Entry { attempts, reason, message: Some(message), .. }) =
                 self.entries.get_mut(&position)
         {
+            if message.job.id_record.is_some_and(|id| has_finished_id(&self.ids, id)) {
+                self.finish(position);
+                continue;
+            }
+            if self.inherited.conflicts(&message.job.key, message.job.id_record) {
+                self.set_state(position, State::Delayed(now + CONFLICT_DELAY));
+                continue;
+            }
             if *attempts >= self.retry.attempts {
                 let reason = if reason.is_empty() { WORKER_GONE.to_owned() } else { reason.clone() };
                 message.job.attempt = *attempts;
@@ -340,7 +362,7 @@ impl Schedule {
     fn finish(&mut self, position: Position) {
         let message = self.remove(position);
         self.finished.insert(position, position.sequence, message.as_ref().map(|message| message.index));
-        if let Some(id) = message.and_then(|message| message.id) {
+        if let Some(id) = message.and_then(|message| message.job.id_record) {
             self.remember_id(id);
         }
     }
@@ -373,7 +395,10 @@ impl Schedule {
         let entry = self.entries.get_mut(&position)?;
         match entry.state {
             State::Waiting => _ = entry.message.as_ref().map(|message| self.ready.remove(&message.index)),
-            State::Running(worker) => self.slots.release(worker),
+            State::Running(worker) => {
+                self.slots.release(worker);
+                self.inherited.remove(position);
+            }
             State::Delayed(due) => _ = self.delayed.remove(&(due, position)),
             State::Dead => {}
         }
@@ -394,23 +419,23 @@ impl Schedule {
     }
 
     fn is_full(&self) -> bool {
-        self.entries.len() >= PEER_FACTOR * JOBS_MAX || self.finished.len() >= PEER_FACTOR * RANGES_MAX
-    }
-
-    fn has_finished_id(&self, id: FinishedId) -> bool {
-        let distance =
-            |other: &FinishedId| Duration::from_millis(other.published_ms.abs_diff(id.published_ms));
-        self.ids.iter().any(|other| other.hash == id.hash && distance(other) <= MESSAGE_ID_WINDOW)
+        self.entries.len().max(self.finished.len()) >= PEER_FACTOR * JOBS_MAX
     }
 
     fn remember_id(&mut self, id: FinishedId) {
-        if !self.ids.contains(&id) {
+        if !has_finished_id(&self.ids, id) {
             self.ids.push_back(id);
         }
         if self.ids.len() > IDS_MAX {
             self.ids.pop_front();
         }
     }
+}
+
+/// Returns whether `finished` has the id of a message that was published at nearly the same time.
+fn has_finished_id(finished: &VecDeque<FinishedId>, id: FinishedId) -> bool {
+    let distance = |other: &FinishedId| Duration::from_millis(other.published_ms.abs_diff(id.published_ms));
+    finished.iter().any(|other| other.hash == id.hash && distance(other) <= MESSAGE_ID_WINDOW)
 }
 
 #[cfg(test)]

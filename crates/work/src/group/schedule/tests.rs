@@ -17,13 +17,19 @@ fn at(sequence: u64) -> Position {
 
 fn message(sequence: u64, key: &'static str) -> Loaded {
     let job = JobFrame { position: at(sequence).into(), key: Bytes::from(key), ..JobFrame::default() };
-    Loaded { index: sequence - 1, id: None, job: Box::new(job) }
+    Loaded { index: sequence - 1, job: Box::new(job) }
+}
+
+fn with_id(sequence: u64, published_ms: u64) -> Loaded {
+    let mut message = message(sequence, "");
+    message.job.id_record = Some(FinishedId { hash: 7, published_ms });
+    message
 }
 
 /// Returns a schedule with three attempts per message, a worker for each of `slots`, and a message for each
 /// of `keys`. Workers and messages are numbered from 1.
 fn schedule(slots: &[usize], keys: &[&'static str]) -> Schedule {
-    let mut schedule = Schedule::new(RetryPolicy { attempts: 3, backoff: SECOND });
+    let mut schedule = Schedule::new(RetryPolicy { attempts: 3, backoff: SECOND }, 1 << 20);
     (1..).zip(slots).for_each(|(worker, slots)| schedule.set_slots(node(worker), *slots));
     (1..).zip(keys).for_each(|(sequence, key)| schedule.add_message(message(sequence, key)));
     schedule
@@ -126,10 +132,6 @@ fn rewind_keeps_running_jobs_and_finished_messages() {
 
 #[test]
 fn other_copy_of_a_finished_id_is_skipped_within_the_window() {
-    let with_id = |sequence, published_ms| Loaded {
-        id: Some(FinishedId { hash: 7, published_ms }),
-        ..message(sequence, "")
-    };
     let mut first = schedule(&[1], &[]);
     first.add_message(with_id(1, 0));
     assign(&mut first, NOW);
@@ -161,5 +163,49 @@ fn reports_of_unknown_jobs_are_bounded() {
     for sequence in 0..100_000 {
         report(&mut schedule, (1, 2 * sequence, 0), Outcome::Acknowledged);
     }
-    assert_eq!(schedule.finished.len(), PEER_FACTOR * RANGES_MAX);
+    assert_eq!(schedule.finished.len(), PEER_FACTOR * JOBS_MAX);
+}
+
+#[test]
+fn inherited_job_holds_back_messages_with_its_key_or_id() {
+    let mut schedule = schedule(&[9], &[]);
+    let running = |sequence| Report::new(at(sequence), 1, Outcome::Running, "");
+    schedule.on_report(NOW, node(1), &Report { key: "k".into(), ..running(8) });
+    schedule.on_report(NOW, node(1), &Report { id: with_id(9, 0).job.id_record, ..running(9) });
+    for message in [message(1, "k"), with_id(2, 0), message(3, "other")] {
+        schedule.add_message(message);
+    }
+    assert_eq!(assign(&mut schedule, NOW), [(1, 3, 1)]);
+
+    report(&mut schedule, (1, 8, 1), Outcome::Acknowledged);
+    let acknowledged = Report::new(at(9), 1, Outcome::Acknowledged, "");
+    schedule.on_report(NOW, node(1), &Report { id: with_id(9, 0).job.id_record, ..acknowledged });
+    assert_eq!(assign(&mut schedule, NOW + SECOND), [(1, 1, 1)], "the other copy of the id does not run");
+}
+
+#[test]
+fn running_job_keeps_its_key_across_a_rewind() {
+    let mut schedule = schedule(&[9], &["k"]);
+    assign(&mut schedule, NOW);
+    schedule.rewind(0);
+    schedule.add_message(message(2, "k"));
+    assert_eq!(assign(&mut schedule, NOW), []);
+}
+
+#[test]
+fn state_behind_a_long_job_fits_into_a_small_message() {
+    let mut schedule = Schedule::new(RetryPolicy::default(), 64 << 10);
+    schedule.set_slots(node(1), 2);
+    // Every other sequence number is missing, so each message is a range of its own.
+    for sequence in (1..100_000).step_by(2) {
+        schedule.add_message(message(sequence, ""));
+        if !schedule.wants_message() {
+            break;
+        }
+        assign(&mut schedule, NOW);
+        if sequence > 1 {
+            report(&mut schedule, (1, sequence, 1), Outcome::Acknowledged);
+        }
+    }
+    assert!(prost::Message::encoded_len(&schedule.snapshot(0).0) < 32 << 10);
 }
