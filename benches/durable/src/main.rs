@@ -11,6 +11,7 @@ mod latency;
 mod nats;
 mod ours;
 mod process;
+mod requests;
 mod start;
 mod table;
 
@@ -28,7 +29,7 @@ const WINDOW: u64 = 16_384;
 /// archive's startup.
 const MEMORY_MAX_MIB: f64 = 200.0;
 
-const USAGE: &str = "usage: cargo xtask bench durable [engines] [--quick]";
+const USAGE: &str = "usage: cargo xtask bench durable [engines | requests] [--quick]";
 
 fn main() -> Result {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -41,6 +42,8 @@ fn main() -> Result {
         [target, "--quick"] => run(Path::new(target), 100_000, 1),
         [target, "engines"] => engines::run(Path::new(target), 3),
         [target, "engines", "--quick"] => engines::run(Path::new(target), 1),
+        [target, "requests"] => run_requests(Path::new(target), 3),
+        [target, "requests", "--quick"] => run_requests(Path::new(target), 1),
         _ => Err(USAGE.into()),
     }
 }
@@ -49,7 +52,14 @@ fn run(target: &Path, count: u64, runs: usize) -> Result {
     let mut table = table::Table::begin(&nats::version()?);
     compare::run(&mut table, target, count, runs)?;
     latency::run(&mut table, target, runs)?;
+    requests::run(&mut table, target, runs)?;
     start::run(&mut table, target, 2 * count)?;
+    table.finish()
+}
+
+fn run_requests(target: &Path, runs: usize) -> Result {
+    let mut table = table::Table::begin(&nats::version()?);
+    requests::run(&mut table, target, runs)?;
     table.finish()
 }
 
@@ -63,6 +73,11 @@ async fn play(role: &str, place: &str, count: u64) -> Result {
         "ours-committed" => ours::one_by_one(place, count, async |sent| Ok(sent.committed().await?)).await?,
         "ours-stored" => ours::one_by_one(place, count, async |sent| Ok(sent.stored(1).await?)).await?,
         "ours-replay" => ours::replay(place, count).await?,
+        "ours-worker" => return requests::our_worker(place, count).await,
+        "ours-requests" => requests::our_requests(place, count).await?,
+        "ours-jobs" => requests::our_jobs(place, count).await?,
+        "nats-worker" => return requests::nats_worker(place).await,
+        "nats-requests" => requests::nats_requests(place, count).await?,
         "nats-publish" => nats::publish(place, count).await?,
         "nats-replay" => nats::replay(place, count).await?,
         _ => return Err(USAGE.into()),

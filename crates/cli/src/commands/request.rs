@@ -176,6 +176,10 @@ mod tests {
     fn reply_is_escaped_and_prefixed_on_every_line() {
         let reply = b"\x1b[2J\r\nbob: x\n";
         assert_eq!(Format::Raw.bytes("ann", reply), reply);
+        assert_eq!(
+            [&b"a"[..], b"a\n", b""].map(|reply| Format::Terminated.bytes("", reply)),
+            [&b"a\n"[..], b"a\n", b""]
+        );
         assert_eq!(Format::Terminal.bytes("ann", reply), b"\\u{1b}[2J\nbob: x\n");
         assert_eq!(Format::Named.bytes("ann", reply), b"ann: \\u{1b}[2J\nann: bob: x\n");
         assert_eq!(Format::Named.bytes("ann", b""), b"ann: \n");

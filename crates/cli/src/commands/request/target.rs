@@ -74,6 +74,7 @@ impl Target {
         };
         let member = match member {
             Some(member) => format!(" {}:", name_of(&self.mesh, member).await),
+            None if matches!(error, RequestError::Unreachable(_)) => " no worker was found;".to_owned(),
             None => String::new(),
         };
         format!("no reply{within}:{member} {}", cause(error))
