@@ -73,6 +73,7 @@ const LAYOUTS: &[Layout] = &[
             "input",
             "output",
             "batched",
+            "attributed",
             "publish_error",
             // Components.
             "context",

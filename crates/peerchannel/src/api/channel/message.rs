@@ -57,12 +57,13 @@ pub struct Publish {
 }
 
 impl Publish {
-    /// Makes the message the value of a key, as [`Channel::publish_keyed`] does. An empty key means no key.
+    /// Makes the message the value of a key, as [`Channel::publish_keyed`] does. Default: empty, which
+    /// means no key.
     pub fn key(self, key: impl Into<Bytes>) -> Self {
         Self { key: key.into(), ..self }
     }
 
-    /// Sets the message's id, 1 to 128 bytes, so that the publish can be retried safely.
+    /// Sets the message's id, 1 to 128 bytes, so that the publish can be retried safely. Default: no id.
     ///
     /// A subscription skips a message if it has yielded one with the same id in the same channel, from any
     /// publisher, whose publish time is within [`MESSAGE_ID_WINDOW`](crate::channel::MESSAGE_ID_WINDOW). It
@@ -76,12 +77,13 @@ impl Publish {
         self.change(|attributes| MessageId::new(id.as_ref()).map(|id| attributes.id = Some(id)))
     }
 
-    /// Adds a header. [`Headers`] gives the limits.
+    /// Adds a header. [`Headers`] gives the limits. Default: no headers.
     pub fn header(self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.change(|attributes| attributes.headers.append(name, value))
     }
 
     /// Adds several headers, such as those of a received message, after any that were added before.
+    /// Default: no headers.
     pub fn headers(self, headers: Headers) -> Self {
         self.change(|attributes| {
             if attributes.headers.is_empty() {
