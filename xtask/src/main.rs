@@ -51,7 +51,7 @@ usage: cargo xtask COMMAND
                                  build. `--help` names the options. --check fails on a missed target;
                                  --record writes the figures into docs/performance.md
   bench resolver [--quick]       the directory service; --record as above
-  bench durable [engines] [--quick]
+  bench durable [engines | jobs] [--quick]
                                  durable publish and replay beside NATS JetStream (needs nats-server),
                                  or the message store beside fjall
   bench cursor [--quick]         the size and the cost of a cursor after a million publishers

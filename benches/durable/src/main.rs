@@ -1,5 +1,5 @@
-//! Benchmarks that compare durable publishing and replay with NATS JetStream, and the message store with
-//! fjall.
+//! Benchmarks that compare durable publishing, replay, consumer groups and requests with NATS, and the
+//! message store with fjall.
 //!
 //! Every server and client is a separate process on loopback: this program re-executes itself with `role`.
 //! docs/performance.md has the method and the figures. The benchmarks run on Linux, which reports peak
@@ -7,6 +7,7 @@
 
 mod compare;
 mod engines;
+mod groups;
 mod latency;
 mod nats;
 mod ours;
@@ -29,7 +30,7 @@ const WINDOW: u64 = 16_384;
 /// archive's startup.
 const MEMORY_MAX_MIB: f64 = 200.0;
 
-const USAGE: &str = "usage: cargo xtask bench durable [engines | requests] [--quick]";
+const USAGE: &str = "usage: cargo xtask bench durable [engines | jobs] [--quick]";
 
 fn main() -> Result {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -42,8 +43,8 @@ fn main() -> Result {
         [target, "--quick"] => run(Path::new(target), 100_000, 1),
         [target, "engines"] => engines::run(Path::new(target), 3),
         [target, "engines", "--quick"] => engines::run(Path::new(target), 1),
-        [target, "requests"] => run_requests(Path::new(target), 3),
-        [target, "requests", "--quick"] => run_requests(Path::new(target), 1),
+        [target, "jobs"] => run_jobs(Path::new(target), 1_000_000, 3),
+        [target, "jobs", "--quick"] => run_jobs(Path::new(target), 100_000, 1),
         _ => Err(USAGE.into()),
     }
 }
@@ -52,13 +53,13 @@ fn run(target: &Path, count: u64, runs: usize) -> Result {
     let mut table = table::Table::begin(&nats::version()?);
     compare::run(&mut table, target, count, runs)?;
     latency::run(&mut table, target, runs)?;
-    requests::run(&mut table, target, runs)?;
     start::run(&mut table, target, 2 * count)?;
     table.finish()
 }
 
-fn run_requests(target: &Path, runs: usize) -> Result {
+fn run_jobs(target: &Path, count: u64, runs: usize) -> Result {
     let mut table = table::Table::begin(&nats::version()?);
+    groups::run(&mut table, target, count, runs)?;
     requests::run(&mut table, target, runs)?;
     table.finish()
 }
@@ -73,6 +74,8 @@ async fn play(role: &str, place: &str, count: u64) -> Result {
         "ours-committed" => ours::one_by_one(place, count, async |sent| Ok(sent.committed().await?)).await?,
         "ours-stored" => ours::one_by_one(place, count, async |sent| Ok(sent.stored(1).await?)).await?,
         "ours-replay" => ours::replay(place, count).await?,
+        "ours-consume" => return groups::our_worker(place).await,
+        "nats-consume" => return groups::nats_worker(place).await,
         "ours-worker" => return requests::our_worker(place, count).await,
         "ours-requests" => requests::our_requests(place, count).await?,
         "ours-jobs" => requests::our_jobs(place, count).await?,

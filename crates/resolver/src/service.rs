@@ -100,7 +100,7 @@ impl ServiceResolver {
 
     /// Sets the CAs for verifying a directory that is identified by the [name](crate::DirectoryProof::Name)
     /// in its certificate. The CAs that `certification` holds at the time of each connection are used. If
-    /// this method is not called, every directory that is identified by name is rejected.
+    /// this method is not called, every directory that is identified by name is rejected. Default: no CAs.
     #[must_use]
     pub fn with_certification(mut self, certification: Certification) -> Self {
         // The `Arc` is still unique, because the task starts with the first call.
