@@ -343,6 +343,17 @@ async fn new_group_can_skip_old_messages_and_remembers_its_start() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_group_gets_messages_published_before_its_election() {
+    let mut world = World::new().await;
+    world.publish(0..1).await;
+    sleep(100 * SECOND).await;
+    let mesh = world.join().await;
+    let mut consumer = billing(&mesh).start(Start::New).join().unwrap();
+    mesh.channel("orders").publish("new").await.unwrap();
+    assert_eq!(job(&mut consumer).await.text(), "new");
+}
+
+#[tokio::test(start_paused = true)]
 async fn burst_that_overflows_the_subscription_is_read_again_from_the_archive() {
     let mut world = World::new().await;
     let mut config = Config::default();

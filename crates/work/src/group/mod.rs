@@ -45,6 +45,7 @@ use peerchannel::Mesh;
 use peerchannel::channel::ChannelName;
 use peerchannel::error::{NameError, PatternError};
 use thiserror::Error;
+use tokio::time::Instant;
 
 pub use self::consumer::{Consumer, ConsumerEvent};
 pub use self::job::Job;
@@ -120,9 +121,9 @@ pub enum Start {
     /// The oldest message that the mesh still has.
     #[default]
     Oldest,
-    /// The next message that is published.
+    /// The first message that is published after [`Group::join`].
     New,
-    /// The oldest message that is no older than this duration, by its publisher's clock.
+    /// The oldest message that is no older than this duration at [`Group::join`], by its publisher's clock.
     Since(Duration),
 }
 
@@ -181,6 +182,8 @@ struct Settings {
     dead_letters: ChannelName,
     retry: RetryPolicy,
     start: Start,
+    /// When the worker joined. `start` refers to this moment, not to its election.
+    joined: Instant,
 }
 
 impl Group {
@@ -274,7 +277,7 @@ impl Group {
         let dead_letters = ChannelName::new(&dead_letters.unwrap_or_else(|| names.default_dead_letters()))?;
         names.check_feedback(&dead_letters)?;
         Ok(Consumer::start(
-            Settings { mesh, names, dead_letters, retry, start },
+            Settings { mesh, names, dead_letters, retry, start, joined: Instant::now() },
             concurrency,
             until_caught_up,
         ))

@@ -57,8 +57,8 @@ impl Reader {
         let history = match (&mark, settings.start) {
             (Some((_, cursor)), _) => History::From(cursor.clone()),
             (None, Start::Oldest) => History::Last(u32::MAX),
-            (None, Start::New) => History::Last(0),
-            (None, Start::Since(age)) => History::Since(age),
+            (None, Start::New) => History::Since(settings.joined.elapsed()),
+            (None, Start::Since(age)) => History::Since(age.saturating_add(settings.joined.elapsed())),
         };
         let subscription = settings.names.subscribe(&settings.mesh);
         let subscription = if settings.mesh.has_archive_for(settings.names.channels()) {

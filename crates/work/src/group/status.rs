@@ -13,6 +13,8 @@ use super::position::Positions;
 use super::{GroupError, Selection};
 
 /// A consumer group as its last checkpoint describes it. A busy group saves one about five times a second.
+///
+/// After a partition, the counters are those of the side that did more, so they can be too low.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupStatus {
