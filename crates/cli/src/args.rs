@@ -9,6 +9,7 @@ mod directory;
 mod duration;
 mod files;
 mod general;
+mod groups;
 mod layers;
 mod mesh;
 mod messages;
@@ -31,11 +32,13 @@ pub(crate) use directory::{ResolverCommand, ServeArgs, Shape};
 pub(crate) use duration::{duration_text, duration_value, parse_bool, parse_duration, parse_size};
 pub(crate) use files::{ReceiveFilesArgs, SendFileArgs};
 pub(crate) use general::{General, Global};
+pub(crate) use groups::{BACKLOG_MAX, ConsumeArgs, GroupsArgs, StartAt};
 pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
 pub(crate) use messages::{PublishArgs, SubscribeArgs};
 pub(crate) use operands::{Operands, Payload};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
+pub(crate) use since::parse_since;
 pub(crate) use store::ArchiveArgs;
 pub(crate) use store_tools::{ChannelFilter, StoreCommand, StoreTarget};
 
@@ -93,6 +96,10 @@ pub(crate) enum Command {
     Request(RequestArgs),
     /// Answer requests by running a command
     Reply(ReplyArgs),
+    /// Work through a channel's messages in a consumer group, by running a command
+    Consume(ConsumeArgs),
+    /// List the consumer groups with their backlogs, workers and dead letters
+    Groups(GroupsArgs),
     /// Store messages on disk and serve history to all members
     Archive(ArchiveArgs),
     /// Inspect, verify, export, purge or back up a message store
@@ -202,11 +209,16 @@ pub(crate) struct ChatArgs {
 #[command(after_help = "\
 One JSON object per line, events on stdout, commands on stdin:
   {\"cmd\":\"publish\",\"channel\":\"c\",\"payload\":\"text\",\"ref\":1}
-      also hops, volatile, key
+      also hops, volatile, key, id, headers, stored
   {\"cmd\":\"subscribe\",\"channel\":\"c\"}      starts subscribed to all; the first one replaces that; * is all
-      also history: the number of past messages to start with
+      or pattern instead of channel; also history (a number of past messages) or since
   {\"cmd\":\"unsubscribe\",\"channel\":\"c\"}
   {\"cmd\":\"direct\",\"to\":\"NODE\",\"payload\":\"text\"}
+  {\"cmd\":\"request\",\"channel\":\"c\",\"payload\":\"text\",\"ref\":2}      to any member; also to, all, timeout_ms
+  {\"cmd\":\"serve\",\"channel\":\"c\",\"concurrency\":4}  {\"cmd\":\"stop_serving\",\"channel\":\"c\"}
+  {\"cmd\":\"reply\",\"request\":1,\"payload\":\"text\"}  {\"cmd\":\"fail\",\"request\":1,\"reason\":\"text\"}
+  {\"cmd\":\"consume\",\"channel\":\"c\",\"group\":\"g\"}  {\"cmd\":\"stop_consuming\",\"group\":\"g\"}
+  {\"cmd\":\"ack\",\"job\":1}  {\"cmd\":\"fail\",\"job\":1,\"reason\":\"text\"}  {\"cmd\":\"groups\"}
   {\"cmd\":\"members\"}  {\"cmd\":\"stats\"}  {\"cmd\":\"refresh\"}  {\"cmd\":\"leave\"}
   {\"cmd\":\"metadata\",\"payload\":\"out for lunch\"}  {\"cmd\":\"suspend\"}  {\"cmd\":\"resume\"}
   {\"cmd\":\"ban\",\"node\":\"NODE\",\"lasts_ms\":3600000}  {\"cmd\":\"unban\",\"node\":\"NODE\"}  {\"cmd\":\"bans\"}

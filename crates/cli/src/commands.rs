@@ -5,10 +5,12 @@ mod bars;
 mod cert;
 mod chat;
 mod config;
+mod consume;
 mod dashboard;
 mod demo;
 mod doctor;
 mod files;
+mod groups;
 mod invite;
 mod key;
 mod manual;
@@ -17,6 +19,7 @@ mod publish;
 mod reply;
 mod request;
 mod resolver;
+mod shell;
 mod status;
 mod store;
 mod subscribe;
@@ -50,6 +53,8 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Subscribe(args) => subscribe::run(args, settings, stop).await,
         Command::Request(args) => request::run(args, settings, stop).await,
         Command::Reply(args) => reply::run(args, settings, stop).await,
+        Command::Consume(args) => consume::run(args, settings, stop).await,
+        Command::Groups(args) => groups::run(args, settings, stop).await,
         Command::Archive(args) => archive::run(args, settings, stop).await,
         Command::Store(command) => store::run(command, stop).await,
         Command::SendFile(args) => files::send(args, settings, stop).await,

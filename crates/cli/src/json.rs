@@ -6,7 +6,9 @@
 
 #[cfg(test)]
 mod documented;
+mod groups;
 mod message;
+mod requests;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -22,14 +24,17 @@ use peerchannel::{
 use serde::Serialize;
 use serde_json::Value;
 
-pub(crate) use message::Attributes;
+pub(crate) use groups::GroupLine;
 use message::MessageLine;
+pub(crate) use message::{Attributes, headers_text};
+pub(crate) use requests::{MemberFailure, MemberReply, RequestLine};
 use stats::StatsLine;
 use words::{
     certificate_word, gap_word, member_loss_word, neighbor_loss_cause, neighbor_loss_word, refusal_word,
 };
 pub(crate) use words::{
-    direct_error_word, direct_reason_word, publish_error_word, publish_reason_word, status_word,
+    direct_error_word, direct_reason_word, publish_error_word, publish_reason_word, request_reason_word,
+    status_word, stored_reason_word,
 };
 
 /// One line on stdout.
@@ -187,6 +192,15 @@ pub(crate) enum Line {
         members: usize,
         of: usize,
     },
+    /// Archives have synced one of this node's messages to disk.
+    Stored {
+        #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
+        reference: Option<Value>,
+        channel: String,
+        epoch: u64,
+        seq: u64,
+        copies: usize,
+    },
     /// The mesh accepted a message from this node.
     Published {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
@@ -333,13 +347,18 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Serializes a line, without a trailing newline.
+fn text_of(line: &impl Serialize) -> String {
+    // Cannot fail in practice: there are only strings, numbers and maps with string keys.
+    serde_json::to_string(line).unwrap_or_else(|error| {
+        format!("{{\"event\":\"error\",\"error\":\"internal\",\"detail\":{:?}}}", error.to_string())
+    })
+}
+
 impl Line {
     /// Serializes the line, without a trailing newline.
     pub(crate) fn text(&self) -> String {
-        // Cannot fail in practice: there are only strings, numbers and maps with string keys.
-        serde_json::to_string(self).unwrap_or_else(|error| {
-            format!("{{\"event\":\"error\",\"error\":\"internal\",\"detail\":{:?}}}", error.to_string())
-        })
+        text_of(self)
     }
 
     /// Converts a mesh event; `epoch` is this node's epoch. Returns `None` for events that are only logged.

@@ -11,6 +11,7 @@ mod args;
 mod commands;
 mod credential;
 mod failure;
+mod group_options;
 mod input;
 mod json;
 mod loopback;

@@ -2,27 +2,52 @@
 //! ignored under `nohup`.
 
 use std::io;
+use std::time::Duration;
+
+use tokio::sync::watch;
 
 use crate::failure::INTERRUPTED;
+
+/// How long the exit after a second signal waits for the futures in [`Stop::dropping_at_exit`] to be dropped.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A shutdown signal listener. The first signal requests a graceful leave; a second one exits immediately.
 #[derive(Debug, Clone)]
 pub(crate) struct Stop {
-    receiver: tokio::sync::watch::Receiver<bool>,
+    receiver: watch::Receiver<bool>,
+    // Set by the second signal. Each receiver delays the exit.
+    is_exiting: watch::Sender<bool>,
 }
 
 impl Stop {
     /// Installs the signal handlers. Must be called within a runtime.
     pub(crate) fn listen() -> io::Result<Self> {
-        let (sender, receiver) = tokio::sync::watch::channel(false);
+        let (sender, receiver) = watch::channel(false);
+        let stop = Self { receiver, is_exiting: watch::Sender::new(false) };
+        let is_exiting = stop.is_exiting.clone();
         let mut signals = Signals::new()?;
         tokio::spawn(async move {
             signals.next().await;
             sender.send_replace(true);
             signals.next().await;
+            is_exiting.send_replace(true);
+            let _ = tokio::time::timeout(EXIT_TIMEOUT, is_exiting.closed()).await;
             std::process::exit(INTERRUPTED.into());
         });
-        Ok(Self { receiver })
+        Ok(stop)
+    }
+
+    /// Runs a future whose destructor must run even if a second signal ends the process. In that case the
+    /// future is dropped, and this function never returns.
+    pub(crate) async fn dropping_at_exit<T>(&self, future: impl Future<Output = T>) -> T {
+        let mut is_exiting = self.is_exiting.subscribe();
+        tokio::select! {
+            biased;
+            _ = is_exiting.wait_for(|is_exiting| *is_exiting) => {}
+            output = future => return output,
+        }
+        drop(is_exiting);
+        std::future::pending().await
     }
 
     /// Waits for a shutdown request. Returns immediately if one has already arrived. Cancel safe.

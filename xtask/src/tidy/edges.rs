@@ -117,7 +117,7 @@ const TABLE: &[Allowed] = &[
     },
     Allowed {
         package: "peerchannel-dashboard",
-        normal: &["peerchannel"],
+        normal: &["peerchannel", "peerchannel-work"],
         dev: &["peerchannel-simnet"],
         never: &["quinn"],
     },
@@ -128,6 +128,7 @@ const TABLE: &[Allowed] = &[
             "peerchannel-content",
             "peerchannel-dashboard",
             "peerchannel-resolver-service",
+            "peerchannel-work",
         ],
         // Tests with a misbehaving raw client or a bare directory client need crates that applications do
         // not.

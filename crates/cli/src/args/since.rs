@@ -12,7 +12,7 @@ const EXPECTED: &str = "expected an age such as 90s, 2h or 7d, a date such as 20
                         2027-01-31T14:30 (UTC) or 2027-01-31T14:30:00+01:00";
 
 /// Parses a past point in time. A date or time without an offset is in UTC.
-pub(super) fn parse_since(text: &str) -> Result<SystemTime, String> {
+pub(crate) fn parse_since(text: &str) -> Result<SystemTime, String> {
     resolve(text, SystemTime::now())
 }
 

@@ -1,16 +1,20 @@
 //! `node --json`: a node driven by JSON lines on stdin, reporting on stdout.
 //!
-//! One task reads commands, events and messages, and writes the output. Two slow operations run in separate
-//! tasks: publishing, which is subject to backpressure, and direct messages, which wait for an
-//! acknowledgement. Every queue between the tasks is bounded. They cannot deadlock, because the worker tasks
-//! write straight to stdout, never back to the task that feeds them.
+//! One task reads commands, events and messages, and writes the output. Slow operations run in separate
+//! tasks: publishing, which is subject to backpressure, the workers of consumer groups, and whatever waits
+//! for another member. Every queue between the tasks is bounded. They cannot deadlock, because the other
+//! tasks write straight to stdout, never back to the task that feeds them.
 
 mod command;
 mod filter;
 mod inbox;
 mod publisher;
+mod requester;
+mod responder;
+mod selection;
 #[cfg(test)]
 pub(crate) mod words;
+mod workers;
 
 use std::pin::pin;
 use std::time::Duration;
@@ -22,9 +26,11 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use self::command::{Command, Malformed, Request};
-use self::filter::Rules;
+use self::filter::{Rule, Rules};
 use self::inbox::Inbox;
 use self::publisher::PublishRequest;
+use self::responder::Responder;
+use self::workers::Workers;
 use crate::args::{NodeArgs, Settings};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
@@ -43,8 +49,14 @@ const COMMAND_BYTES_MAX: usize = 6 * 1024 * 1024 + 64 * 1024;
 /// Maximum number of unacknowledged direct messages (a guess).
 const DIRECTS_MAX: usize = 64;
 
-/// How long the `leave` command waits for earlier `publish` commands that are blocked by backpressure.
-const PUBLISH_DRAIN: Duration = Duration::from_secs(1);
+/// Maximum number of `request` and `groups` commands that wait for other members (a guess).
+const REQUESTS_MAX: usize = 1024;
+
+/// How long the `leave` command waits for the messages, storage receipts and replies of earlier commands.
+const LEAVE_DRAIN: Duration = Duration::from_secs(1);
+
+/// How long a leaving node waits for space in the queue of stdout.
+const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Runs the node until a `leave` command or a signal.
 pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
@@ -64,6 +76,9 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         publish,
         pending: None,
         sending: JoinSet::new(),
+        requesting: JoinSet::new(),
+        responder: Responder::new(lines.clone()),
+        workers: Workers::new(lines.clone()),
         rules: Rules::default(),
         leave_ref: None,
         losses: Losses::default(),
@@ -84,7 +99,8 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         node.losses.note_unprinted();
     }
     let complete = if args.lossless { node.losses.verdict() } else { Ok(()) };
-    let result = node.end(ended, publisher).await.and(complete);
+    let saved = node.workers.close().await;
+    let result = node.end(ended, publisher).await.and(saved).and(complete);
     drop(lines);
     // Prefer the writer's error, which explains why stdout was closed.
     written.wait().await.and(result)
@@ -101,6 +117,9 @@ struct Node {
     // A publish waiting for queue capacity. No further command is read meanwhile.
     pending: Option<PublishRequest>,
     sending: JoinSet<()>,
+    requesting: JoinSet<()>,
+    responder: Responder,
+    workers: Workers,
     rules: Rules,
     // The `ref` of the `leave` command.
     leave_ref: Option<Value>,
@@ -138,6 +157,8 @@ impl Node {
                 }
                 Some(direct) = self.directs.next() => self.say(Line::from_direct(direct)).await?,
                 Some(_) = self.sending.join_next() => {}
+                Some(_) = self.requesting.join_next() => {}
+                (channel, request) = self.responder.next() => self.responder.report(&channel, request).await?,
                 permit = publish.reserve(), if self.pending.is_some() => {
                     if let (Ok(permit), Some(order)) = (permit, self.pending.take()) {
                         permit.send(order);
@@ -202,28 +223,62 @@ impl Node {
                 return self.fail(None, "stdin", &why).await.map(|()| false);
             }
         };
-        let Request { reference, command } = match Request::parse(&bytes) {
-            Ok(request) => request,
+        match Request::parse(&bytes) {
+            Ok(request) => self.dispatch(request).await,
             Err(Malformed { reference, detail }) => {
-                return self.fail(reference, "malformed", &detail).await.map(|()| false);
+                self.fail(reference, "malformed", &detail).await.map(|()| false)
             }
-        };
+        }
+    }
+
+    /// Executes a valid command. Returns `true` for `leave`.
+    async fn dispatch(&mut self, Request { reference, command }: Request) -> Result<bool, Closed> {
         match command {
             Command::Publish(message) => self.pending = Some(PublishRequest { message, reference }),
-            Command::Subscribe(channel, history) => {
+            Command::Subscribe(channels, history) => {
                 let subscribed = match history {
-                    None => self.inbox.subscribe(&channel),
-                    Some(history) => self.inbox.begin(&self.mesh, &channel, history).await,
+                    None => self.inbox.subscribe(&channels),
+                    Some(history) => self.inbox.begin(&self.mesh, &channels, history).await,
                 };
-                match subscribed {
-                    Ok(()) => self.done(reference, "subscribe").await?,
-                    Err(why) => self.fail(reference, "subscribe", &why).await?,
+                self.conclude(reference, "subscribe", subscribed).await?;
+            }
+            Command::Unsubscribe(channels) => {
+                let unsubscribed = self.inbox.unsubscribe(&channels);
+                self.conclude(reference, "unsubscribe", unsubscribed).await?;
+            }
+            Command::Request(request) => {
+                let send = requester::send(self.mesh.clone(), request, reference.clone());
+                self.spawn_query(reference, send).await?;
+            }
+            Command::Serve { channel, concurrency } => {
+                let served = self.responder.serve(&self.mesh, channel, concurrency);
+                self.conclude(reference, "serve", served).await?;
+            }
+            Command::StopServing(channel) => {
+                let stopped = self.responder.stop_serving(&channel);
+                self.conclude(reference, "stop_serving", stopped).await?;
+            }
+            Command::Answer { request, result } => self.responder.answer(request, result, reference).await?,
+            Command::Consume(group) => {
+                if let Err(why) = self.workers.start(&self.mesh, group, reference.clone()) {
+                    self.fail(reference, "consume", &why).await?;
                 }
             }
-            Command::Unsubscribe(channel) => match self.inbox.unsubscribe(&channel) {
-                Ok(()) => self.done(reference, "unsubscribe").await?,
-                Err(why) => self.fail(reference, "unsubscribe", &why).await?,
-            },
+            Command::StopConsuming(group) => {
+                let stopped = self.workers.stop(&group);
+                self.conclude(reference, "stop_consuming", stopped).await?;
+            }
+            Command::Finish { job, result } => {
+                let cmd = if result.is_ok() { "ack" } else { "fail" };
+                match self.workers.finish_job(job, result) {
+                    Ok(()) => self.done(reference, cmd).await?,
+                    Err(why) => self.say(Line::error_because(reference, cmd, "unknown_job", &why)).await?,
+                }
+            }
+            Command::Groups { backlog_max } => {
+                let list = workers::list_groups(self.mesh.clone(), backlog_max, reference.clone());
+                self.spawn_query(reference, list).await?;
+            }
             Command::Direct { to, payload } => self.direct(reference, to, payload).await?,
             Command::Members => match (self.mesh.members().await, self.mesh.size().await) {
                 (Ok(members), Ok(size)) => self.say(Line::members(reference, &members, size)).await?,
@@ -259,26 +314,7 @@ impl Node {
                 Ok(stats) => self.say(Line::stats(reference, &stats)).await?,
                 Err(left) => self.fail(reference, "left", &left).await?,
             },
-            Command::Filter(rule) => match self.rules.set(rule) {
-                Err(why) => self.fail(reference, "filter", &why).await?,
-                Ok(()) => {
-                    let set = if self.rules.is_empty() {
-                        self.mesh.clear_filter().await
-                    } else {
-                        self.mesh.set_filter(self.rules.clone()).await
-                    };
-                    // With a `ref`, make a round trip to the mesh task, so that the reply means the filter is
-                    // in effect.
-                    let set = match (set, &reference) {
-                        (Ok(()), Some(_)) => self.mesh.size().await.map(|_| ()),
-                        (set, _) => set,
-                    };
-                    match set {
-                        Ok(()) => self.done(reference, "filter").await?,
-                        Err(left) => self.fail(reference, "left", &left).await?,
-                    }
-                }
-            },
+            Command::Filter(rule) => self.filter(reference, rule).await?,
             Command::Refresh => match self.mesh.reload_certificates().await {
                 Err(ReloadError::Files(error)) => self.fail(reference, "certificates", &error).await?,
                 _ => match self.mesh.refresh().await {
@@ -299,6 +335,19 @@ impl Node {
         match reference {
             Some(reference) => self.say(Line::Ok { reference, cmd }).await,
             None => Ok(()),
+        }
+    }
+
+    /// Reports the outcome of a command whose error code is its name.
+    async fn conclude(
+        &self,
+        reference: Option<Value>,
+        cmd: &'static str,
+        outcome: Result<(), String>,
+    ) -> Result<(), Closed> {
+        match outcome {
+            Ok(()) => self.done(reference, cmd).await,
+            Err(why) => self.fail(reference, cmd, &why).await,
         }
     }
 
@@ -335,22 +384,84 @@ impl Node {
         Ok(())
     }
 
+    /// Runs a command that waits for other members in the background, and writes the line that it returns.
+    async fn spawn_query(
+        &mut self,
+        reference: Option<Value>,
+        query: impl Future<Output = String> + Send + 'static,
+    ) -> Result<(), Closed> {
+        if self.requesting.len() >= REQUESTS_MAX {
+            let why = format!("{REQUESTS_MAX} requests are unanswered, which is the limit: try again later");
+            return self.fail(reference, "busy", &why).await;
+        }
+        let lines = self.lines.clone();
+        self.requesting.spawn(async move {
+            // If stdout is closed, the main task stops the node.
+            let _ = lines.line(query.await).await;
+        });
+        Ok(())
+    }
+
+    /// Sets a filter rule.
+    async fn filter(&mut self, reference: Option<Value>, rule: Rule) -> Result<(), Closed> {
+        if let Err(why) = self.rules.set(rule) {
+            return self.fail(reference, "filter", &why).await;
+        }
+        let set = if self.rules.is_empty() {
+            self.mesh.clear_filter().await
+        } else {
+            self.mesh.set_filter(self.rules.clone()).await
+        };
+        // With a `ref`, make a round trip to the mesh task, so that the reply means the filter is in effect.
+        let set = match (set, &reference) {
+            (Ok(()), Some(_)) => self.mesh.size().await.map(|_| ()),
+            (set, _) => set,
+        };
+        match set {
+            Ok(()) => self.done(reference, "filter").await,
+            Err(left) => self.fail(reference, "left", &left).await,
+        }
+    }
+
     /// Leaves the mesh and writes the final events.
-    async fn end(self, ended: Result<(), Closed>, publisher: JoinHandle<()>) -> Result<(), Failure> {
-        let Self { mesh, mut events, publish, pending, mut sending, leave_ref, lines, .. } = self;
-        // Finish the publishes requested before `leave`, within a timeout.
-        let drain = async {
+    async fn end(self, ended: Result<(), Closed>, publisher: JoinHandle<JoinSet<()>>) -> Result<(), Failure> {
+        let Self {
+            mesh,
+            mut events,
+            publish,
+            pending,
+            mut sending,
+            mut requesting,
+            mut responder,
+            leave_ref,
+            lines,
+            ..
+        } = self;
+        // Finish the commands that came before `leave`, within a timeout.
+        let mut receipts = None;
+        let publishing = async {
             if let Some(order) = pending {
                 let _ = publish.send(order).await;
             }
             drop(publish);
-            let _ = publisher.await;
+            join_all(receipts.insert(publisher.await.unwrap_or_default())).await;
         };
-        if ended.is_ok() && timeout(PUBLISH_DRAIN, drain).await.is_err() {
+        if ended.is_ok() {
+            let _ = timeout(LEAVE_DRAIN, async { tokio::join!(publishing, responder.finish()) }).await;
+        } else {
+            drop(publishing);
+        }
+        if ended.is_ok() && receipts.is_none() {
             tracing::warn!("the neighbors are busy: not everything was published before leaving");
         }
         mesh.leave().await;
+        // Receipts and requests have failed by now, which their tasks report.
+        for tasks in [&mut receipts.unwrap_or_default(), &mut requesting] {
+            let _ = timeout(LAST_LINE_TIMEOUT, join_all(tasks)).await;
+            tasks.shutdown().await;
+        }
         sending.shutdown().await;
+        responder.shutdown().await;
         let (mut lost, mut writable) = (0u64, true);
         while let Some(event) = events.try_next() {
             if let MeshEvent::Uncommitted { first, last, .. } = &event {
@@ -362,7 +473,7 @@ impl Node {
             };
             if writable
                 && let Some(line) = line
-                && timeout(Duration::from_millis(50), lines.line(line.text())).await.is_err()
+                && timeout(LAST_LINE_TIMEOUT, lines.line(line.text())).await.is_err()
             {
                 writable = false;
             }
@@ -374,4 +485,9 @@ impl Node {
             _ => Err(Failure::runtime(format!("left with {lost} messages unacknowledged: they may be lost"))),
         }
     }
+}
+
+/// Waits until all tasks have ended. Cancel safe.
+async fn join_all(tasks: &mut JoinSet<()>) {
+    while tasks.join_next().await.is_some() {}
 }

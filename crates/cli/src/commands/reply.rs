@@ -1,7 +1,6 @@
 //! `reply`: answers the requests of a channel by running a command for each.
 
-mod shell;
-
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use peerchannel::IncomingRequest;
 use tokio::sync::watch::{Receiver, channel as watch_channel};
 use tokio::task::JoinSet;
 
-use self::shell::ShellCommand;
+use super::shell::ShellCommand;
 use crate::args::{ReplyArgs, Settings};
 use crate::failure::Failure;
 use crate::output::tell;
@@ -26,9 +25,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
-    // Collect from every layer: an overridden `--password-env` variable still holds a password.
-    let secrets = settings.sources(args.options.clone()).map(|(_, layer)| layer.mesh.password_env);
-    let command = Arc::new(ShellCommand::new(args.command, args.timeout, secrets.into_iter().flatten()));
+    let command = Arc::new(ShellCommand::new(args.command, Some(args.timeout), settings, &args.options));
     let interrupted = |taken| match args.count {
         Some(count) => Err(Failure::runtime(format!("interrupted after {taken} of {count} requests"))),
         None => Ok(()),
@@ -82,6 +79,7 @@ async fn answer(
         name => printable(name),
     };
     let warn = |why: &str| tell(&format!("warning: request from {name}: {why}"));
+    let variables = [("PEERCHANNEL_REQUEST_FROM".to_owned(), from.to_string())];
     let result = tokio::select! {
         // No command is started for a request that was cancelled while it waited.
         biased;
@@ -93,7 +91,7 @@ async fn answer(
             warn("`reply` was stopped");
             return Some(request);
         }
-        result = command.run(from, &payload) => result,
+        result = command.run(variables, &payload, Stdio::piped()) => result,
     };
     let sent = match result {
         Ok(output) => request.reply(output).await,

@@ -11,7 +11,8 @@ use peerchannel::{Incoming, IncompleteReason, Mesh};
 
 use self::checkpoint::Checkpoint;
 use self::format::Format;
-use self::selection::{Merged, Selection, Start};
+pub(super) use self::selection::Start;
+use self::selection::{Merged, Selection};
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;
 use crate::losses::{DRAIN_TIMEOUT, Losses};

@@ -172,6 +172,7 @@ fn lines() -> Vec<Line> {
             filtered: true,
         },
         Line::Reached { reference: reference(), channel: text(), epoch: 1, seq: 1, members: 1, of: 1 },
+        Line::Stored { reference: reference(), channel: text(), epoch: 1, seq: 1, copies: 1 },
         Line::DirectSent { reference: reference(), to: text() },
         Line::error(reference(), "x", &"x"),
         Line::Ok { reference: Value::from(1), cmd: "x" },
@@ -238,21 +239,24 @@ fn kinds() -> usize {
         Line::Rejoined { .. } => 41,
         Line::IdentityConflict { .. } => 42,
         Line::Store { .. } => 43,
+        Line::Stored { .. } => 44,
     };
     let numbers: BTreeSet<i32> = lines().iter().map(number).collect();
-    assert!(numbers.iter().copied().eq(0..44), "a kind of line is missing in `lines`: {numbers:?}");
+    assert!(numbers.iter().copied().eq(0..45), "a kind of line is missing in `lines`: {numbers:?}");
     numbers.len()
 }
 
 #[test]
 fn every_event_is_documented_with_its_fields() {
     let mut written: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for line in lines() {
-        let line: Value = serde_json::from_str(&line.text()).unwrap();
+    let (requests, groups) = (RequestLine::samples(), GroupLine::samples());
+    let others = requests.iter().map(RequestLine::text).chain(groups.iter().map(GroupLine::text));
+    for line in lines().iter().map(Line::text).chain(others) {
+        let line: Value = serde_json::from_str(&line).unwrap();
         let event = line["event"].as_str().unwrap().to_owned();
         written.entry(event).or_default().extend(names(&line, "event"));
     }
-    assert_eq!(written.len(), kinds());
+    assert_eq!(written.len(), kinds() + RequestLine::KINDS + GroupLine::KINDS);
     let documented = sections("Events");
     let titles: BTreeSet<&String> = documented.keys().collect();
     assert_eq!(titles, written.keys().collect(), "events of the document, and of the code");

@@ -72,6 +72,11 @@ impl Attributes {
     }
 }
 
+/// Returns headers as the text of a JSON object.
+pub(crate) fn headers_text(headers: &Headers) -> String {
+    serialize_headers(headers, serde_json::value::Serializer).unwrap_or_default().to_string()
+}
+
 /// Writes headers as an object. A name that repeats has an array of its values, because JSON parsers discard
 /// duplicate names.
 fn serialize_headers<S: Serializer>(headers: &Headers, serializer: S) -> Result<S::Ok, S::Error> {

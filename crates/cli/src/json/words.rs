@@ -1,9 +1,9 @@
 //! The machine-readable codes in JSON lines. docs/json.md explains each.
 
-use peerchannel::error::{DirectFailureReason, PublishRejectReason};
+use peerchannel::error::{DirectFailureReason, PublishRejectReason, StoredError};
 use peerchannel::{
     CertificateRefusal, DirectError, DisconnectReason, GapReason, LinkLoss, MemberLoss, MemberStatus,
-    NeighborLoss, PublishError, Refusal, TicketRefusal,
+    NeighborLoss, PublishError, Refusal, RequestError, TicketRefusal,
 };
 
 /// Returns the code of a member status.
@@ -131,6 +131,7 @@ pub(crate) const fn publish_reason_word(error: &PublishError) -> &'static str {
         PublishError::Rejected(PublishRejectReason::Leaving) => "leaving",
         PublishError::OutboxFull { .. } => "outbox_full",
         PublishError::Store(_) => "store",
+        PublishError::Header(_) => "invalid_id",
         error => publish_error_word(error),
     }
 }
@@ -158,5 +159,36 @@ pub(crate) const fn direct_reason_word(error: &DirectError) -> &'static str {
         DirectError::Failed(DirectFailureReason::TooMany(_)) => "too_many",
         DirectError::Failed(DirectFailureReason::Leaving) => "leaving",
         error => direct_error_word(error),
+    }
+}
+
+/// Returns the `reason` code of a failed storage receipt.
+pub(crate) const fn stored_reason_word(error: &StoredError) -> &'static str {
+    match error {
+        StoredError::TimedOut { .. } => "timed_out",
+        StoredError::Store(_) => "store",
+        StoredError::Filtered => "filtered",
+        StoredError::Left(_) => "left",
+        _ => "other",
+    }
+}
+
+/// Returns the `reason` code of a failed request.
+pub(crate) const fn request_reason_word(error: &RequestError) -> &'static str {
+    match error {
+        RequestError::TooLarge { .. } => "too_large",
+        RequestError::Absent(_) => "absent",
+        RequestError::Nobody => "no_member",
+        RequestError::Unreachable(_) => "unreachable",
+        RequestError::Unsupported => "unsupported",
+        RequestError::NotTaken => "not_served",
+        RequestError::Busy => "busy",
+        RequestError::Gone(_) => "lost",
+        RequestError::TimedOut(_) => "timed_out",
+        RequestError::Unanswered => "unanswered",
+        RequestError::Failed(_) => "rejected",
+        RequestError::NoQuorum { .. } => "no_quorum",
+        RequestError::Left(_) => "left",
+        _ => "other",
     }
 }

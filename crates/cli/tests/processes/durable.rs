@@ -16,7 +16,7 @@ use crate::common::{ONLINE, Place, Proc, Ran, peerchannel, run, run_to_timeout};
 pub(crate) const NO_SEED: &str = "127.0.0.1:9";
 const HANG: Duration = Duration::from_secs(100);
 
-fn command(place: &Place, at: &str, arguments: &[&str]) -> Command {
+pub(crate) fn command(place: &Place, at: &str, arguments: &[&str]) -> Command {
     let mut command = peerchannel(arguments);
     command.args(["--listen", "127.0.0.1:0", "--resolver", &format!("static:{at}")]);
     command.arg(place.credential()).current_dir(place.path(""));

@@ -11,6 +11,8 @@ mod common;
 #[path = "../compat/mod.rs"]
 mod compat;
 mod config;
+#[cfg(unix)]
+mod consume;
 mod delivery;
 mod directory;
 mod durable;

@@ -1,5 +1,9 @@
 //! End-to-end tests of the JSON commands of `node --json`.
 
+mod durable;
+mod groups;
+mod requests;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -19,6 +23,29 @@ fn pair(place: &Place) -> (Proc, Proc) {
 
 fn publish(node: &mut Proc, channel: &str, payload: &str) {
     node.send(&json!({ "cmd": "publish", "channel": channel, "payload": payload }));
+}
+
+/// Waits for the event of type `kind` with this `ref`.
+fn reply_to(node: &Proc, kind: &str, reference: &str) -> Value {
+    node.wait_from(0, kind, ONLINE, |event| event["ref"] == reference).event
+}
+
+/// Sends a command with a fresh `ref`, and waits for its reply of type `kind`.
+pub(crate) fn ask(node: &mut Proc, mut command: Value, kind: &str) -> Value {
+    let reference = format!("after {} events", node.mark());
+    command["ref"] = json!(reference);
+    node.send(&command);
+    reply_to(node, kind, &reference)
+}
+
+/// Sends a command, and waits for its `ok`.
+pub(crate) fn done(node: &mut Proc, command: Value) {
+    ask(node, command, "ok");
+}
+
+/// Sends a command, and returns the `reason` of its error.
+pub(crate) fn error_reason(node: &mut Proc, command: Value) -> Value {
+    ask(node, command, "error")["reason"].clone()
 }
 
 /// Waits for the message `last`, and returns the payloads of all received messages.

@@ -34,7 +34,7 @@ fn get(address: &str, path: &str) -> String {
 }
 
 /// Returns the address of a process's metrics endpoint.
-fn metrics_address(process: &Proc) -> String {
+pub(crate) fn metrics_address(process: &Proc) -> String {
     process.wait_stderr("metrics at http://", ONLINE);
     let log = process.stderr();
     let (_, rest) = log.split_once("http://").unwrap();
@@ -42,7 +42,7 @@ fn metrics_address(process: &Proc) -> String {
 }
 
 /// Polls `/metrics` until the response contains `line`, and returns the response.
-fn wait_metric(address: &str, line: &str) -> String {
+pub(crate) fn wait_metric(address: &str, line: &str) -> String {
     let until = Instant::now() + 5 * FRESH;
     let mut answer = get(address, "/metrics");
     while !answer.contains(line) && Instant::now() < until {

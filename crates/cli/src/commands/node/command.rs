@@ -1,15 +1,16 @@
 //! The commands of `node --json`. Parsing is strict: an unknown command or field is an error.
 
+mod written;
+
 use std::time::Duration;
 
-use data_encoding::BASE64;
-use peerchannel::{ChannelName, History, NodeId, Verdict};
-use serde::Deserialize;
+use peerchannel::channel::Headers;
+use peerchannel::{ChannelName, Channels, NodeId};
 use serde_json::{Map, Value};
 
 use super::filter::Rule;
-use super::inbox::ALL;
-use crate::commands::BAN_TIME;
+use crate::commands::subscribe::Start;
+use crate::group_options::GroupOptions;
 
 /// A command with its optional correlation id.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,9 +24,30 @@ pub(super) struct Request {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Command {
     Publish(Publish),
-    /// Subscribes to a channel, optionally starting with history.
-    Subscribe(String, Option<History>),
-    Unsubscribe(String),
+    /// Subscribes to channels, optionally starting with history.
+    Subscribe(Channels, Option<Start>),
+    Unsubscribe(Channels),
+    Request(OutgoingRequest),
+    Serve {
+        channel: ChannelName,
+        concurrency: Option<usize>,
+    },
+    StopServing(ChannelName),
+    /// Replies to a request, or fails it with a reason.
+    Answer {
+        request: u64,
+        result: Result<Vec<u8>, String>,
+    },
+    Consume(GroupOptions),
+    StopConsuming(String),
+    /// Acknowledges a job, or fails it with a reason.
+    Finish {
+        job: u64,
+        result: Result<(), String>,
+    },
+    Groups {
+        backlog_max: u64,
+    },
     Direct {
         to: NodeId,
         payload: Vec<u8>,
@@ -49,19 +71,50 @@ pub(super) enum Command {
 /// A message to publish.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Publish {
-    pub(super) channel: String,
+    pub(super) channel: ChannelName,
     pub(super) payload: Vec<u8>,
     pub(super) lane: PublishLane,
     /// Whether to report how many members received the published message.
     pub(super) count: bool,
+    pub(super) stored: Option<Copies>,
+}
+
+/// The number of archives that must store a message, and how long to wait for them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Copies {
+    pub(super) count: usize,
+    pub(super) within: Duration,
 }
 
 /// The kind of message to publish.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PublishLane {
-    Reliable { key: String },
+    Reliable { key: String, id: Option<String>, headers: Headers },
     Local { hops: u32 },
     Volatile { key: String },
+}
+
+/// A request to send.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct OutgoingRequest {
+    pub(super) channel: ChannelName,
+    pub(super) payload: Vec<u8>,
+    pub(super) recipients: Recipients,
+    pub(super) within: Duration,
+}
+
+/// The members that a request is for.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Recipients {
+    /// The member with this id or name.
+    One(String),
+    /// One free member. With `failover`, the request moves to another one if that member is lost.
+    Any {
+        failover: bool,
+    },
+    All {
+        quorum: Option<usize>,
+    },
 }
 
 /// An input line that is not a valid command.
@@ -71,66 +124,6 @@ pub(super) struct Malformed {
     pub(super) detail: String,
 }
 
-/// A command as deserialized from JSON, before validation.
-#[derive(Debug, Deserialize)]
-#[serde(tag = "cmd", rename_all = "snake_case", deny_unknown_fields)]
-enum Written {
-    Publish {
-        channel: String,
-        payload: Option<String>,
-        payload_base64: Option<String>,
-        hops: Option<u32>,
-        volatile: Option<bool>,
-        key: Option<String>,
-        count: Option<bool>,
-    },
-    Subscribe {
-        channel: String,
-        history: Option<u32>,
-        latest: Option<bool>,
-    },
-    Unsubscribe {
-        channel: String,
-    },
-    Direct {
-        to: String,
-        payload: Option<String>,
-        payload_base64: Option<String>,
-    },
-    Members {},
-    Stats {},
-    Filter {
-        channel: String,
-        verdict: WrittenVerdict,
-        contains: Option<String>,
-    },
-    Metadata {
-        payload: Option<String>,
-        payload_base64: Option<String>,
-    },
-    Suspend {},
-    Resume {},
-    Ban {
-        node: String,
-        lasts_ms: Option<u64>,
-    },
-    Unban {
-        node: String,
-    },
-    Bans {},
-    Refresh {},
-    Leave {},
-}
-
-#[derive(Debug, Clone, Copy, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum WrittenVerdict {
-    None,
-    Local,
-    Remote,
-    LocalAndRemote,
-}
-
 impl Request {
     /// Parses a line.
     pub(super) fn parse(line: &[u8]) -> Result<Self, Malformed> {
@@ -138,9 +131,10 @@ impl Request {
             .map_err(|error| Malformed { reference: None, detail: format!("not a JSON object: {error}") })?;
         let reference = object.remove("ref");
         let parsed = if object.contains_key("cmd") {
-            Written::deserialize(Value::Object(object)).map_err(|error| error.to_string()).and_then(check)
+            written::parse(Value::Object(object))
         } else {
-            Err("no \"cmd\": use one of publish, subscribe, unsubscribe, direct, members, stats, filter, \
+            Err("no \"cmd\": use one of publish, subscribe, unsubscribe, direct, request, serve, \
+                 stop_serving, reply, fail, consume, stop_consuming, ack, groups, members, stats, filter, \
                  metadata, suspend, resume, ban, unban, bans, refresh, leave"
                 .to_owned())
         };
@@ -151,109 +145,30 @@ impl Request {
     }
 }
 
-/// Validates a deserialized command.
-fn check(written: Written) -> Result<Command, String> {
-    Ok(match written {
-        Written::Publish { channel, payload, payload_base64, hops, volatile, key, count } => {
-            let lane = match (hops, volatile.unwrap_or(false), key) {
-                (Some(_), true, _) => return Err("hops and volatile cannot be used together".into()),
-                (None, true, key) => PublishLane::Volatile { key: key.unwrap_or_default() },
-                (Some(_), false, Some(_)) => return Err("hops and key cannot be used together".into()),
-                (Some(hops), false, None) => PublishLane::Local { hops },
-                (None, false, key) => PublishLane::Reliable { key: key.unwrap_or_default() },
-            };
-            let count = count.unwrap_or(false);
-            if count && !matches!(lane, PublishLane::Reliable { .. }) {
-                return Err("count applies only to reliable messages".into());
-            }
-            let (channel, payload) = (name(channel)?, body(payload, payload_base64)?);
-            Command::Publish(Publish { channel, payload, lane, count })
-        }
-        Written::Subscribe { channel, history, latest } => {
-            let begin = match (history, latest.unwrap_or(false)) {
-                (Some(_), true) => return Err("history and latest cannot be used together".into()),
-                (last, false) => last.map(History::Last),
-                (None, true) => Some(History::Latest),
-            };
-            if channel == ALL && begin.is_some() {
-                return Err("history needs one channel: name it instead of \"*\"".into());
-            }
-            Command::Subscribe(name_or_all(channel)?, begin)
-        }
-        Written::Unsubscribe { channel } => Command::Unsubscribe(name_or_all(channel)?),
-        Written::Direct { to, payload, payload_base64 } => {
-            Command::Direct { to: node_id("to", &to)?, payload: body(payload, payload_base64)? }
-        }
-        Written::Members {} => Command::Members,
-        Written::Stats {} => Command::Stats,
-        Written::Filter { channel, verdict, contains } => {
-            let verdict = match verdict {
-                WrittenVerdict::None => Verdict::None,
-                WrittenVerdict::Local => Verdict::Local,
-                WrittenVerdict::Remote => Verdict::Remote,
-                WrittenVerdict::LocalAndRemote => Verdict::LocalAndRemote,
-            };
-            Command::Filter(Rule {
-                channel: name_or_all(channel)?,
-                contains: contains.unwrap_or_default(),
-                verdict,
-            })
-        }
-        Written::Metadata { payload, payload_base64 } => Command::Metadata(body(payload, payload_base64)?),
-        Written::Suspend {} => Command::Suspend,
-        Written::Resume {} => Command::Resume,
-        Written::Ban { node, lasts_ms } => {
-            let lasts = lasts_ms.map_or(BAN_TIME, Duration::from_millis);
-            Command::Ban { node: node_id("node", &node)?, lasts }
-        }
-        Written::Unban { node } => Command::Unban(node_id("node", &node)?),
-        Written::Bans {} => Command::Bans,
-        Written::Refresh {} => Command::Refresh,
-        Written::Leave {} => Command::Leave,
-    })
-}
-
-fn node_id(field: &str, text: &str) -> Result<NodeId, String> {
-    text.parse().map_err(|error| format!("{field} {text:?}: {error}"))
-}
-
-fn name(channel: String) -> Result<String, String> {
-    match ChannelName::new(&channel) {
-        Ok(_) => Ok(channel),
-        Err(error) => Err(format!("channel {channel:?}: {error}")),
-    }
-}
-
-fn name_or_all(channel: String) -> Result<String, String> {
-    if channel == ALL { Ok(channel) } else { name(channel) }
-}
-
-fn body(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
-    match (text, base64) {
-        (Some(text), None) => Ok(text.into_bytes()),
-        (None, Some(base64)) => {
-            BASE64.decode(base64.as_bytes()).map_err(|error| format!("payload_base64: {error}"))
-        }
-        (None, None) => Err("no payload: give payload, or payload_base64 for bytes that are not text".into()),
-        (Some(_), Some(_)) => Err("payload and payload_base64 cannot be used together".into()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use peerchannel::Verdict;
+
     use super::*;
+    use crate::commands::BAN_TIME;
 
     fn parse(text: &str) -> Result<Request, Malformed> {
         Request::parse(text.as_bytes())
+    }
+
+    fn channel() -> ChannelName {
+        ChannelName::new("c").unwrap()
     }
 
     #[test]
     fn parser_accepts_the_documented_json_commands() {
         let check =
             |text: &str, command: Command| assert_eq!(parse(text).unwrap().command, command, "{text}");
-        let reliable = |key: &str| PublishLane::Reliable { key: key.into() };
+        let reliable =
+            |key: &str| PublishLane::Reliable { key: key.into(), id: None, headers: Headers::new() };
         let publish = |lane, payload: &[u8]| {
-            Command::Publish(Publish { channel: "c".into(), payload: payload.to_vec(), lane, count: false })
+            let payload = payload.to_vec();
+            Command::Publish(Publish { channel: channel(), payload, lane, count: false, stored: None })
         };
         check(r#"{"cmd":"publish","channel":"c","payload":"x"}"#, publish(reliable(""), b"x"));
         check(r#"{"cmd":"publish","channel":"c","payload":"x","key":"k"}"#, publish(reliable("k"), b"x"));
@@ -267,11 +182,11 @@ mod tests {
         );
         check(
             r#"{"cmd":"subscribe","channel":"c","history":3}"#,
-            Command::Subscribe("c".into(), Some(History::Last(3))),
+            Command::Subscribe(Channels::One(channel()), Some(Start::Last(3))),
         );
-        let latest = Command::Subscribe("c".into(), Some(History::Latest));
+        let latest = Command::Subscribe(Channels::One(channel()), Some(Start::Latest));
         check(r#"{"cmd":"subscribe","channel":"c","latest":true}"#, latest);
-        check(r#"{"cmd":"subscribe","channel":"*"}"#, Command::Subscribe("*".into(), None));
+        check(r#"{"cmd":"subscribe","channel":"*"}"#, Command::Subscribe(Channels::All, None));
         check(r#"{"cmd":"members"}"#, Command::Members);
         check(r#"{"cmd":"suspend"}"#, Command::Suspend);
         check(r#"{"cmd":"bans"}"#, Command::Bans);
@@ -323,5 +238,25 @@ mod tests {
         check(r#"{"cmd":"subscribe","channel":"c","history":3,"latest":true}"#, "together");
         check(r#"{"cmd":"publish","channel":"c","payload":"x","hops":1,"key":"k"}"#, "together");
         check(r#"{"cmd":"filter","channel":"c","verdict":"maybe"}"#, "maybe");
+        check(r#"{"cmd":"publish","channel":"c","payload":"x","hops":1,"stored":1}"#, "stored applies only");
+        check(r#"{"cmd":"publish","channel":"c","payload":"x","stored":0}"#, "nonzero");
+        check(r#"{"cmd":"publish","channel":"c","payload":"x","timeout_ms":5}"#, "only to stored");
+        check(r#"{"cmd":"subscribe"}"#, "channel or pattern");
+        check(r#"{"cmd":"subscribe","channel":"c","pattern":"c"}"#, "together");
+        check(r#"{"cmd":"subscribe","pattern":"a/#/b"}"#, "last level");
+        check(r#"{"cmd":"request","channel":"c","payload":"x","to":"a","all":true}"#, "together");
+        check(r#"{"cmd":"request","channel":"c","payload":"x","to":"a","no_failover":true}"#, "together");
+        check(r#"{"cmd":"request","channel":"c","payload":"x","to":""}"#, "empty");
+        check(r#"{"cmd":"request","channel":"c","payload":"x","quorum":2}"#, "only to all");
+        check(r#"{"cmd":"serve","channel":"c","concurrency":0}"#, "nonzero");
+        check(r#"{"cmd":"publish","channel":"c","payload":"x","volatile":true,"id":"a"}"#, "id applies only");
+        check(r#"{"cmd":"publish","channel":"c","payload":"x","headers":{"a":1}}"#, "expected text");
+        check(r#"{"cmd":"publish","channel":"c","payload":"x","headers":{"a":["\u0000"]}}"#, "NUL");
+        check(r#"{"cmd":"subscribe","channel":"c","since":"2h","history":1}"#, "together");
+        check(r#"{"cmd":"subscribe","channel":"c","since":"soon"}"#, "expected an age");
+        check(r#"{"cmd":"subscribe","channel":"c","since":18446744073709551615}"#, "future");
+        check(r#"{"cmd":"subscribe","channel":"c","since":-1}"#, "ms since 1970");
+        check(r#"{"cmd":"consume","channel":"c","group":"g","start":"new","since":0}"#, "together");
+        check(r#"{"cmd":"fail","request":1,"job":1,"reason":"x"}"#, "either");
     }
 }

@@ -3,14 +3,18 @@
 use peerchannel::{Channel, DeliveryError, Mesh, PublishError, Published};
 use serde_json::Value;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
-use super::command::{Publish, PublishLane};
-use crate::json::{Line, publish_error_word, publish_reason_word};
-use crate::output::Lines;
+use super::command::{Copies, Publish, PublishLane};
+use crate::json::{Line, publish_error_word, publish_reason_word, stored_reason_word};
+use crate::output::{Closed, Lines};
 
 /// Capacity of the publish queue. It is small because each entry may hold a maximum-size message.
 const QUEUE_MAX: usize = 16;
+
+/// Maximum number of awaited receipts. At the limit, publishing waits for one of them. It is above the
+/// library's limit on counts, so that counts alone never delay publishing.
+const RECEIPTS_MAX: usize = 8192;
 
 /// A message to publish, with the `ref` (correlation id) of the JSON command that requested it.
 #[derive(Debug)]
@@ -19,66 +23,114 @@ pub(super) struct PublishRequest {
     pub(super) reference: Option<Value>,
 }
 
-/// Spawns the publisher task, which ends when the sender is dropped.
-pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishRequest>, JoinHandle<()>) {
-    let (sender, mut orders) = mpsc::channel::<PublishRequest>(QUEUE_MAX);
+/// Spawns the publisher task, which ends when the sender is dropped. It returns the tasks that still wait for
+/// receipts.
+pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishRequest>, JoinHandle<JoinSet<()>>) {
+    let (sender, mut requests) = mpsc::channel::<PublishRequest>(QUEUE_MAX);
     let task = tokio::spawn(async move {
-        while let Some(PublishRequest { message, reference }) = orders.recv().await {
-            let channel = mesh.channel(&message.channel);
-            let reliable = matches!(message.lane, PublishLane::Reliable { .. });
-            let lane = lane_word(&message.lane);
-            let (mut counted, count) = (None, message.count);
-            let line = match publish(&channel, message).await {
-                Ok((channel, epoch, seq, published)) => {
-                    counted = published.filter(|_| count).map(|p| (reference.clone(), channel.clone(), p));
-                    // Sequence numbers start at 1. A reliable message that the filter withheld has none.
-                    let filtered = seq == 0;
-                    let held = reliable && !filtered && !mesh.is_online();
-                    Line::Published { reference, channel, epoch, seq, lane, held, filtered }
-                }
-                Err(error) => {
-                    let (word, reason) = (publish_error_word(&error), publish_reason_word(&error));
-                    Line::error_because(reference, word, reason, &error)
-                }
-            };
-            if lines.line(line.text()).await.is_err() {
-                return;
+        let mut receipts = JoinSet::new();
+        while let Some(request) = requests.recv().await {
+            if execute(request, &mesh, &lines, &mut receipts).await.is_err() {
+                break;
             }
-            if let Some((reference, channel, published)) = counted {
-                // The library bounds the number of pending receipts, and each task ends on completion or with
-                // the mesh.
-                tokio::spawn(report_reached(reference, channel, published, lines.clone()));
+            while receipts.try_join_next().is_some() {}
+            while receipts.len() >= RECEIPTS_MAX {
+                receipts.join_next().await;
             }
         }
+        receipts
     });
     (sender, task)
 }
 
-/// Waits until all members have a message or the wait times out, then reports how many members have it.
-async fn report_reached(reference: Option<Value>, channel: String, published: Published, lines: Lines) {
-    let (epoch, seq) = (published.epoch.get(), published.sequence.get());
-    let line = match published.delivered().await {
-        Ok(reached) => {
-            let (members, of) = (reached.members, reached.of);
-            Line::Reached { reference, channel, epoch, seq, members, of }
+/// Publishes a message and reports it. Each requested receipt is awaited by a task in `receipts`.
+async fn execute(
+    PublishRequest { message, reference }: PublishRequest,
+    mesh: &Mesh,
+    lines: &Lines,
+    receipts: &mut JoinSet<()>,
+) -> Result<(), Closed> {
+    let (channel, lane) = (message.channel.as_str().to_owned(), lane_word(&message.lane));
+    let (count, stored) = (message.count, message.stored);
+    let (epoch, seq, published) = match publish(&mesh.channel(&channel), message).await {
+        Ok(accepted) => accepted,
+        Err(error) => {
+            let (word, reason) = (publish_error_word(&error), publish_reason_word(&error));
+            return lines.line(Line::error_because(reference, word, reason, &error).text()).await;
         }
-        Err(error @ DeliveryError::Left(_)) => Line::error(reference, "left", &error),
-        Err(error) => Line::error(reference, "busy", &error),
     };
-    // If stdout is closed, the main task stops the node.
-    let _ = lines.line(line.text()).await;
+    // Sequence numbers start at 1. A reliable message that the filter withheld has none.
+    let filtered = seq == 0;
+    let held = published.is_some() && !filtered && !mesh.is_online();
+    let receipt = published.filter(|_| count || stored.is_some()).map(|published| Receipt {
+        reference: reference.clone(),
+        channel: channel.clone(),
+        published,
+        lines: lines.clone(),
+    });
+    lines.line(Line::Published { reference, channel, epoch, seq, lane, held, filtered }.text()).await?;
+    let Some(receipt) = receipt else { return Ok(()) };
+    if count {
+        receipts.spawn(receipt.clone().report_reached());
+    }
+    if let Some(copies) = stored {
+        receipts.spawn(receipt.report_stored(copies));
+    }
+    Ok(())
 }
 
-/// The channel, epoch and sequence number of a message that the mesh has accepted. A reliable message also
-/// has a `Published` handle.
-type Accepted = (String, u64, u64, Option<Published>);
+/// A published message whose progress is reported later. Write errors are ignored, because the main task
+/// stops the node if stdout is closed.
+#[derive(Clone)]
+struct Receipt {
+    reference: Option<Value>,
+    channel: String,
+    published: Published,
+    lines: Lines,
+}
+
+impl Receipt {
+    /// Waits until all members have the message or the wait times out, then reports how many members have it.
+    async fn report_reached(self) {
+        let Self { reference, channel, published, lines } = self;
+        let (epoch, seq) = (published.epoch.get(), published.sequence.get());
+        let line = match published.delivered().await {
+            Ok(reached) => {
+                let (members, of) = (reached.members, reached.of);
+                Line::Reached { reference, channel, epoch, seq, members, of }
+            }
+            Err(error @ DeliveryError::Left(_)) => Line::error(reference, "left", &error),
+            Err(error) => Line::error(reference, "busy", &error),
+        };
+        let _ = lines.line(line.text()).await;
+    }
+
+    /// Waits until enough archives have synced the message, and reports that or the failure.
+    async fn report_stored(self, copies: Copies) {
+        let Self { reference, channel, published, lines } = self;
+        let (epoch, seq) = (published.epoch.get(), published.sequence.get());
+        let line = match published.stored_within(copies.count, copies.within).await {
+            Ok(()) => Line::Stored { reference, channel, epoch, seq, copies: copies.count },
+            Err(error) => Line::error_because(reference, "stored", stored_reason_word(&error), &error),
+        };
+        let _ = lines.line(line.text()).await;
+    }
+}
+
+/// The epoch and sequence number of a message that the mesh has accepted. A reliable message also has a
+/// `Published` handle.
+type Accepted = (u64, u64, Option<Published>);
 
 async fn publish(channel: &Channel, message: Publish) -> Result<Accepted, PublishError> {
-    let Publish { channel: name, payload, lane, .. } = message;
+    let Publish { payload, lane, .. } = message;
     let (epoch, sequence) = match lane {
-        PublishLane::Reliable { key } => {
-            let published = channel.publish_keyed(key, payload).await?;
-            return Ok((name, published.epoch.get(), published.sequence.get(), Some(published)));
+        PublishLane::Reliable { key, id, headers } => {
+            let mut message = channel.message(payload).key(key).headers(headers);
+            if let Some(id) = id {
+                message = message.id(id);
+            }
+            let published = message.await?;
+            return Ok((published.epoch.get(), published.sequence.get(), Some(published)));
         }
         PublishLane::Local { hops } => {
             let sent = channel.publish_hop_limited(hops, payload).await?;
@@ -89,7 +141,7 @@ async fn publish(channel: &Channel, message: Publish) -> Result<Accepted, Publis
             (sent.epoch, sent.sequence)
         }
     };
-    Ok((name, epoch.get(), sequence.get(), None))
+    Ok((epoch.get(), sequence.get(), None))
 }
 
 /// Returns the lane's name as it appears in `message` events.

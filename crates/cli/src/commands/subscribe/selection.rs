@@ -24,14 +24,15 @@ const SINCE_MARGIN: Duration = Duration::from_secs(1);
 
 /// Where a selection without a saved cursor starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Start {
+pub(crate) enum Start {
     Last(u32),
     Since(SystemTime),
     Latest,
 }
 
 impl Start {
-    fn history(self) -> History {
+    /// Returns the history to request. For `Since`, the reader must drop the messages before that time.
+    pub(crate) fn history(self) -> History {
         match self {
             Self::Last(count) => History::Last(count),
             Self::Since(time) => History::Since(time.elapsed().unwrap_or_default() + SINCE_MARGIN),

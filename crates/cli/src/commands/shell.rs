@@ -1,36 +1,37 @@
-//! Execution of the `reply --command` shell command for one request, with limits on its run time and output
-//! size.
+//! Execution of the `--command` of `reply` and `consume`, with limits on its run time and output size.
 //!
-//! The shell interprets only the operator's command text. The request's payload is written to the command's
-//! stdin.
+//! The shell interprets only the operator's command text. The payload is written to the command's stdin. The
+//! command has its own process group, so the terminal's Ctrl-C does not reach it.
 
 use std::ffi::OsString;
 use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use peerchannel::{NodeId, REQUEST_MAX};
+use peerchannel::REQUEST_MAX;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
-use crate::args::duration_text;
+use crate::args::{MeshOptions, Settings, duration_text};
 
 pub(super) struct ShellCommand {
     text: String,
-    timeout: Duration,
+    timeout: Option<Duration>,
     // Environment variables that the command does not inherit.
     hidden: Vec<OsString>,
 }
 
 impl ShellCommand {
-    /// Prepares the shell command `text`. `password_variables` are the variables named by `--password-env`,
-    /// which the command must not inherit.
+    /// Prepares the shell command `text`. It inherits no password that `options` or `settings` name.
     pub(super) fn new(
         text: String,
-        timeout: Duration,
-        password_variables: impl Iterator<Item = String>,
+        timeout: Option<Duration>,
+        settings: &Settings,
+        options: &MeshOptions,
     ) -> Self {
-        let names = password_variables.chain(["PEERCHANNEL_PASSWORD".to_owned()]);
+        // Collect from every layer: an overridden `--password-env` variable still holds a password.
+        let names = settings.sources(options.clone()).map(|(_, layer)| layer.mesh.password_env);
+        let names = names.into_iter().flatten().chain(["PEERCHANNEL_PASSWORD".to_owned()]);
         let passwords: Vec<OsString> =
             names.filter_map(std::env::var_os).filter(|value| !value.is_empty()).collect();
         // Match passwords by value, because one variable is often a copy of another. Option variables can
@@ -42,28 +43,38 @@ impl ShellCommand {
         Self { text, timeout, hidden: hidden.map(|(name, _)| name).collect() }
     }
 
-    /// Runs the command, and returns its stdout or an error message for the requester. Dropping the future
-    /// kills the command.
-    pub(super) async fn run(&self, from: NodeId, payload: &[u8]) -> Result<Vec<u8>, String> {
+    /// Runs the command with further environment variables, and returns its output or why it failed. The
+    /// output is empty unless `stdout` is piped. Dropping the future kills the command.
+    pub(super) async fn run(
+        &self,
+        variables: impl IntoIterator<Item = (String, String)>,
+        payload: &[u8],
+        stdout: Stdio,
+    ) -> Result<Vec<u8>, String> {
         let (child, _group) =
-            self.spawn(from).map_err(|error| format!("cannot start the command: {error}"))?;
+            self.spawn(variables, stdout).map_err(|error| format!("cannot start the command: {error}"))?;
         let mut child = Running(child);
-        tokio::time::timeout(self.timeout, output(&mut child.0, payload))
+        let output = output(&mut child.0, payload);
+        let Some(limit) = self.timeout else { return output.await };
+        tokio::time::timeout(limit, output)
             .await
-            .map_err(|_| format!("the command timed out after {}", duration_text(self.timeout)))?
+            .map_err(|_| format!("the command timed out after {}", duration_text(limit)))?
     }
 
-    fn spawn(&self, from: NodeId) -> io::Result<(Child, Option<Child>)> {
+    fn spawn(
+        &self,
+        variables: impl IntoIterator<Item = (String, String)>,
+        stdout: Stdio,
+    ) -> io::Result<(Child, Option<Child>)> {
         let (mut command, group) = shell(&self.text)?;
         for name in &self.hidden {
             command.env_remove(name);
         }
-        command.env("PEERCHANNEL_REQUEST_FROM", from.to_string());
-        Ok((command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?, group))
+        Ok((command.envs(variables).stdin(Stdio::piped()).stdout(stdout).kill_on_drop(true).spawn()?, group))
     }
 }
 
-/// A running command. On Windows, which has no process groups, dropping it kills the command's descendants.
+/// A running command. On Windows, which cannot kill a process group, dropping it kills its descendants.
 struct Running(Child);
 
 #[cfg(windows)]
@@ -79,7 +90,7 @@ impl Drop for Running {
 
 async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, String> {
     let mut stdin = child.stdin.take().expect("it was spawned with a pipe");
-    let stdout = child.stdout.take().expect("it was spawned with a pipe");
+    let stdout = child.stdout.take();
     let write = async move {
         // A command need not read its input.
         let _ = stdin.write_all(payload).await;
@@ -89,7 +100,9 @@ async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, String> {
     let read = async {
         let failed = |error: io::Error| format!("cannot read from the command: {error}");
         let mut output = Vec::new();
-        stdout.take(REQUEST_MAX as u64 + 1).read_to_end(&mut output).await.map_err(failed)?;
+        if let Some(stdout) = stdout {
+            stdout.take(REQUEST_MAX as u64 + 1).read_to_end(&mut output).await.map_err(failed)?;
+        }
         if output.len() > REQUEST_MAX {
             return Err(format!("the command wrote more than {REQUEST_MAX} bytes"));
         }
@@ -126,7 +139,9 @@ fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
 /// Builds a shell command. `cmd` has its own quoting rules, so the text is passed verbatim.
 #[cfg(windows)]
 fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
+    const CREATE_NEW_PROCESS_GROUP: u32 = 0x200;
     let mut command = Command::new("cmd");
+    command.creation_flags(CREATE_NEW_PROCESS_GROUP);
     command.args(["/D", "/S", "/C"]).raw_arg(format!("\"{text}\""));
     Ok((command, None))
 }

@@ -1,0 +1,117 @@
+//! The options of `consume` and `groups`.
+
+use std::time::{Duration, SystemTime};
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, ValueEnum};
+use peerchannel::ChannelPattern;
+use serde::Deserialize;
+
+use super::{LookArgs, MeshOptions, parse_duration, parse_since};
+
+/// Default number of messages at which the count of a group's backlog stops. Counting reads the messages.
+pub(crate) const BACKLOG_MAX: u64 = 100_000;
+
+/// Arguments of `consume`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Each message goes to one worker of the group, at least once, and exactly once if nothing fails. Messages with
+the same key run in order. An `archive` keeps the messages and the group's progress, so a worker on any
+machine continues where the others stopped. Give all workers of a group the same options.
+
+Each job runs COMMAND in the shell (sh, or cmd on Windows) with the payload on its stdin. Exit status 0
+acknowledges the message. Any other is retried, and after --attempts the message moves to --dead-letters.
+COMMAND inherits neither the mesh password nor any PEERCHANNEL_* variable, and gets these:
+  PEERCHANNEL_JOB_GROUP, _CHANNEL     the group, and the message's channel
+  PEERCHANNEL_JOB_FROM, _NAME         the publisher's node id and name
+  PEERCHANNEL_JOB_EPOCH, _SEQ         with the channel and the publisher, they identify the message
+  PEERCHANNEL_JOB_PUBLISHED           the publish time in ms since 1970
+  PEERCHANNEL_JOB_ATTEMPT             1 for the first attempt
+  PEERCHANNEL_JOB_KEY, _ID            if the message has them
+  PEERCHANNEL_JOB_HEADER_NAME         each header: content-type is _HEADER_CONTENT_TYPE
+  PEERCHANNEL_JOB_HEADERS             all headers as a JSON object, with their exact names
+A value that is not UTF-8 or contains NUL is in a variable that ends in _BASE64 instead. The publisher
+chooses these values, so quote them.
+
+The first Ctrl-C or SIGTERM lets running jobs finish and saves the progress; a second one kills them.
+Failures, dead letters and lost messages are reported on stderr. Exits 1 if messages were lost or progress
+was not saved; dead letters do not change the exit status.
+
+Examples:
+  peerchannel consume shop --channel orders --group billing --command ./bill --password-file shop.pass
+  peerchannel consume shop --match 'photos/#' --group resize --command ./resize --concurrency 4 --open
+  peerchannel consume shop --channel '$dead/billing' --group audit --command cat --until-caught-up --open")]
+pub(crate) struct ConsumeArgs {
+    /// Mesh name or ticket; optional with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
+    /// The channel to consume
+    #[arg(long, value_name = "C", required_unless_present = "pattern")]
+    pub(crate) channel: Option<String>,
+    /// Consume the channels that match a pattern: + is one level of a name, # is the rest
+    #[arg(long = "match", value_name = "PATTERN", conflicts_with = "channel")]
+    pub(crate) pattern: Option<ChannelPattern>,
+    /// The group's name: workers with the same name and channel share the messages
+    #[arg(long, value_name = "G", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) group: String,
+    /// The shell command to run for each message
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) command: String,
+    /// How many commands this worker runs at once, 1 to 128
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=128))]
+    pub(crate) concurrency: u8,
+    /// How often a message is tried before it is a dead letter; default: 5
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) attempts: Option<u32>,
+    /// The delay before the first retry, which doubles for each of the next six; default: 1s
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) backoff: Option<Duration>,
+    /// The channel for messages whose last attempt failed; default: $dead/ and the group's name
+    #[arg(long, value_name = "C")]
+    pub(crate) dead_letters: Option<String>,
+    /// Where a new group starts; default: oldest
+    #[arg(long, value_name = "WHERE")]
+    pub(crate) start: Option<StartAt>,
+    /// Start a new group with the messages published since then: an age such as 2h, or a date or time such
+    /// as 2027-01-31T14:30, in UTC unless an offset such as +01:00 follows
+    #[arg(long, value_name = "WHEN", value_parser = parse_since, conflicts_with = "start")]
+    pub(crate) since: Option<SystemTime>,
+    /// Kill a command that runs longer than this, which fails the attempt; default: no limit
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) timeout: Option<Duration>,
+    /// Exit once the group has finished every message; with status 1 if interrupted before, or if no member
+    /// is found within 30 s
+    #[arg(long)]
+    pub(crate) until_caught_up: bool,
+    /// Print a JSON line for each finished attempt; the command's stdout then goes to stderr
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// The value of `--start`, and of the field `start` in `node --json`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum StartAt {
+    /// The oldest stored message
+    Oldest,
+    /// The next message that is published
+    New,
+}
+
+/// Arguments of `groups`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Shows each group as of its last saved progress. The backlog includes the messages that are running or wait
+for a retry. It is counted by reading the messages, and `+` marks a count that is incomplete.
+
+Example:
+  peerchannel groups shop --password-file shop.pass")]
+pub(crate) struct GroupsArgs {
+    #[command(flatten)]
+    pub(crate) look: LookArgs,
+    /// Stop counting a group's backlog at N messages
+    #[arg(long, value_name = "N", default_value_t = BACKLOG_MAX)]
+    pub(crate) backlog_max: u64,
+}

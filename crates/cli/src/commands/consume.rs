@@ -1,0 +1,174 @@
+//! `consume`: a worker of a consumer group, which runs a command for each job.
+
+mod archives;
+mod runner;
+mod variables;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel::{ChannelName, Channels, Mesh};
+use peerchannel_work::{Consumer, ConsumerEvent, GroupError};
+use tokio::task::JoinSet;
+
+use self::runner::Runner;
+use super::shell::ShellCommand;
+use crate::args::{ConsumeArgs, Settings};
+use crate::failure::Failure;
+use crate::group_options::GroupOptions;
+use crate::json::GroupLine;
+use crate::losses::Losses;
+use crate::output::{Lines, tell};
+use crate::session;
+use crate::signals::Stop;
+use crate::watch::{ALONE_TIME, no_member_text, still_alone, watch};
+
+/// How long `--until-caught-up` waits for a first neighbor, as in `subscribe`.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs jobs until the group has caught up, if that was requested, or until a signal.
+pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let group = group_options(&args)?;
+    let interrupted = || {
+        if group.until_caught_up { Err(Failure::runtime("interrupted before catching up")) } else { Ok(()) }
+    };
+    let command = ShellCommand::new(args.command, args.timeout, settings, &args.options);
+    let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
+        return interrupted();
+    };
+    // Only the first subscription to events has those since the join, and the group subscribes too.
+    let events = mesh.events();
+    let consumer = match group.join(&mesh) {
+        Ok(consumer) => consumer,
+        Err(error) => {
+            session::leave(&mesh).await;
+            return Err(invalid_option(&error, &group));
+        }
+    };
+    tell(&format!("working in group {:?} as node {}", group.name, mesh.node_id()));
+    let (lines, written) = Lines::stdout();
+    let runner = Runner {
+        command,
+        group: group.name.clone(),
+        json: args.json.then(|| lines.clone()),
+        stop: stop.clone(),
+    };
+    let mut worker =
+        Worker { consumer, runner: Arc::new(runner), running: JoinSet::new(), losses: Losses::unthrottled() };
+    // A node with a store of its own can work without any other member.
+    let member_timeout = (group.until_caught_up && mesh.store_status().is_none()).then_some(MEMBER_TIMEOUT);
+    let ended = tokio::select! {
+        () = worker.work() => Ok(()),
+        () = stop.requested() => interrupted(),
+        failure = watch(&mesh, events, member_timeout) => Err(failure),
+        // Further commands would fail on their first write, and their messages would become dead letters.
+        () = lines.closed() => Err(Failure::runtime("stdout was closed")),
+        never = advise(&mesh, &group.channels) => match never {},
+    };
+    let has_caught_up = group.until_caught_up && ended.is_ok();
+    let finished = worker.finish().await;
+    let is_consumed = |channel: &ChannelName| {
+        channel.as_str().starts_with("$groups/") || (has_caught_up && group.channels.contains(channel))
+    };
+    session::leave_as_consumer(&mesh, is_consumed).await;
+    // A slow reader of stdout gets every line, unless a signal has arrived.
+    tokio::select! {
+        _ = lines.flushed() => {}
+        () = stop.requested() => {}
+    }
+    drop(lines);
+    written.wait().await.and(finished).and(ended)
+}
+
+fn group_options(args: &ConsumeArgs) -> Result<GroupOptions, Failure> {
+    let channels = match (&args.pattern, args.channel.as_deref().unwrap_or_default()) {
+        (Some(pattern), _) => Channels::Matching(pattern.clone()),
+        (None, "*") => Channels::All,
+        (None, channel) => {
+            session::warn_of_pattern(channel, "use --match for wildcards");
+            Channels::One(session::channel_name(channel)?)
+        }
+    };
+    Ok(GroupOptions {
+        name: args.group.clone(),
+        channels,
+        concurrency: Some(args.concurrency.into()),
+        attempts: args.attempts,
+        backoff: args.backoff,
+        dead_letters: args.dead_letters.clone(),
+        start: args.start,
+        since: args.since,
+        until_caught_up: args.until_caught_up,
+    })
+}
+
+fn invalid_option(error: &GroupError, group: &GroupOptions) -> Failure {
+    Failure::usage(match (error, &group.dead_letters) {
+        (GroupError::GroupName, _) => format!("--group {:?}: {error}", group.name),
+        // The consumed channel was validated before the join.
+        (GroupError::Channel(_), Some(channel)) => format!("--dead-letters {channel:?}: {error}"),
+        (GroupError::Feedback(_), _) => format!("{error}, or another --dead-letters"),
+        _ => error.to_string(),
+    })
+}
+
+/// Prints notes that explain why no jobs arrive, or why they are not durable.
+async fn advise(mesh: &Mesh, channels: &Channels) -> std::convert::Infallible {
+    let alone = async {
+        still_alone(mesh).await;
+        tell(&format!("note: {}", no_member_text(mesh, ALONE_TIME).await));
+    };
+    let unarchived = async {
+        if archives::is_unarchived(mesh, channels).await {
+            tell(
+                "note: no archive keeps this channel, so its messages exist only in the members' memory; run \
+                 `peerchannel archive`",
+            );
+        }
+    };
+    tokio::join!(alone, unarchived);
+    std::future::pending().await
+}
+
+struct Worker {
+    consumer: Consumer,
+    runner: Arc<Runner>,
+    // Bounded by the consumer's concurrency.
+    running: JoinSet<()>,
+    losses: Losses,
+}
+
+impl Worker {
+    /// Starts a command for each job, until the consumer takes no more. Cancel safe.
+    async fn work(&mut self) {
+        while let Some(event) = self.consumer.next().await {
+            while self.running.try_join_next().is_some() {}
+            if let ConsumerEvent::Job(job) = event {
+                self.running.spawn(self.runner.clone().run(*job));
+                continue;
+            }
+            match &event {
+                ConsumerEvent::Loss(loss) => self.losses.note(loss),
+                other => tell(&format!("warning: {other}")),
+            }
+            self.runner.print(&GroupLine::report(&self.runner.group, event)).await;
+        }
+    }
+
+    /// Waits for the running commands, and then until their results are saved.
+    async fn finish(mut self) -> Result<(), Failure> {
+        self.consumer.stop();
+        match self.consumer.stats().running {
+            0 => {}
+            1 => tell("waiting for 1 running job; a second signal kills it"),
+            jobs => tell(&format!("waiting for {jobs} running jobs; a second signal kills them")),
+        }
+        while self.running.join_next().await.is_some() {}
+        let closed = self.consumer.close().await;
+        // Only reports are left, such as dead letters of the last jobs.
+        self.work().await;
+        let detail = closed.as_ref().err().map(ToString::to_string);
+        self.runner.print(&GroupLine::stopped(None, &self.runner.group, self.consumer.stats(), detail)).await;
+        closed.map_err(|error| Failure::runtime(error.to_string())).and(self.losses.verdict())
+    }
+}

@@ -1,0 +1,50 @@
+//! Execution of the command of `consume` for one job.
+
+use std::process::Stdio;
+use std::sync::Arc;
+
+use peerchannel_work::Job;
+use tokio::time::Instant;
+
+use super::variables::variables;
+use crate::commands::shell::ShellCommand;
+use crate::json::GroupLine;
+use crate::output::{Lines, tell};
+use crate::printable::printable;
+use crate::signals::Stop;
+
+pub(super) struct Runner {
+    pub(super) command: ShellCommand,
+    pub(super) group: String,
+    /// Stdout, if it carries JSON lines. Otherwise the commands write to it.
+    pub(super) json: Option<Lines>,
+    pub(super) stop: Stop,
+}
+
+impl Runner {
+    /// Runs the command, and acknowledges or fails the job. A second signal kills the command.
+    pub(super) async fn run(self: Arc<Self>, job: Job) {
+        let stdout = if self.json.is_some() { std::io::stderr().into() } else { Stdio::inherit() };
+        let began = Instant::now();
+        let running = self.command.run(variables(&self.group, &job), &job.payload, stdout);
+        let result = self.stop.dropping_at_exit(running).await.map(drop);
+        if let Err(why) = &result {
+            let (channel, sequence) = (printable(job.channel.as_str()), job.sequence.get());
+            tell(&format!("warning: message {sequence} of {channel}, attempt {}: {why}", job.attempt));
+        }
+        // The job is held until its line is queued, so that a slow reader of stdout slows the worker down.
+        self.print(&GroupLine::finished(&self.group, &job, &result, began.elapsed())).await;
+        match result {
+            Ok(()) => job.ack(),
+            Err(why) => job.fail(why),
+        }
+    }
+
+    /// Prints a line if `--json` is on.
+    pub(super) async fn print(&self, line: &GroupLine) {
+        if let Some(lines) = &self.json {
+            // If stdout is closed, the main task stops the worker.
+            let _ = lines.line(line.text()).await;
+        }
+    }
+}

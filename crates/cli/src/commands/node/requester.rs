@@ -1,0 +1,141 @@
+//! The requests that `node --json` sends to one member, to any or to all.
+
+use std::time::Duration;
+
+use peerchannel::{Left, MemberInfo, MemberStatus, Mesh, NodeId, Replies, Reply, RequestError};
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
+
+use super::command::{OutgoingRequest, Recipients};
+use crate::args::duration_text;
+use crate::json::{Body, Line, MemberFailure, MemberReply, RequestLine, request_reason_word};
+
+/// Why a request has no reply.
+enum Unanswered {
+    Request(RequestError),
+    /// No member had this name within the timeout.
+    UnknownName(String, Duration),
+    /// Several members have this name.
+    AmbiguousName(String, Vec<NodeId>),
+}
+
+impl<E: Into<RequestError>> From<E> for Unanswered {
+    fn from(error: E) -> Self {
+        Self::Request(error.into())
+    }
+}
+
+/// Sends a request, and returns the line that reports its outcome. Dropping the future cancels the request.
+pub(super) async fn send(mesh: Mesh, request: OutgoingRequest, reference: Option<Value>) -> String {
+    let (reason, detail) = match exchange(&mesh, request, reference.clone()).await {
+        Ok(line) => return line.text(),
+        Err(Unanswered::Request(error)) => (request_reason_word(&error), detail(&error)),
+        Err(Unanswered::UnknownName(name, waited)) => {
+            ("unknown_member", format!("no member called {name:?} appeared within {}", duration_text(waited)))
+        }
+        Err(Unanswered::AmbiguousName(name, nodes)) => {
+            let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+            let ids = ids.join(", ");
+            ("ambiguous_name", format!("{} members are called {name:?}: use one of {ids}", nodes.len()))
+        }
+    };
+    Line::error_because(reference, "request", reason, &detail).text()
+}
+
+async fn exchange(
+    mesh: &Mesh,
+    request: OutgoingRequest,
+    reference: Option<Value>,
+) -> Result<RequestLine, Unanswered> {
+    let OutgoingRequest { channel, payload, recipients, within } = request;
+    let (channel, began) = (mesh.channel(channel.as_str()), Instant::now());
+    let remaining = || within.saturating_sub(began.elapsed());
+    let (from, body) = match recipients {
+        Recipients::One(member) => {
+            let Ok(node) = timeout(within, find(mesh, &member)).await else {
+                return Err(Unanswered::UnknownName(member, within));
+            };
+            let node = node?;
+            (node, channel.request(node, payload).within(remaining()).await?)
+        }
+        Recipients::Any { failover } => {
+            let request = channel.request_any(payload).within(within);
+            let Reply { from, body, .. } = if failover { request } else { request.no_failover() }.await?;
+            (from, body)
+        }
+        Recipients::All { quorum } => {
+            timeout(within, mesh.wait_members()).await.map_err(|_| RequestError::Nobody)??;
+            let request = channel.request_all(payload).within(remaining());
+            let replies = match quorum {
+                Some(quorum) => request.quorum(quorum),
+                None => request,
+            };
+            let replies = replies.await?;
+            return Ok(replies_line(reference, &replies, &known_members(mesh).await));
+        }
+    };
+    Ok(RequestLine::Reply { reference, reply: member_reply(from, &body, &known_members(mesh).await) })
+}
+
+/// Returns the id in `member`, or waits for another active member with that name.
+async fn find(mesh: &Mesh, member: &str) -> Result<NodeId, Unanswered> {
+    if let Ok(node) = member.parse() {
+        return Ok(node);
+    }
+    // Only the complete list shows whether the name is ambiguous.
+    mesh.wait_members().await?;
+    let mut events = mesh.events();
+    loop {
+        let is_meant = |other: &&MemberInfo| {
+            !other.own
+                && other.status == MemberStatus::Alive
+                && !other.suspended
+                && other.name.matches(member)
+        };
+        let nodes: Vec<NodeId> =
+            mesh.members().await?.iter().filter(is_meant).map(|other| other.node).collect();
+        match nodes[..] {
+            [] => drop(events.next().await.ok_or(Left)?),
+            [node] => return Ok(node),
+            _ => return Err(Unanswered::AmbiguousName(member.to_owned(), nodes)),
+        }
+    }
+}
+
+/// Returns the members, or none if this node has left meanwhile: a reply is reported even without a name.
+async fn known_members(mesh: &Mesh) -> Vec<MemberInfo> {
+    mesh.members().await.unwrap_or_default()
+}
+
+fn replies_line(reference: Option<Value>, outcome: &Replies, members: &[MemberInfo]) -> RequestLine {
+    let failure = |(from, error): &(NodeId, RequestError)| MemberFailure {
+        from: from.to_string(),
+        name: name_of(*from, members),
+        reason: request_reason_word(error),
+        detail: detail(error),
+    };
+    RequestLine::Replies {
+        reference,
+        replies: outcome.replies.iter().map(|reply| member_reply(reply.from, &reply.body, members)).collect(),
+        failures: outcome.failures.iter().map(failure).collect(),
+    }
+}
+
+fn member_reply(from: NodeId, body: &[u8], members: &[MemberInfo]) -> MemberReply {
+    MemberReply { from: from.to_string(), name: name_of(from, members), body: Body::new(body) }
+}
+
+fn name_of(node: NodeId, members: &[MemberInfo]) -> String {
+    let member = members.iter().find(|member| member.node == node);
+    member.map(|member| member.name.as_str().to_owned()).unwrap_or_default()
+}
+
+/// Describes an error. A responder's own reason is passed on verbatim, because a client may parse it.
+fn detail(error: &RequestError) -> String {
+    match error {
+        RequestError::Failed(reason) => reason.clone(),
+        RequestError::Nobody => "no other member is known".to_owned(),
+        RequestError::NotTaken => "no requests are served in this channel".to_owned(),
+        error => error.to_string(),
+    }
+}

@@ -1,0 +1,222 @@
+//! The workers that `node --json` runs in consumer groups, and the jobs that the client holds.
+//!
+//! Each worker has a task that writes its events to stdout. The jobs wait in a shared table until the client
+//! acknowledges or fails them, and the workers' concurrency bounds that table.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerchannel::Mesh;
+use peerchannel_work::{Consumer, ConsumerEvent, GroupError, Job};
+use serde_json::Value;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::failure::Failure;
+use crate::group_options::GroupOptions;
+use crate::json::{GroupLine, Line};
+use crate::output::Lines;
+
+/// Maximum number of workers (a guess).
+const WORKERS_MAX: usize = 256;
+
+/// How long a leaving node waits for its workers. The library gives up on saving earlier, so only a blocked
+/// stdout reaches this limit.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct Workers {
+    // The name of each running worker's group, and a sender whose drop stops the worker.
+    running: Vec<(String, oneshot::Sender<()>)>,
+    is_leaving: watch::Sender<bool>,
+    // Each task returns the number of its worker's results that were not saved.
+    tasks: JoinSet<usize>,
+    // The sum of those numbers for the tasks that were joined.
+    unsaved: usize,
+    last_id: u64,
+    jobs: Jobs,
+    lines: Lines,
+}
+
+impl Workers {
+    pub(super) fn new(lines: Lines) -> Self {
+        Self {
+            running: Vec::new(),
+            is_leaving: watch::Sender::new(false),
+            tasks: JoinSet::new(),
+            unsaved: 0,
+            last_id: 0,
+            jobs: Jobs::default(),
+            lines,
+        }
+    }
+
+    /// Starts a worker, which writes the command's `ok` before its first job.
+    pub(super) fn start(
+        &mut self,
+        mesh: &Mesh,
+        group: GroupOptions,
+        reference: Option<Value>,
+    ) -> Result<(), String> {
+        self.remove_ended();
+        if self.tasks.len() >= WORKERS_MAX {
+            return Err(format!("{WORKERS_MAX} workers are running, which is the limit"));
+        }
+        let consumer = group.join(mesh).map_err(|error| error.to_string())?;
+        let (stop, stopped) = oneshot::channel();
+        self.running.push((group.name.clone(), stop));
+        self.last_id += 1;
+        let (jobs, lines) = (self.jobs.clone(), self.lines.clone());
+        let worker = Worker { id: self.last_id, consumer, group: group.name, jobs, lines };
+        self.tasks.spawn(worker.run(reference, stopped, self.is_leaving.subscribe()));
+        Ok(())
+    }
+
+    /// Makes the workers in groups with this name take no more jobs.
+    pub(super) fn stop(&mut self, group: &str) -> Result<(), String> {
+        self.remove_ended();
+        let before = self.running.len();
+        self.running.retain(|(name, _)| name != group);
+        if self.running.len() < before { Ok(()) } else { Err(format!("not consuming in group {group:?}")) }
+    }
+
+    /// Acknowledges a job, or fails it with a reason.
+    pub(super) fn finish_job(&self, number: u64, result: Result<(), String>) -> Result<(), String> {
+        let removed = self.jobs.lock().unfinished.remove(&number);
+        let (_, job) = removed.ok_or_else(|| format!("job {number} is unknown or finished"))?;
+        match result {
+            Ok(()) => job.ack(),
+            Err(reason) => job.fail(reason),
+        }
+        Ok(())
+    }
+
+    /// Stops all workers, fails their unfinished jobs, and waits until their results are saved.
+    ///
+    /// # Errors
+    /// Fails if any worker of this process has not saved a result.
+    pub(super) async fn close(&mut self) -> Result<(), Failure> {
+        self.running.clear();
+        self.is_leaving.send_replace(true);
+        let join_all = async {
+            while let Some(ended) = self.tasks.join_next().await {
+                self.unsaved += ended.unwrap_or_default();
+            }
+        };
+        if timeout(CLOSE_TIMEOUT, join_all).await.is_err() {
+            self.tasks.shutdown().await;
+            return Err(Failure::runtime(
+                "stdout is not being read: left without saving the results of jobs",
+            ));
+        }
+        match self.unsaved {
+            0 => Ok(()),
+            jobs => Err(Failure::runtime(GroupError::Unsaved(jobs).to_string())),
+        }
+    }
+
+    fn remove_ended(&mut self) {
+        while let Some(ended) = self.tasks.try_join_next() {
+            self.unsaved += ended.unwrap_or_default();
+        }
+        self.running.retain(|(_, stop)| !stop.is_closed());
+    }
+}
+
+/// Returns the line that answers the `groups` command.
+pub(super) async fn list_groups(mesh: Mesh, backlog_max: u64, reference: Option<Value>) -> String {
+    match peerchannel_work::groups(&mesh, backlog_max).await {
+        Ok(groups) => GroupLine::groups(reference, groups).text(),
+        Err(error @ GroupError::Left) => Line::error(reference, "left", &error).text(),
+        Err(error) => Line::error(reference, "groups", &error).text(),
+    }
+}
+
+/// The unfinished jobs of all workers.
+#[derive(Clone, Default)]
+struct Jobs(Arc<Mutex<JobTable>>);
+
+#[derive(Default)]
+struct JobTable {
+    // Each job with the id of its worker, by number.
+    unfinished: BTreeMap<u64, (u64, Job)>,
+    last_number: u64,
+}
+
+impl Jobs {
+    fn lock(&self) -> MutexGuard<'_, JobTable> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The task of one worker. It ignores write errors, because the main task stops the node if stdout is closed.
+struct Worker {
+    id: u64,
+    consumer: Consumer,
+    group: String,
+    jobs: Jobs,
+    lines: Lines,
+}
+
+impl Worker {
+    /// Reports jobs until the worker is stopped, and then closes it. Returns the number of unsaved results.
+    async fn run(
+        mut self,
+        reference: Option<Value>,
+        mut stopped: oneshot::Receiver<()>,
+        mut is_leaving: watch::Receiver<bool>,
+    ) -> usize {
+        if let Some(reference) = reference.clone() {
+            let _ = self.lines.line(Line::Ok { reference, cmd: "consume" }.text()).await;
+        }
+        loop {
+            let event = tokio::select! {
+                biased;
+                _ = &mut stopped => None,
+                event = self.consumer.next() => event,
+            };
+            let Some(event) = event else { break };
+            self.report(event).await;
+        }
+        // Stop first, so that a failed job is not replaced by another.
+        self.consumer.stop();
+        tokio::select! {
+            _ = self.consumer.close() => {}
+            _ = is_leaving.wait_for(|is_leaving| *is_leaving) => {}
+        }
+        self.fail_unfinished();
+        let detail = self.consumer.close().await.err().map(|error| error.to_string());
+        while let Some(event) = self.consumer.next().await {
+            self.report(event).await;
+        }
+        let stats = self.consumer.stats();
+        let _ = self.lines.line(GroupLine::stopped(reference, &self.group, stats, detail).text()).await;
+        stats.unsaved
+    }
+
+    async fn report(&self, event: ConsumerEvent) {
+        let line = match event {
+            ConsumerEvent::Job(job) => self.add(*job),
+            other => GroupLine::report(&self.group, other),
+        };
+        let _ = self.lines.line(line.text()).await;
+    }
+
+    /// Adds a job to the table, and returns its `job` event.
+    fn add(&self, job: Job) -> GroupLine {
+        let mut table = self.jobs.lock();
+        let number = table.last_number + 1;
+        let line = GroupLine::job(number, &self.group, &job);
+        table.unfinished.insert(number, (self.id, job));
+        table.last_number = number;
+        line
+    }
+
+    fn fail_unfinished(&self) {
+        let mut table = self.jobs.lock();
+        for (_, (_, job)) in table.unfinished.extract_if(.., |_, (worker, _)| *worker == self.id) {
+            job.fail("the worker left before it had finished the job");
+        }
+    }
+}
