@@ -31,6 +31,8 @@ pub(crate) const ASSETS: &[Asset] = assets![
     "src/graph-viewport.js",
     "src/graph.css",
     "src/graph.js",
+    "src/groups.css",
+    "src/groups.js",
     "src/header.js",
     "src/history.js",
     "src/icon.svg",

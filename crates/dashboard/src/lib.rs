@@ -39,6 +39,7 @@ mod poll;
 mod readings;
 mod survey;
 
+mod groups;
 mod history;
 mod journal;
 mod monitor;

@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::clock::unix_ms;
+use crate::groups::GroupList;
 use crate::journal::{Event, Journal};
 use crate::poll::INTERVAL;
 use crate::survey::Survey;
@@ -34,12 +35,18 @@ pub(crate) struct Seen {
 
 impl Update {
     /// Serializes the update as JSON, omitting the events and messages that the page has already received.
-    pub(crate) fn json_after(&self, seen: &mut Seen, demo: bool) -> serde_json::Result<String> {
+    pub(crate) fn json_after(
+        &self,
+        seen: &mut Seen,
+        groups: &GroupList,
+        demo: bool,
+    ) -> serde_json::Result<String> {
         #[derive(Serialize)]
         struct Json<'a> {
             time: u64,
             demo: bool,
             topology: &'a Topology,
+            groups: &'a GroupList,
             #[serde(flatten)]
             traffic: &'a Summary,
             events: &'a [Event],
@@ -50,7 +57,7 @@ impl Update {
         seen.event = events.last().map_or(seen.event, |event| event.id);
         seen.message = messages.last().map_or(seen.message, |message| message.id);
         let Self { time, ref topology, ref traffic, .. } = *self;
-        serde_json::to_string(&Json { time, demo, topology, traffic, events, messages })
+        serde_json::to_string(&Json { time, demo, topology, groups, traffic, events, messages })
     }
 }
 

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use crate::assets::ASSETS;
 use crate::connections;
 use crate::failure::Failure;
+use crate::groups::Groups;
 use crate::guard::{Token, guard};
 use crate::history::{Page, Query};
 use crate::monitor::{Seen, Update, monitor};
@@ -109,9 +110,19 @@ impl Dashboard {
         // Further requests wait in their connections.
         let (dismiss, dismissals) = mpsc::channel(1);
         let reads = Semaphore::new(READS_MAX);
-        let shared = Arc::new(Shared { mesh: mesh.clone(), updates, pages, reads, dismiss, demo: self.demo });
+        let groups = Arc::new(Groups::default());
+        let shared = Arc::new(Shared {
+            mesh: mesh.clone(),
+            updates,
+            groups: groups.clone(),
+            pages,
+            reads,
+            dismiss,
+            demo: self.demo,
+        });
         tokio::select! {
-            _left = monitor(mesh, sender, dismissals) => {}
+            _left = monitor(mesh.clone(), sender, dismissals) => {}
+            never = groups.refresh(&mesh) => match never {},
             never = connections::serve(self.listener, router(self.token, shared)) => match never {},
         }
     }
@@ -126,6 +137,7 @@ impl fmt::Debug for Dashboard {
 struct Shared {
     mesh: Mesh,
     updates: watch::Receiver<Option<Arc<Update>>>,
+    groups: Arc<Groups>,
     pages: Arc<Semaphore>,
     reads: Semaphore,
     dismiss: mpsc::Sender<String>,
@@ -161,13 +173,17 @@ async fn updates(State(shared): State<Arc<Shared>>) -> Result<impl IntoResponse,
         permit.map_err(|_| Failure::new(StatusCode::TOO_MANY_REQUESTS, "too many pages are open"))?;
     let (mut updates, demo) = (shared.updates.clone(), shared.demo.is_some());
     updates.mark_changed();
-    let state = (updates, Seen::default(), permit);
-    Ok(Sse::new(futures_util::stream::unfold(state, move |(mut updates, mut seen, permit)| async move {
-        updates.changed().await.ok()?;
-        let update = updates.wait_for(Option::is_some).await.ok()?.clone()?;
-        let event = update.json_after(&mut seen, demo).map(|json| Event::default().data(json));
-        Some((event, (updates, seen, permit)))
-    })))
+    let state = (updates, shared.groups.clone(), Seen::default(), permit);
+    Ok(Sse::new(futures_util::stream::unfold(
+        state,
+        move |(mut updates, groups, mut seen, permit)| async move {
+            updates.changed().await.ok()?;
+            let update = updates.wait_for(Option::is_some).await.ok()?.clone()?;
+            let event =
+                update.json_after(&mut seen, &groups.read(), demo).map(|json| Event::default().data(json));
+            Some((event, (updates, groups, seen, permit)))
+        },
+    )))
 }
 
 async fn topology(State(shared): State<Arc<Shared>>) -> Result<Response, Failure> {

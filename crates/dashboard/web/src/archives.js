@@ -8,6 +8,9 @@ import { send } from "./server.js";
 /** Routine synchronization is shorter than this, and is not shown as lag. */
 const LAG_SHOWN_MS = 5000;
 
+/** Every archive has rules for these channels of consumer groups, which are shown once they are in use. */
+const GROUP_PATTERNS = new Set(["$groups/#", "$dead/#"]);
+
 const FAILURES = {
   full: "its disk is full",
   corrupt: "it is corrupt",
@@ -38,6 +41,9 @@ export class Archives {
 
 /** @type {(archive: Archive) => string} */
 const keyOf = ({ store, node }) => store ?? node;
+
+/** @type {(rule: ArchiveRule) => boolean} */
+const isShown = ({ pattern, bytes: used }) => used > 0 || !GROUP_PATTERNS.has(pattern ?? "");
 
 /** @type {(key: string, onBrowse: (pattern: string) => void) => Row<Archive>} */
 function createRow(key, onBrowse) {
@@ -73,7 +79,7 @@ function createRow(key, onBrowse) {
       setText(reason, reasonOf(archive));
       setText(totals, report ? totalsOf(report) : "");
       dismiss.hidden = problem !== "absent";
-      list.render(report?.rules.map((rule, index) => ({ ...rule, index })) ?? []);
+      list.render(report?.rules.map((rule, index) => ({ ...rule, index })).filter(isShown) ?? []);
     },
   };
 }

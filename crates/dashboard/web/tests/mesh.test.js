@@ -208,6 +208,47 @@ test("an archive can be browsed, and is a problem while its store is absent", as
   await page.locator("#archives").waitFor({ state: "hidden" });
 });
 
+test("a consumer group shows its backlog, workers and dead letters as text", async (t) => {
+  const [group, channel] = ["<img src=x onerror=alert(1)>", "<b>orders"];
+  const { dashboard, page, ann, startNode } = await open(t);
+  await startNode("vault", "--store", join(stores, "groups"));
+  await dashboard.shows("#archives .status", "OK");
+  assert.equal(await page.locator("#groups").isVisible(), false);
+  const row = (...cells) =>
+    eventually(async () => {
+      const shown = await page.locator("#groups-rows td").allTextContents();
+      assert.deepEqual(shown, [group, channel, ...cells]);
+    });
+
+  for (const payload of ["<u>bad", "good", "held", "waiting"])
+    ann.command.send({ cmd: "publish", channel, payload, key: "one at a time" });
+  const { command: worker } = await startNode("<u>worker");
+  const taken = (job) =>
+    eventually(() => assert.ok(worker.lines.some((line) => JSON.parse(line).job === job)));
+  worker.send({ cmd: "consume", group, channel, attempts: 1 });
+  await taken(1);
+  worker.send({ cmd: "fail", job: 1, reason: "no" });
+  await taken(2);
+  worker.send({ cmd: "ack", job: 2 });
+  await taken(3);
+  await row("2", "1", "1");
+  const workers = page.locator("#groups-rows .workers");
+  await eventually(async () =>
+    assert.equal(await workers.getAttribute("title"), "<u>worker: 1 job"),
+  );
+
+  await page.locator("#groups-rows button").click();
+  await dashboard.shows("#history-rows .payload", "<u>bad");
+  assert.equal(await page.locator(":is(main, dialog) :is(img, b, u)").count(), 0);
+
+  worker.send({ cmd: "stop_consuming", group, ref: "stop" });
+  await eventually(() => assert.ok(worker.lines.some((line) => JSON.parse(line).ref === "stop")));
+  worker.send({ cmd: "ack", job: 3 });
+  worker.send({ cmd: "leave" });
+  await row("1", "0", "1");
+  await dashboard.shows("#groups-rows .workers.bad", "0");
+});
+
 test("a damaged archive is a problem, and its history shows the gap", async (t) => {
   const folder = join(stores, "damaged");
   const first = await open(t, { expected: /net::ERR_/ });

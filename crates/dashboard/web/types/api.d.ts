@@ -7,6 +7,7 @@ interface Update {
   time: number;
   demo: boolean;
   topology: Topology;
+  groups: GroupList;
   /** At most 256, by name. */
   channels: Channel[];
   /** Messages/s in channels beyond those. */
@@ -151,6 +152,37 @@ interface ArchiveRule {
   bytes: number;
   bytes_max: number;
   age_max_ms: number | null;
+}
+
+/** The result of the last successful query of the consumer groups. */
+interface GroupList {
+  /** At most 256, by name and channel. */
+  listed: Group[];
+  omitted: number;
+  /** Why the last query failed. */
+  error: string | null;
+}
+
+interface Group {
+  name: string;
+  channel: string;
+  /** Whether `channel` is a pattern. */
+  pattern: boolean;
+  /** A lower bound unless `backlog_exact`. */
+  backlog: number;
+  backlog_exact: boolean;
+  workers: GroupWorker[];
+  acknowledged: number;
+  retries: number;
+  dead_letters: number;
+  dead_letter_channel: string;
+  lost: number;
+}
+
+interface GroupWorker {
+  node: string;
+  name: string;
+  running: number;
 }
 
 /** The answer of `api/history`. */
