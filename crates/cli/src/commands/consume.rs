@@ -121,8 +121,8 @@ async fn advise(mesh: &Mesh, channels: &Channels) -> std::convert::Infallible {
     let unarchived = async {
         if archives::is_unarchived(mesh, channels).await {
             tell(
-                "note: no archive keeps this channel, so its messages exist only in the members' memory; run \
-                 `peerchannel archive`",
+                "note: no archive keeps this channel, so its messages exist only in the members' memory; the \
+                 `archive` command stores them",
             );
         }
     };

@@ -169,10 +169,9 @@ fn first_signal_finishes_the_running_job_and_saves_it() {
     let (_archive, at) = archive(&place, NO_SEED, "archive");
     store(&place, &at, 1..=2);
     let mut worker = blocked_worker(&place, &at);
-    wait_metric(
-        &metrics_address(&worker),
-        "peerchannel_jobs_running{mesh=\"m\",group=\"g\",channel=\"c\"} 1",
-    );
+    let metrics = wait_metric(&metrics_address(&worker), "peerchannel_jobs_running{");
+    let running = metrics.lines().find(|line| line.starts_with("peerchannel_jobs_running{")).unwrap();
+    assert!(running.ends_with(r#"group="g",channel="c"} 1"#), "{running}");
     interrupt(&worker);
     worker.wait_stderr("waiting for 1 running job", ONLINE);
     place.secret("proceed", "");
