@@ -14,6 +14,12 @@ const CHANNELS_MAX = 256;
 /** The server sends at most this many messages of a channel per update. */
 const SAMPLE_PER_CHANNEL = 20;
 
+/**
+ * Consumer groups publish binary checkpoints several times a second, which would bury other messages.
+ * @type {(message: Message) => boolean}
+ */
+const isShownUnselected = ({ channel }) => !channel.startsWith("$groups/");
+
 export class Tail {
   #log = new Log(byId("tail-rows"), byId("tail-newer"), (/** @type {Message} */ message) =>
     createMessageRow(message, clock),
@@ -46,7 +52,7 @@ export class Tail {
 
   /** @param {Message[]} messages */
   record(messages) {
-    this.#all = [...this.#all, ...messages].slice(-SHOWN_MAX);
+    this.#all = [...this.#all, ...messages.filter(isShownUnselected)].slice(-SHOWN_MAX);
     for (const message of messages) {
       const kept = this.#byChannel.get(message.channel) ?? [];
       if (kept.push(message) > PER_CHANNEL_MAX) kept.shift();

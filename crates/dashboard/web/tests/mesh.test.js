@@ -237,6 +237,9 @@ test("a consumer group shows its backlog, workers and dead letters as text", asy
     assert.equal(await workers.getAttribute("title"), "<u>worker: 1 job"),
   );
 
+  await dashboard.shows("#channels-rows button", /^\$groups\/\w+$/);
+  assert.doesNotMatch(await page.locator("#tail-rows").textContent(), /\$groups/);
+
   await page.locator("#groups-rows button").click();
   await dashboard.shows("#history-rows .payload", "<u>bad");
   assert.equal(await page.locator(":is(main, dialog) :is(img, b, u)").count(), 0);
