@@ -1,0 +1,28 @@
+"""The asyncio interface.
+
+The package `blocking` is generated from this one by `tools/generate_blocking.py`, which removes
+`async`, `await` and the lines that end in "# asyncio". Write docstrings that suit both.
+"""
+
+# Released versions of `blocking` also had these shared names.
+from .._errors import Closed, MessagesLost  # noqa: F401
+from .._native import Message  # noqa: F401
+from .._options import Certificate, Config, Store  # noqa: F401
+from .._values import (  # noqa: F401
+    Direct,
+    Event,
+    Loss,
+    Member,
+    Reached,
+    Replies,
+    Reply,
+    Status,
+    StoreStatus,
+    StoreUsage,
+)
+from ._channel import Channel, Published
+from ._mesh import Mesh, join
+from ._receiver import Receiver, Subscription
+from ._requests import Request
+
+__all__ = ["Channel", "Mesh", "Published", "Receiver", "Request", "Subscription", "join"]

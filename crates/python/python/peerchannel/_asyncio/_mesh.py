@@ -1,0 +1,279 @@
+"""Joining a mesh, and the operations of a joined node."""
+
+from asyncio import CancelledError  # asyncio
+from collections.abc import Sequence
+from types import TracebackType
+from typing import Literal, Self
+
+from .. import _native, _process
+from .._loop import (
+    finish,
+    opening,  # asyncio
+)
+from .._options import Certificate, Config, Path, Payload, Seconds, Store
+from .._values import Direct, Event, Loss, Member, Status, StoreStatus, StoreUsage
+from ._channel import Channel
+from ._receiver import Receiver, Subscription
+
+# The exceptions after which leaving does not wait for acknowledgements.
+_INTERRUPTIONS = (
+    KeyboardInterrupt,
+    CancelledError,  # asyncio
+)
+
+
+@opening  # asyncio
+async def join(
+    mesh: str | None = None,
+    *,
+    name: str = "",
+    password: str | None = None,
+    password_file: Path | None = None,
+    certificate: Certificate | None = None,
+    ticket: str | Sequence[str] = (),
+    ticket_file: Path | None = None,
+    open: bool = False,
+    allow_weak_password: bool = False,
+    resolver: str | Sequence[str] = (),
+    listen: str | None = None,
+    advertise: str | Sequence[str] = (),
+    port_mapping: bool = False,
+    relay_for_others: bool = True,
+    identity: Path | None = None,
+    state_folder: Path | None = None,
+    store: Store | Path | None = None,
+    role: Literal["auto", "custodian", "transient"] = "auto",
+    echo: bool = False,
+    literal_name: bool = False,
+    leave_timeout: Seconds | None = 10,
+    config: Config | None = None,
+) -> "Mesh":
+    """Joins a mesh. Use it as `async with join(...) as mesh` or `mesh = await join(...)`.
+
+    One credential is required: a password, a certificate, both, a ticket that admits, or `open`.
+    Joining succeeds without another member, and the node keeps looking for one. If members refuse
+    it, the "peerchannel" logger gets a warning and `Mesh.events` a "refused" event.
+
+    Args:
+        mesh: The mesh's name or a ticket. Optional with `ticket` or `ticket_file`.
+        name: The display name of this member, at most 64 bytes.
+        password: The mesh's password. Six random words are strong enough.
+        password_file: A file whose only line is the password.
+        certificate: The files for a mesh that requires X.509 certificates.
+        ticket: From `Mesh.invite` or `Mesh.admit_by_ticket`.
+        ticket_file: A file with a ticket.
+        open: Join the mesh that anyone may join by name.
+        allow_weak_password: Accept a password that is easy to guess.
+        resolver: Where to find members: "lan" (the default without a ticket),
+            "static:ADDR[,ADDR...]", "service:[KEY@]ADDR", "dns:NAME[:PORT][@SERVER]",
+            "dht[:ADDR,...]", or "none" for a first node whose address others know.
+        listen: The UDP address, as "ip:port". The default is any port of all interfaces.
+        advertise: Addresses that others should dial, such as a forwarded port.
+        port_mapping: Ask the router to forward the port, by PCP, NAT-PMP or UPnP.
+        relay_for_others: Relay traffic for members behind NATs.
+        identity: The file of this node's key, created if missing. The default is a new key.
+        state_folder: Where a node with an `identity` keeps its state. The default is beside it.
+        store: A folder or a `Store`. It makes this node an archive and gives it an outbox.
+        role: Whether others may rely on this node to keep their messages. A short-lived program
+            that subscribes should choose "transient".
+        echo: Deliver this node's own messages to its subscriptions.
+        literal_name: Do not normalize the mesh's name, as release 0.1.0 of the library did not.
+        leave_timeout: How long leaving waits for unacknowledged messages; see `Mesh.leave`.
+        config: Limits and tuning.
+
+    Raises:
+        JoinError: A credential, resolver, file, address or setting is unusable.
+    """
+    if store is not None and not isinstance(store, Store):
+        store = Store(store)
+    options = dict(locals())
+    _process.joining()
+    native = await finish(_native.join(options))
+    _process.joined(native, leave_timeout)
+    return Mesh(native, leave_timeout)
+
+
+class Mesh:
+    """A joined mesh, from `join`. Any thread or event loop of this process may use it.
+
+    It stays joined until `leave`, the end of its `async with` block, or interpreter exit.
+    After that, operations raise `Closed`. Times are seconds or a `timedelta`, and a `timeout` that
+    expires raises `TimedOut`.
+    """
+
+    def __init__(self, native: _native.Mesh, leave_timeout: Seconds | None) -> None:
+        self._native = native
+        self._leave_timeout = leave_timeout
+
+    @property
+    def mesh_name(self) -> str:
+        """The name of the mesh."""
+        return self._native.mesh_name
+
+    @property
+    def name(self) -> str:
+        """The display name of this member."""
+        return self._native.name
+
+    @property
+    def node_id(self) -> str:
+        """This node's public key, in hexadecimal."""
+        return self._native.node_id
+
+    @property
+    def local_address(self) -> str:
+        """The UDP address that this node listens at, as "ip:port"."""
+        return self._native.local_address
+
+    @property
+    def online(self) -> bool:
+        """Whether this node has a neighbor."""
+        return self._native.online
+
+    def channel(self, name: str, *, max_message: int | None = None) -> "Channel":
+        """Returns a channel. Names have 1 to 127 bytes, and a channel needs no setup.
+
+        With `max_message`, this object publishes no larger payloads, and its subscriptions yield a
+        `Gap` in their place.
+        """
+        return Channel(self._native.channel(name, max_message), name)
+
+    def subscribe(
+        self,
+        pattern: str,
+        *,
+        last: int | None = None,
+        since: Seconds | None = None,
+        latest: bool = False,
+        cursor: str | None = None,
+        lossless: bool = False,
+    ) -> "Subscription":
+        """Subscribes to the channels that match a pattern, such as "sensors/+/temperature".
+
+        As in MQTT, "+" matches one level and a final "#" the rest.
+        See `Channel.subscribe` for the options.
+        """
+        options = dict(last=last, since=since, latest=latest, cursor=cursor, lossless=lossless)
+        return Subscription(self._native.subscribe(pattern, options), repr(pattern))
+
+    def events(self) -> "Receiver[Event]":
+        """Receives joins, departures, links and faults. The first call starts from the join."""
+        return Receiver(self._native.events(), "events")
+
+    async def members(self) -> list[Member]:
+        """Lists the known members, including this node and those that recently left or failed."""
+        return await finish(self._native.members())
+
+    async def wait_members(self, *, timeout: Seconds | None = None) -> list[Member]:
+        """Like `members`, but first waits until a neighbor has sent its member list."""
+        return await finish(self._native.wait_members(timeout))
+
+    async def wait_online(self, *, timeout: Seconds | None = None) -> None:
+        """Waits until this node has a neighbor."""
+        await finish(self._native.wait_online(timeout))
+
+    async def set_metadata(self, metadata: Payload) -> None:
+        """Sets the up to 512 bytes that all members see as this node's `Member.metadata`."""
+        await finish(self._native.set_metadata(metadata))
+
+    async def status(self) -> Status:
+        """Describes this node's links and resolvers."""
+        return await finish(self._native.status())
+
+    async def send_direct(self, payload: Payload, *, to: Member | str) -> None:
+        """Sends up to 32 KiB to one member, and waits for its node's acknowledgement.
+
+        Raises:
+            DirectError: There was no acknowledgement.
+        """
+        await finish(self._native.send_direct(to, payload))
+
+    def directs(self) -> "Receiver[Direct | Loss]":
+        """Receives the messages that members send to this node with `send_direct`."""
+        return Receiver(self._native.directs(), "direct messages")
+
+    async def invite(self, *, lifetime: Seconds | None = None) -> str:
+        """Makes a ticket that locates the mesh. Whoever uses it still needs the credential.
+
+        Raises:
+            TicketError: No member has an address that others could dial.
+        """
+        return await finish(self._native.invite(lifetime))
+
+    async def admit_by_ticket(self, *, lifetime: Seconds, uses: int | None = None) -> str:
+        """Makes a ticket that replaces the password for up to 30 days. Keep it secret.
+
+        With `uses` it admits that many nodes, and only while this node stays joined.
+
+        Raises:
+            TicketError: The mesh has no password, or the terms are out of range.
+        """
+        return await finish(self._native.admit_by_ticket(lifetime, uses))
+
+    async def revoke_ticket(self, ticket: str) -> None:
+        """Revokes a ticket from `admit_by_ticket`. Members that joined by it stay.
+
+        Raises:
+            TicketError: It is no such ticket.
+        """
+        await finish(self._native.revoke_ticket(ticket))
+
+    async def store_usage(self) -> StoreUsage | None:
+        """Tells what this node's store holds; `None` without a store."""
+        return await finish(self._native.store_usage())
+
+    async def store_status(self) -> StoreStatus | None:
+        """Tells how full this node's store is and whether it works; `None` without a store."""
+        return await finish(self._native.store_status())
+
+    async def flush_outbox(self, *, timeout: Seconds | None = None) -> None:
+        """Waits until other members have every message in the outbox of this node's store."""
+        await finish(self._native.flush_outbox(timeout))
+
+    async def leave(self) -> None:
+        """Leaves the mesh, which ends its subscriptions. Leaving again does nothing.
+
+        It first waits up to the `leave_timeout` of `join` until another member has acknowledged
+        every published message, and requesters have their replies. The rest takes at most 3 s.
+
+        The end of an `async with` block and interpreter exit do the same. They do not wait after an
+        interruption. At exit or during another exception, the loss is logged instead of raised.
+
+        Raises:
+            LeaveError: Messages are neither acknowledged nor in an outbox. The mesh is left anyway.
+        """
+        await self._leave(self._leave_timeout, raises=True)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        exception: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        timeout = 0 if isinstance(exception, _INTERRUPTIONS) else self._leave_timeout
+        is_success = isinstance(exception, SystemExit) and not exception.code
+        await self._leave(timeout, raises=exception is None or is_success)
+
+    async def _leave(self, timeout: Seconds | None, *, raises: bool) -> None:
+        if not _process.is_joined(self._native):
+            return
+        try:
+            await finish(self._native.flush(timeout))
+        except _INTERRUPTIONS:
+            await self._depart(raises=False)
+            raise
+        await self._depart(raises=raises)
+
+    async def _depart(self, *, raises: bool) -> None:
+        if error := _process.left(self._native, await finish(self._native.leave())):
+            if raises:
+                raise error
+            _process.logger.warning("%s", error)
+
+    def __repr__(self) -> str:
+        state = "online" if self.online else "offline"
+        state = state if _process.is_joined(self._native) else "left"
+        return f"<Mesh {self.mesh_name!r} as {self.name or self.node_id[:10]!r}, {state}>"

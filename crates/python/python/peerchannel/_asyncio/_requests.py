@@ -1,0 +1,57 @@
+"""Requests from other members."""
+
+from typing import Any
+
+from .. import _native
+from .._options import Payload, Seconds
+from ._receiver import Receiver
+
+
+class Request:
+    """A request from another member, who gets an error if it is dropped without an answer."""
+
+    def __init__(self, native: _native.Request) -> None:
+        self._native = native
+
+    @property
+    def sender(self) -> str:
+        """The requester's node id."""
+        return self._native.sender
+
+    @property
+    def sender_name(self) -> str:
+        """The requester's display name: not unique, and empty if unknown."""
+        return self._native.sender_name
+
+    @property
+    def payload(self) -> bytes:
+        """The body."""
+        return self._native.payload
+
+    @property
+    def text(self) -> str:
+        """The body as text. Invalid UTF-8 becomes U+FFFD."""
+        return self.payload.decode(errors="replace")
+
+    async def reply(self, payload: Payload = b"") -> bool:
+        """Answers with up to 1 MiB. Returns false if the requester is known to have given up.
+
+        The reply is sent in the background, and leaving the mesh waits for it.
+
+        Raises:
+            ValueError: The payload is too large. The request can still be answered.
+        """
+        return self._native.reply(payload)
+
+    async def fail(self, reason: str) -> bool:
+        """Like `reply`, but the requester gets a `RequestError`."""
+        return self._native.fail(reason)
+
+    def __repr__(self) -> str:
+        sender = self.sender_name or self.sender[:10]
+        return f"<Request from {sender!r}, {len(self.payload)} bytes>"
+
+
+class Requests(Receiver[Any]):
+    async def __anext__(self, timeout: Seconds | None = None) -> Request:
+        return Request(await super().__anext__(timeout))

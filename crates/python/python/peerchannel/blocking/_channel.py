@@ -1,0 +1,158 @@
+# Generated from _asyncio/_channel.py by tools/generate_blocking.py. Do not edit.
+# fmt: off
+"""A channel, and the receipt for a message that was published in it."""
+
+
+from .. import _native
+from .._threads import (
+    finish,
+)
+from .._native import Pending
+from .._options import Payload, Seconds
+from .._values import Member, Reached, Replies, Reply
+from ._receiver import Receiver, Subscription
+from ._requests import Request, Requests
+
+
+class Channel:
+    """A named topic in a mesh, from `Mesh.channel`."""
+
+    def __init__(self, native: _native.Channel, name: str) -> None:
+        self._native = native
+        self._name = name
+
+    @property
+    def name(self) -> str:
+        """The name of the channel."""
+        return self._name
+
+    def publish(
+        self, payload: Payload, *, key: Payload | None = None, timeout: Seconds | None = None
+    ) -> "Published":
+        """Publishes a message. Each member gets it once and in order, or a report of its loss.
+
+        Concurrent calls publish in the order in which they began.
+        It returns when this node has accepted the message, and waits only while members are behind.
+        Without a neighbor, messages go to the outbox if there is one. Otherwise up to 4 MiB are
+        held, and beyond that it waits 10 s for a neighbor before it fails.
+        After a timeout or an interruption the message is published once or not at all.
+
+        Args:
+            payload: At most `max_message` bytes, 1 MiB by default.
+            key: Up to 64 bytes. Members keep the newest message of each key for
+                `subscribe(latest=True)`, and an empty payload deletes it.
+            timeout: A limit on these waits.
+
+        Raises:
+            PublishError: The message was not accepted.
+        """
+        published = self._native.publish(payload, key, timeout)
+        if isinstance(published, Pending):
+            published = finish(published)
+        return Published(published)
+
+    def publish_volatile(self, payload: Payload, *, key: Payload | None = None) -> None:
+        """Sends about 1 KiB as a datagram: best effort, and a newer value of the key replaces it.
+
+        Raises:
+            PublishError: The message is too large.
+        """
+        finish(self._native.publish_volatile(payload, key))
+
+    def subscribe(
+        self,
+        *,
+        last: int | None = None,
+        since: Seconds | None = None,
+        latest: bool = False,
+        cursor: str | None = None,
+        lossless: bool = False,
+    ) -> "Subscription":
+        """Subscribes to the messages from now on, optionally preceded by history.
+
+        History comes from the mesh's archives, or else from the neighbors' memory.
+
+        Args:
+            last: Begin with this many earlier messages.
+            since: Begin with the messages that are at most this old.
+            latest: Begin with the newest message of each key.
+            cursor: Resume after an earlier `Subscription.cursor`. It overrides the options above,
+                so `subscribe(cursor=saved, last=0)` also serves a first run with `saved=None`.
+                With `latest`, superseded values are left out.
+            lossless: If this reader falls 16 MiB or 65,536 messages behind, slow the publishers
+                down instead of dropping the oldest messages. They wait 10 s for a stalled reader.
+        """
+        options = dict(last=last, since=since, latest=latest, cursor=cursor, lossless=lossless)
+        return Subscription(self._native.subscribe(options), repr(self._name))
+
+    def request(
+        self,
+        payload: Payload = b"",
+        *,
+        to: Member | str | None = None,
+        timeout: Seconds | None = 10,
+    ) -> Reply:
+        """Sends a request of up to 1 MiB, and returns the reply.
+
+        Without `to`, members are asked in random order until one replies, so several may handle it.
+        Right after joining, it first waits for the member list.
+
+        Raises:
+            RequestError: There is no reply.
+        """
+        return finish(self._native.request(payload, to, timeout))
+
+    def request_all(
+        self, payload: Payload = b"", *, quorum: int | None = None, timeout: Seconds | None = 10
+    ) -> Replies:
+        """Asks every other member. With a `quorum` it returns once that many have replied.
+
+        Raises:
+            RequestError: No member was found, or the quorum was not reached.
+        """
+        return finish(self._native.request_all(payload, quorum, timeout))
+
+    def requests(self) -> "Receiver[Request]":
+        """Receives this channel's requests. A later call ends the receiver of an earlier one."""
+        return Requests(self._native.requests(), f"requests in {self._name!r}")
+
+    def __repr__(self) -> str:
+        return f"<Channel {self._name!r}>"
+
+
+class Published:
+    """The receipt for a message, from `Channel.publish`."""
+
+    __slots__ = ("_native",)
+
+    def __init__(self, native: _native.Published) -> None:
+        self._native = native
+
+    @property
+    def epoch(self) -> int:
+        """Identifies this node's join."""
+        return self._native.epoch
+
+    @property
+    def sequence(self) -> int:
+        """The message's number in its channel; 0 if it went to the outbox without one."""
+        return self._native.sequence
+
+    def committed(self, *, timeout: Seconds | None = None) -> None:
+        """Waits until another member has the message, and so all earlier ones of its channel."""
+        finish(self._native.committed(timeout))
+
+    def delivered(self, *, timeout: Seconds | None = 10) -> Reached:
+        """Waits until every member has the message or the time is up, and tells how many do."""
+        return finish(self._native.delivered(timeout))
+
+    def stored(self, copies: int = 1, *, timeout: Seconds | None = None) -> None:
+        """Waits until `copies` archives have synced the message to disk.
+
+        Raises:
+            StoreError: This node's store failed, and no other archive is known.
+        """
+        finish(self._native.stored(copies, timeout))
+
+    def __repr__(self) -> str:
+        return f"<Published {self.sequence} of epoch {self.epoch}>"
