@@ -1,8 +1,9 @@
 //! Conversion of Python arguments to the library's types.
 
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use peerchannel::{Bytes, NodeId};
+use peerchannel::Bytes;
 use pyo3::exceptions::{PyOverflowError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyMemoryView, PySequence, PyString};
@@ -110,17 +111,18 @@ fn without_overflow(py: Python<'_>, error: PyErr) -> PyErr {
     }
 }
 
-/// A node id, or a `Member`.
+/// The number of items that may be handled at the same time.
 #[derive(Clone, Copy)]
-pub(crate) struct Recipient(pub(crate) NodeId);
+pub(crate) struct Concurrency(pub(crate) NonZeroUsize);
 
-impl FromPyObject<'_, '_> for Recipient {
+impl FromPyObject<'_, '_> for Concurrency {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        let text: String = object.getattr_opt("node_id")?.unwrap_or_else(|| object.to_owned()).extract()?;
-        text.parse().map(Self).map_err(|error| {
-            PyValueError::new_err(format!("{text:?} is not a node id or an entry of members(): {error}"))
+        let Count::<i128>(number) = object.extract()?;
+        let count = u16::try_from(number).ok().and_then(|count| NonZeroUsize::new(count.into()));
+        count.map(Self).ok_or_else(|| {
+            PyValueError::new_err(format!("concurrency must be 1 to {}, not {number}", u16::MAX))
         })
     }
 }

@@ -11,8 +11,9 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use tokio::time::{Instant, timeout_at};
 
-use crate::arguments::{Buffer, Count, Options, Payload, Recipient, Seconds};
+use crate::arguments::{Buffer, Count, Options, Payload, Seconds};
 use crate::failure::Failure;
+use crate::members::Recipient;
 use crate::mesh::Joined;
 use crate::pending::{Pending, within};
 use crate::receiver::{Receiver, Source};
@@ -139,14 +140,20 @@ impl Channel {
     ) -> PyResult<Pending> {
         let (shared, limit) = (self.0.get()?.clone(), Seconds::or_max(timeout));
         Ok(Pending::spawn(self.0.runtime(), async move {
-            let (channel, rest) = (&shared.channel, request::find_members(&shared.joined, limit).await?);
-            let reply = match to {
-                Some(Recipient(from)) => channel
+            let reply = if let Some(to) = to {
+                let began = Instant::now();
+                let from = to.resolve(&shared.joined.mesh, timeout).await?;
+                let rest =
+                    request::find_members(&shared.joined, limit.saturating_sub(began.elapsed())).await?;
+                shared
+                    .channel
                     .request(from, payload.0)
                     .within(rest)
                     .await
-                    .map(|body| request::Reply { from, body }),
-                None => channel.request_any(payload.0).within(rest).await.map(request::Reply::from),
+                    .map(|body| request::Reply { from, body })
+            } else {
+                let rest = request::find_members(&shared.joined, limit).await?;
+                shared.channel.request_any(payload.0).within(rest).await.map(request::Reply::from)
             };
             reply.map_err(|error| request::with_full_timeout(error, limit).into())
         }))

@@ -22,15 +22,18 @@ mod values;
 
 mod answers;
 mod channel;
+mod files;
 mod join;
 mod leave;
 mod log;
+mod members;
 mod mesh;
 mod receiver;
 mod request;
 mod secrets;
 mod store_folder;
 mod turns;
+mod work;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -40,6 +43,7 @@ mod _native {
     use crate::{
         channel::{Channel, Published},
         failure::begin_exit,
+        files::Files,
         join::join,
         log::Log,
         mesh::Mesh,
@@ -50,6 +54,7 @@ mod _native {
         runtime::after_fork,
         store_folder::StoreFolder,
         wakeups::Wakeups,
+        work::{Claim, WorkQueue},
     };
 
     #[pymodule_export]

@@ -1,26 +1,31 @@
 //! The Python class for a joined mesh.
 
 use std::num::NonZeroU32;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use peerchannel::{Events, Left};
+use peerchannel_content::ContentOptions;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use tokio::sync::OnceCell;
 
 use crate::answers::Answers;
-use crate::arguments::{Count, Options, Payload, Recipient, Seconds};
+use crate::arguments::{Count, Options, Payload, Seconds};
 use crate::channel::Channel;
 use crate::failure::Failure;
+use crate::files::{Exchanges, Files};
 use crate::leave::Ledger;
 use crate::lock;
+use crate::members::{self, Recipient};
 use crate::pending::{Pending, within};
 use crate::receiver::{Receiver, Source};
 use crate::runtime::{Local, Runtime};
 use crate::turns::Turns;
 use crate::values::ToPython;
+use crate::work::{Queues, WorkQueue};
 
 /// How long leaving the mesh waits for replies to requests that are still being sent. It allows for a few
 /// round trips, and applies even if no `leave_timeout` is set.
@@ -47,6 +52,8 @@ pub(crate) struct Joined {
     pub(crate) ledger: Ledger,
     pub(crate) answers: Arc<Answers>,
     pub(crate) turns: Arc<Turns>,
+    pub(crate) exchanges: Exchanges,
+    pub(crate) queues: Queues,
     /// The event subscription that began at the join. The first call of `events` takes it.
     first_events: Mutex<Option<Events>>,
     members_known: OnceCell<()>,
@@ -69,7 +76,10 @@ impl Joined {
     async fn leave(&self) -> u64 {
         let _ = tokio::time::timeout(ANSWER_WAIT, self.answers.flush()).await;
         self.is_left.store(true, Ordering::Relaxed);
-        self.ledger.leave(&self.mesh).await
+        let uncommitted = self.ledger.leave(&self.mesh).await;
+        self.exchanges.clear();
+        self.queues.clear();
+        uncommitted
     }
 }
 
@@ -89,6 +99,8 @@ impl Mesh {
                     ledger,
                     answers: Arc::default(),
                     turns: Arc::default(),
+                    exchanges: Exchanges::default(),
+                    queues: Queues::default(),
                     first_events,
                     members_known: OnceCell::new(),
                     is_left: AtomicBool::new(false),
@@ -146,7 +158,34 @@ impl Mesh {
     }
 
     fn send_direct(&self, to: Recipient, payload: Payload) -> PyResult<Pending> {
-        self.spawn(async move |joined| Ok(joined.mesh.send_direct(to.0, payload.0).await?))
+        self.spawn(async move |joined| {
+            let to = to.resolve(&joined.mesh, None).await?;
+            Ok(joined.mesh.send_direct(to, payload.0).await?)
+        })
+    }
+
+    fn files(
+        &self,
+        py: Python<'_>,
+        channel: &str,
+        folder: Option<PathBuf>,
+        max_size: Count<u64>,
+    ) -> PyResult<Files> {
+        let joined = self.joined.get()?.clone();
+        joined.check_not_left()?;
+        let mut options = ContentOptions::default();
+        (options.folder, options.size_max, options.accept_folders) = (folder, max_size.0, true);
+        Files::open(py, self.joined.runtime(), joined, channel, options)
+    }
+
+    fn work_queue(&self, channel: &str) -> PyResult<WorkQueue> {
+        let joined = self.joined.get()?.clone();
+        joined.check_not_left()?;
+        Ok(WorkQueue::open(self.joined.runtime(), joined, channel)?)
+    }
+
+    fn member(&self, name: Recipient, timeout: Option<Seconds>) -> PyResult<Pending> {
+        self.spawn(async move |joined| members::find(&joined.mesh, &name, timeout).await)
     }
 
     fn members(&self) -> PyResult<Pending> {

@@ -1,5 +1,5 @@
-//! The Python class for a stream of messages, events, direct messages or requests. Any number of readers can
-//! share one stream.
+//! The Python class for a stream of messages, events, requests or other items. Any number of readers can share
+//! one stream.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -10,16 +10,18 @@ use peerchannel::{
 };
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 
 use crate::answers::Answers;
 use crate::arguments::{Count, Options, Seconds};
 use crate::failure::{Failure, is_exiting_elsewhere};
+use crate::files::Download;
 use crate::lock;
 use crate::pending::{Pending, within};
 use crate::request::Request;
 use crate::runtime::{Local, Runtime};
 use crate::values::ToPython;
+use crate::work::{Claim, Task};
 
 /// A stream of items.
 #[pyclass(frozen, generic, module = "peerchannel._native")]
@@ -39,6 +41,8 @@ pub(crate) enum Source {
     Events(Events),
     Directs(Directs),
     Requests(Requests, Arc<Answers>),
+    Downloads(mpsc::Receiver<Download>),
+    Tasks(mpsc::Receiver<Task>),
     Closed(Option<Cursor>),
 }
 
@@ -47,6 +51,8 @@ enum Item {
     Event(MeshEvent),
     Direct(IncomingDirect),
     Request(Box<Request>),
+    Download(Box<Download>),
+    Claim(Box<Claim>),
     End,
 }
 
@@ -133,6 +139,12 @@ impl Shared {
             Source::Requests(requests, answers) => poll_item(requests.next(), context, |request| {
                 Item::Request(Box::new(Request::new(self.runtime, request, answers.clone())))
             }),
+            Source::Downloads(downloads) => {
+                poll_item(downloads.recv(), context, |download| Item::Download(Box::new(download)))
+            }
+            Source::Tasks(tasks) => {
+                poll_item(tasks.recv(), context, |task| Item::Claim(Box::new(Claim::new(self.runtime, task))))
+            }
             Source::Closed(_) => Poll::Ready(Item::End),
         }
     }
@@ -153,7 +165,7 @@ impl Source {
         match self {
             Self::Messages(messages) => messages.cursor(),
             Self::Closed(cursor) => cursor.clone(),
-            Self::Events(_) | Self::Directs(_) | Self::Requests(..) => None,
+            _ => None,
         }
     }
 }
@@ -165,6 +177,8 @@ impl ToPython for Item {
             Self::Event(event) => event.to_python(py),
             Self::Direct(direct) => direct.to_python(py),
             Self::Request(request) => request.to_python(py),
+            Self::Download(download) => download.to_python(py),
+            Self::Claim(claim) => claim.to_python(py),
             Self::End if is_exiting_elsewhere() => Err(Failure::Left.into()),
             Self::End => ().to_python(py),
         }

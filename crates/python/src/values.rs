@@ -4,12 +4,12 @@
 use std::net::SocketAddr;
 
 use peerchannel::{
-    GapReason, Incoming, IncomingDirect, MemberInfo, MemberLoss, MemberStatus, MeshEvent, NeighborInfo,
-    Reached, Reply, ResolverInfo, Status, StoreUsage, neighbor_loss_text,
+    Bytes, GapReason, Incoming, IncomingDirect, MemberInfo, MemberLoss, MemberStatus, MeshEvent,
+    NeighborInfo, Reached, Reply, ResolverInfo, Status, StoreUsage, neighbor_loss_text,
 };
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{PyBytes, PyDict};
 
 use crate::failure::Failure;
 use crate::message::Message;
@@ -52,7 +52,13 @@ macro_rules! converted_by_pyo3 {
 
 converted_by_pyo3!(bool, u64, String);
 converted_by_pyo3!(crate::mesh::Mesh, crate::channel::Published, crate::receiver::Receiver);
-converted_by_pyo3!(crate::request::Request);
+converted_by_pyo3!(crate::request::Request, crate::work::Claim);
+
+impl ToPython for Bytes {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        Ok(PyBytes::new(py, &self).into_any())
+    }
+}
 
 impl ToPython for () {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {

@@ -63,15 +63,26 @@ def test_the_readme_example_publishes(run, kitchen, tmp_path):
 
 
 def test_the_examples_of_the_guide_work(run, kitchen, tmp_path):
-    publisher, subscriber, server, operator = examples(PACKAGE / "../../docs/python.md", tmp_path)
+    guide = examples(PACKAGE / "../../docs/python.md", tmp_path)
+    publisher, subscriber, listener, server, farm, sender, operator = guide
     output(run(publisher))
     assert run(subscriber).stdout.readline() == "sensors/attic 21.5\n"
+    assert run(listener).stdout.readline() == "21.5\n"
     assert output(run(operator)).strip() == "sensors/attic 21.5"
 
     inbox = kitchen.channel("chat").subscribe()
     run(server)
     take(inbox, 1)
     assert kitchen.channel("shout").request("hi", timeout=PATIENCE).text == "HI"
+
+    assert output(run(farm)) == "[b'frame 0, rendered', b'frame 1, rendered']\n"
+
+    (tmp_path / "menu.txt").write_text("soup")
+    with kitchen.files(folder=tmp_path / "bob") as files:
+        sending = run(sender)
+        assert take(files, 1)[0].path.read_text() == "soup"
+        files.send(__file__, timeout=PATIENCE)
+        assert sending.stdout.readline().endswith("inbox/test_docs.py\n")
 
 
 @pytest.mark.parametrize("name", blocking.__all__)

@@ -27,6 +27,7 @@ REPLACEMENTS = [
     (r"\b(async|await) ", ""),
     (r"^from \.\._(loop|tasks) ", "from .._threads "),
     (r"__a(enter|exit|iter|next)__", r"__\1__"),
+    (r"\banext\(", "next("),
     (r"\b(Stop)?Async(?=Iter)", r"\1"),
 ]
 

@@ -91,7 +91,13 @@ const TABLE: &[Allowed] = &[
     Allowed {
         package: "peerchannel-python",
         // The last two only for the feature `dev`, which uses none of their code.
-        normal: &["peerchannel", "peerchannel-dashboard", "peerchannel-resolver-service"],
+        normal: &[
+            "peerchannel",
+            "peerchannel-content",
+            "peerchannel-work",
+            "peerchannel-dashboard",
+            "peerchannel-resolver-service",
+        ],
         dev: &[],
         never: &["quinn"],
     },

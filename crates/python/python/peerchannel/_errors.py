@@ -22,6 +22,22 @@ class DirectError(Error):
     """A direct message was not acknowledged."""
 
 
+class MemberError(Error, ValueError):
+    """No other member has the given name, or several do. Nothing was sent."""
+
+
+class FileError(Error):
+    """A file or folder cannot be read or created, or its recipient declined it."""
+
+
+class WorkError(Error):
+    """A task has no result, for example because too many tasks are open."""
+
+
+class TaskFailed(WorkError):
+    """A worker ran the task, and its handler failed. The task is not run again."""
+
+
 class TicketError(Error):
     """A ticket could not be made or revoked."""
 

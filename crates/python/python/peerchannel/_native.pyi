@@ -8,23 +8,29 @@ from ._options import Path, Payload, Seconds
 from ._values import (
     Direct,
     Event,
+    FailedFile,
     Loss,
     Member,
     Reached,
+    ReceivedFile,
     Replies,
     Reply,
+    SentFile,
     Status,
     StoreContents,
     StoredMessage,
     StoreStatus,
     StoreUsage,
     Tally,
+    Task,
     Verification,
 )
 
 __all__ = [
     "VERSION",
     "Channel",
+    "Claim",
+    "Files",
     "Log",
     "Mesh",
     "Message",
@@ -34,6 +40,7 @@ __all__ = [
     "Request",
     "StoreFolder",
     "Wakeups",
+    "WorkQueue",
     "after_fork",
     "begin_exit",
     "join",
@@ -144,6 +151,9 @@ class Mesh:
     def events(self) -> Receiver[Event]: ...
     def directs(self) -> Receiver[Direct | Loss]: ...
     def send_direct(self, to: Member | str, payload: Payload) -> Pending[None]: ...
+    def files(self, channel: str, folder: Path | None, max_size: int) -> Files: ...
+    def work_queue(self, channel: str) -> WorkQueue: ...
+    def member(self, name: str, timeout: Seconds | None) -> Pending[Member]: ...
     def members(self) -> Pending[list[Member]]: ...
     def wait_members(self, timeout: Seconds | None) -> Pending[list[Member]]: ...
     def wait_online(self, timeout: Seconds | None) -> Pending[None]: ...
@@ -193,6 +203,27 @@ class Request:
     def payload(self) -> bytes: ...
     def reply(self, payload: Payload) -> bool: ...
     def fail(self, reason: str) -> bool: ...
+
+@final
+class Files:
+    @property
+    def downloads(self) -> Receiver[ReceivedFile | FailedFile]: ...
+    def send(
+        self, path: Path, to: Member | str | None, count: int, timeout: Seconds | None
+    ) -> Pending[SentFile]: ...
+
+@final
+class WorkQueue:
+    def submit(self, payload: Payload, timeout: Seconds | None) -> Pending[bytes]: ...
+    def serve(self, concurrency: int) -> Receiver[Claim]: ...
+    def stop(self) -> None: ...
+
+@final
+class Claim:
+    def task(self) -> Task | None: ...
+    def complete(self, result: Payload) -> None: ...
+    def fail(self, reason: str) -> None: ...
+    def abandon(self) -> None: ...
 
 @final
 class StoreFolder:

@@ -4,6 +4,7 @@ Durations are in seconds, and times are like `time.time()`.
 """
 
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
 from ._errors import RequestError
@@ -185,6 +186,51 @@ class Replies:
     """The fastest first."""
     failures: dict[str, RequestError]
     """By node id."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Task(_Received):
+    """A task of a `WorkQueue` that this node runs."""
+
+    id: str
+    attempt: int
+    """From 1. It increases when a worker takes the task over from another."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class _File:
+    name: str
+    """The offered name, without parent folders."""
+    size: int
+    """In bytes. For a folder, its files and their index."""
+    hash: str
+    """The BLAKE3 hash in hexadecimal, as `b3sum` prints it for a file."""
+    is_folder: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class SentFile(_File):
+    """The result of `Files.send`."""
+
+    members: list[str] = field(hash=False)
+    """The node ids of the members that had stored it when the call returned."""
+    skipped: list[Path] = field(hash=False)
+    """The symbolic links and special files in a folder, which are not sent."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReceivedFile(_File):
+    """A file or folder that is complete and verified."""
+
+    path: Path
+    """Where it is stored. If its name was taken, it has a numbered variant of that name."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class FailedFile(_File):
+    """A download that this node declined or could not finish, or an offer that it withdrew."""
+
+    reason: str
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -21,8 +21,22 @@ from .._values import (  # noqa: F401
     StoreUsage,
 )
 from ._channel import Channel, Published
+from ._files import Files
+from ._listener import Listener
 from ._mesh import Mesh, join
 from ._receiver import Receiver, Subscription
 from ._requests import Request
+from ._work import WorkQueue
 
-__all__ = ["Channel", "Mesh", "Published", "Receiver", "Request", "Subscription", "join"]
+__all__ = [
+    "Channel",
+    "Files",
+    "Listener",
+    "Mesh",
+    "Published",
+    "Receiver",
+    "Request",
+    "Subscription",
+    "WorkQueue",
+    "join",
+]

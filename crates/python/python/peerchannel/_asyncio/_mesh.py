@@ -1,6 +1,5 @@
 """Joining a mesh, and the operations of a joined node."""
 
-from asyncio import CancelledError  # asyncio
 from collections.abc import Sequence
 from types import TracebackType
 from typing import Literal, Self
@@ -11,15 +10,12 @@ from .._loop import (
     opening,  # asyncio
 )
 from .._options import Certificate, Config, Path, Payload, Seconds, Store
+from .._tasks import INTERRUPTIONS
 from .._values import Direct, Event, Loss, Member, Status, StoreStatus, StoreUsage
 from ._channel import Channel
+from ._files import Files
 from ._receiver import Receiver, Subscription
-
-# The exceptions after which leaving does not wait for acknowledgements.
-_INTERRUPTIONS = (
-    KeyboardInterrupt,
-    CancelledError,  # asyncio
-)
+from ._work import WorkQueue
 
 
 @opening  # asyncio
@@ -156,6 +152,28 @@ class Mesh:
         options = dict(last=last, since=since, latest=latest, cursor=cursor, lossless=lossless)
         return Subscription(self._native.subscribe(pattern, options), repr(pattern))
 
+    def files(
+        self, channel: str = "files", *, folder: Path | None = None, max_size: int = 16 << 30
+    ) -> Files:
+        """Starts to exchange files, also with the commands `send-file` and `receive-files`.
+
+        Args:
+            channel: A channel that carries nothing else.
+            folder: Where to store what members offer; created if missing. Nothing in it is
+                overwritten. Without a folder this node only sends.
+            max_size: The size in bytes above which a file or folder is declined.
+
+        Raises:
+            FileError: The folder cannot be created.
+            ValueError: This node already exchanges files in the channel.
+        """
+        native = self._native.files(channel, folder, max_size)
+        return Files(native, channel, has_folder=folder is not None)
+
+    def work_queue(self, channel: str) -> WorkQueue:
+        """Returns the work queue in a channel, to submit tasks or to run them."""
+        return WorkQueue(self._native.work_queue(channel), channel)
+
     def events(self) -> "Receiver[Event]":
         """Receives joins, departures, links and faults. The first call starts from the join."""
         return Receiver(self._native.events(), "events")
@@ -163,6 +181,18 @@ class Mesh:
     async def members(self) -> list[Member]:
         """Lists the known members, including this node and those that recently left or failed."""
         return await finish(self._native.members())
+
+    async def member(self, name: str, *, timeout: Seconds | None = None) -> Member:
+        """Returns the other live member that has this name or node id.
+
+        It waits for the member until the timeout, and without one for 5 s. Every `to` argument
+        looks a name up in the same way. Members choose their own names unless the mesh requires
+        certificates, so use the node id where the recipient's identity matters.
+
+        Raises:
+            MemberError: There is no such member, or several have the name.
+        """
+        return await finish(self._native.member(name, timeout))
 
     async def wait_members(self, *, timeout: Seconds | None = None) -> list[Member]:
         """Like `members`, but first waits until a neighbor has sent its member list."""
@@ -183,8 +213,11 @@ class Mesh:
     async def send_direct(self, payload: Payload, *, to: Member | str) -> None:
         """Sends up to 32 KiB to one member, and waits for its node's acknowledgement.
 
+        `to` is a `Member`, a node id or a name.
+
         Raises:
             DirectError: There was no acknowledgement.
+            MemberError: The name is unknown or ambiguous.
         """
         await finish(self._native.send_direct(to, payload))
 
@@ -253,7 +286,7 @@ class Mesh:
         exception: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        timeout = 0 if isinstance(exception, _INTERRUPTIONS) else self._leave_timeout
+        timeout = 0 if isinstance(exception, INTERRUPTIONS) else self._leave_timeout
         is_success = isinstance(exception, SystemExit) and not exception.code
         await self._leave(timeout, raises=exception is None or is_success)
 
@@ -262,7 +295,7 @@ class Mesh:
             return
         try:
             await finish(self._native.flush(timeout))
-        except _INTERRUPTIONS:
+        except INTERRUPTIONS:
             await self._depart(raises=False)
             raise
         await self._depart(raises=raises)

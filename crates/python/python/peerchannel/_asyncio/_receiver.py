@@ -11,7 +11,9 @@ from .._loop import (
 )
 from .._native import Message, Pending
 from .._options import Seconds
+from .._tasks import Callback
 from .._values import Loss
+from ._listener import Listener, check_listener
 
 _T = TypeVar("_T")
 
@@ -40,6 +42,17 @@ class Receiver(Generic[_T]):
             return await self.__anext__(timeout)
         except StopAsyncIteration:
             raise Closed(f"{self!r} has ended") from None
+
+    def listen(self, callback: Callback[_T, object], *, concurrency: int = 1) -> Listener:
+        """Calls `callback` with each item, in the background. Stopping it closes this receiver.
+
+        Up to `concurrency` calls run at the same time, so only 1 preserves the order.
+        For `Subscription.messages`, a loss is logged as a warning instead of raised.
+        """
+        check_listener(callback, concurrency)
+        return Listener(
+            self, callback, concurrency=concurrency, stop=self.close, subject=self._subject
+        )
 
     def close(self) -> None:
         """Stops receiving, discards unread items and wakes all readers."""

@@ -4,6 +4,8 @@ from typing import Any
 
 from .. import _native
 from .._options import Payload, Seconds
+from .._tasks import Callback, call
+from ._listener import describe
 from ._receiver import Receiver
 
 
@@ -12,6 +14,7 @@ class Request:
 
     def __init__(self, native: _native.Request) -> None:
         self._native = native
+        self._is_answered = False
 
     @property
     def sender(self) -> str:
@@ -41,11 +44,25 @@ class Request:
         Raises:
             ValueError: The payload is too large. The request can still be answered.
         """
-        return self._native.reply(payload)
+        is_awaited = self._native.reply(payload)
+        self._is_answered = True
+        return is_awaited
 
     async def fail(self, reason: str) -> bool:
         """Like `reply`, but the requester gets a `RequestError`."""
-        return self._native.fail(reason)
+        is_awaited = self._native.fail(reason)
+        self._is_answered = True
+        return is_awaited
+
+    async def _answer_with(self, handler: "Callback[Request, Payload | None]") -> None:
+        try:
+            result = await call(handler, self)
+            if result is not None or not self._is_answered:
+                await self.reply(b"" if result is None else result)
+        except BaseException as error:
+            if not self._is_answered:
+                await self.fail(describe(error))
+            raise
 
     def __repr__(self) -> str:
         sender = self.sender_name or self.sender[:10]

@@ -9,7 +9,9 @@ from .._threads import (
 )
 from .._native import Pending
 from .._options import Payload, Seconds
+from .._threads import Callback
 from .._values import Member, Reached, Replies, Reply
+from ._listener import Listener, check_listener
 from ._receiver import Receiver, Subscription
 from ._requests import Request, Requests
 
@@ -115,6 +117,22 @@ class Channel:
     def requests(self) -> "Receiver[Request]":
         """Receives this channel's requests. A later call ends the receiver of an earlier one."""
         return Requests(self._native.requests(), f"requests in {self._name!r}")
+
+    def serve(
+        self, handler: Callback[Request, Payload | None], *, concurrency: int = 1
+    ) -> Listener:
+        """Answers this channel's requests in the background, with what `handler` returns.
+
+        If it raises an exception, the requester gets a `RequestError` with that exception's type
+        and message. It may also call `Request.reply` or `Request.fail`, and return `None`.
+        While `concurrency` requests are unanswered, further ones go to other members or wait.
+        """
+
+        def answer(request: Request) -> None:
+            request._answer_with(handler)
+
+        check_listener(handler, concurrency)
+        return self.requests().listen(answer, concurrency=concurrency)
 
     def __repr__(self) -> str:
         return f"<Channel {self._name!r}>"

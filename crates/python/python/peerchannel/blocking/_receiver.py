@@ -11,7 +11,9 @@ from .._threads import (
 )
 from .._native import Message, Pending
 from .._options import Seconds
+from .._threads import Callback
 from .._values import Loss
+from ._listener import Listener, check_listener
 
 _T = TypeVar("_T")
 
@@ -39,6 +41,17 @@ class Receiver(Generic[_T]):
             return self.__next__(timeout)
         except StopIteration:
             raise Closed(f"{self!r} has ended") from None
+
+    def listen(self, callback: Callback[_T, object], *, concurrency: int = 1) -> Listener:
+        """Calls `callback` with each item, in the background. Stopping it closes this receiver.
+
+        Up to `concurrency` calls run at the same time, so only 1 preserves the order.
+        For `Subscription.messages`, a loss is logged as a warning instead of raised.
+        """
+        check_listener(callback, concurrency)
+        return Listener(
+            self, callback, concurrency=concurrency, stop=self.close, subject=self._subject
+        )
 
     def close(self) -> None:
         """Stops receiving, discards unread items and wakes all readers."""
