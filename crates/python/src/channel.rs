@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use peerchannel::channel::Publish;
 use peerchannel::error::PublishRejectReason;
 use peerchannel::{Bytes, ChannelName, PublishError};
 use pyo3::IntoPyObjectExt as _;
@@ -11,8 +12,9 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use tokio::time::{Instant, timeout_at};
 
-use crate::arguments::{Buffer, Count, Options, Payload, Seconds};
+use crate::arguments::{Buffer, Concurrency, Count, Options, Payload, Seconds};
 use crate::failure::Failure;
+use crate::headers::HeadersArgument;
 use crate::members::Recipient;
 use crate::mesh::Joined;
 use crate::pending::{Pending, within};
@@ -45,18 +47,17 @@ impl Shared {
 
     /// Publishes a message, in call order. If the offline buffer is full, waits for a first neighbor, because
     /// a script can fill that buffer before a link comes up.
-    async fn publish(&self, key: Bytes, payload: Bytes) -> Result<peerchannel::Published, PublishError> {
+    async fn publish(&self, message: Publish) -> Result<peerchannel::Published, PublishError> {
         // Counted from the call, so that the waits of queued publishers do not add up.
         let called = Instant::now();
         let _turn = self.turn.take().await;
-        let attempt = || self.channel.publish_keyed(key.clone(), payload.clone());
-        match attempt().await {
+        match message.clone().await {
             Err(PublishError::Rejected(PublishRejectReason::HeldFull { .. })) => {}
             result => return result,
         }
         // If this times out, the second attempt reports that the buffer is still full.
         let _ = timeout_at(called + NEIGHBOR_WAIT, self.joined.mesh.wait_online()).await;
-        attempt().await
+        message.await
     }
 }
 
@@ -82,13 +83,16 @@ impl Channel {
         py: Python<'py>,
         payload: Buffer<'py>,
         key: Option<Payload>,
+        id: Option<&str>,
+        headers: Option<HeadersArgument>,
         timeout: Option<Seconds>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (shared, runtime) = (self.0.get()?, self.0.runtime());
         let (key, payload) = (key.unwrap_or_default().0, payload.as_bytes()?);
-        let payload = if let Some(mut arena) = shared.turn.try_take().filter(|_| key.is_empty()) {
+        let is_plain = key.is_empty() && id.is_none() && headers.is_none();
+        let payload = if let Some(mut arena) = shared.turn.try_take().filter(|_| is_plain) {
             // Fast path, which needs neither a future nor the runtime. Keyed values skip it, since they may
-            // have to wait for their timestamp.
+            // have to wait for their timestamp, and `publish_now` takes no id or headers.
             let payload = arena.copy(payload);
             let accepted = shared.channel.publish_now(&key, &payload);
             drop(arena);
@@ -100,10 +104,18 @@ impl Channel {
         } else {
             Bytes::copy_from_slice(payload)
         };
+        let mut message = shared.channel.message(payload).key(key);
+        if let Some(id) = id {
+            message = message.id(id);
+        }
+        if let Some(HeadersArgument(headers)) = headers {
+            message = message.headers(headers);
+        }
         let shared = shared.clone();
-        let mut publishing = Box::pin(async move {
-            Ok::<_, Failure>(shared.receipt(runtime, shared.publish(key, payload).await?))
-        });
+        let mut publishing =
+            Box::pin(
+                async move { Ok::<_, Failure>(shared.receipt(runtime, shared.publish(message).await?)) },
+            );
         // Poll once now, so that this call joins the channel's queue in call order.
         let first = {
             let _context = runtime.enter();
@@ -136,6 +148,7 @@ impl Channel {
         &self,
         payload: Payload,
         to: Option<Recipient>,
+        no_failover: bool,
         timeout: Option<Seconds>,
     ) -> PyResult<Pending> {
         let (shared, limit) = (self.0.get()?.clone(), Seconds::or_max(timeout));
@@ -153,7 +166,9 @@ impl Channel {
                     .map(|body| request::Reply { from, body })
             } else {
                 let rest = request::find_members(&shared.joined, limit).await?;
-                shared.channel.request_any(payload.0).within(rest).await.map(request::Reply::from)
+                let request = shared.channel.request_any(payload.0).within(rest);
+                let request = if no_failover { request.no_failover() } else { request };
+                request.await.map(request::Reply::from)
             };
             reply.map_err(|error| request::with_full_timeout(error, limit).into())
         }))
@@ -176,10 +191,14 @@ impl Channel {
         }))
     }
 
-    fn requests(&self) -> PyResult<Receiver> {
+    fn requests(&self, concurrency: Option<Concurrency>) -> PyResult<Receiver> {
         let Shared { joined, channel, .. } = &**self.0.get()?;
         joined.check_not_left()?;
-        Ok(Receiver::new(self.0.runtime(), Source::Requests(channel.requests(), joined.answers.clone())))
+        let mut requests = channel.requests();
+        if let Some(Concurrency(limit)) = concurrency {
+            requests = requests.concurrency(limit.get());
+        }
+        Ok(Receiver::new(self.0.runtime(), Source::Requests(requests, joined.answers.clone())))
     }
 }
 

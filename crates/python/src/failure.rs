@@ -119,6 +119,7 @@ impl From<PublishError> for Failure {
     fn from(error: PublishError) -> Self {
         match error {
             PublishError::Left(_) | PublishError::Rejected(PublishRejectReason::Leaving) => Self::Left,
+            PublishError::Header(error) => Self::invalid(error),
             error => Self::new("PublishError", error),
         }
     }

@@ -16,6 +16,7 @@ mod wakeups;
 
 mod arena;
 mod arguments;
+mod headers;
 mod message;
 mod store_values;
 mod values;
@@ -32,6 +33,7 @@ mod receiver;
 mod request;
 mod secrets;
 mod store_folder;
+mod subscription;
 mod turns;
 mod work;
 

@@ -6,10 +6,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel::{Bytes, ChannelName, Lane, MemberName, NodeId, Printable};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyType};
+use pyo3::types::{PyBytes, PyDict, PyType};
 
 use crate::arguments::Payload;
 use crate::failure::Failure;
+use crate::headers;
 
 /// The largest timestamp that a `datetime` can hold, in seconds. A publisher can send any value.
 const TIMESTAMP_MAX: f64 = 253_402_300_799.0;
@@ -33,18 +34,23 @@ pub(crate) struct Message {
     payload: Bytes,
     own: bool,
     history: bool,
+    id: Option<String>,
+    headers: Vec<(String, String)>,
 }
 
-/// The pickled form of a [`Message`]: its fields in declaration order, with the publish time in milliseconds.
+/// The pickled form of a [`Message`]: its fields up to `history` in declaration order, with the publish time
+/// in milliseconds. The id and the headers are separate arguments, which older pickles lack.
 type Pickled<B> = (String, String, String, u64, u64, String, u64, B, B, bool, bool);
 
 /// The result of `__reduce__` for `pickle`: a function that restores a message, and the arguments to call it
 /// with.
-type Reduced<'py, 'a> = (Bound<'py, PyAny>, (Pickled<&'a [u8]>,));
+type Reduced<'py, 'a> = (Bound<'py, PyAny>, (Pickled<&'a [u8]>, Option<&'a str>, Vec<(String, String)>));
 
 impl From<peerchannel::Message> for Message {
     fn from(message: peerchannel::Message) -> Self {
         Self {
+            id: message.id().map(str::to_owned),
+            headers: headers::to_pairs(&message.headers),
             channel: message.channel,
             from: message.from,
             name: message.name,
@@ -90,6 +96,24 @@ impl Message {
         &self.key
     }
 
+    /// The id that the publisher gave the message, if any.
+    #[getter]
+    fn id(&self) -> Option<&str> {
+        self.id.as_deref()
+    }
+
+    /// The headers, as a new dictionary. It has the first value of a repeated name.
+    #[getter]
+    fn headers<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        headers::to_dict(py, &self.headers)
+    }
+
+    /// All headers as pairs of a name and a value, in their order.
+    #[getter]
+    fn header_items(&self) -> Vec<(String, String)> {
+        self.headers.clone()
+    }
+
     /// The channel in which the message was published.
     #[getter]
     fn channel(&self) -> &str {
@@ -133,6 +157,13 @@ impl Message {
         self.since_1970().as_secs_f64().min(TIMESTAMP_MAX)
     }
 
+    /// The publish time on the publisher's clock, as a `datetime` in UTC.
+    #[getter]
+    fn published<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let module = py.import("datetime")?;
+        module.getattr("datetime")?.call_method1("fromtimestamp", (self.timestamp(), module.getattr("UTC")?))
+    }
+
     /// Whether this node published the message.
     #[getter]
     const fn own(&self) -> bool {
@@ -171,11 +202,17 @@ impl Message {
             self.own,
             self.history,
         );
-        Ok((py.get_type::<Self>().getattr("_unpickle")?, (fields,)))
+        Ok((py.get_type::<Self>().getattr("_unpickle")?, (fields, self.id(), self.header_items())))
     }
 
     #[classmethod]
-    fn _unpickle(_class: &Bound<'_, PyType>, fields: Pickled<Payload>) -> Result<Self, Failure> {
+    #[pyo3(signature = (fields, id = None, headers = Vec::new()))]
+    fn _unpickle(
+        _class: &Bound<'_, PyType>,
+        fields: Pickled<Payload>,
+        id: Option<String>,
+        headers: Vec<(String, String)>,
+    ) -> Result<Self, Failure> {
         let (channel, from, name, epoch, sequence, lane, published_ms, key, payload, own, history) = fields;
         let known =
             [Lane::Reliable, Lane::Local, Lane::Volatile].into_iter().find(|known| known.to_string() == lane);
@@ -192,6 +229,8 @@ impl Message {
             payload: payload.0,
             own,
             history,
+            id,
+            headers,
         })
     }
 }

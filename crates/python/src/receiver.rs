@@ -5,21 +5,20 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
-use peerchannel::{
-    Cursor, Directs, Events, History, Incoming, IncomingDirect, MeshEvent, Requests, Subscription,
-};
+use peerchannel::{Cursor, Directs, Events, Incoming, IncomingDirect, MeshEvent, Requests};
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use tokio::sync::{Notify, mpsc};
 
 use crate::answers::Answers;
-use crate::arguments::{Count, Options, Seconds};
+use crate::arguments::{Options, Seconds};
 use crate::failure::{Failure, is_exiting_elsewhere};
 use crate::files::Download;
 use crate::lock;
 use crate::pending::{Pending, within};
 use crate::request::Request;
 use crate::runtime::{Local, Runtime};
+use crate::subscription::{Subscription, Wanted};
 use crate::values::ToPython;
 use crate::work::{Claim, Task};
 
@@ -69,24 +68,12 @@ impl Receiver {
     pub(crate) fn subscribe<'py>(
         py: Python<'py>,
         runtime: &'static Runtime,
-        subscription: Subscription,
+        subscription: peerchannel::Subscription,
         options: &Options<'_>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let subscription = if options.flag("lossless")? { subscription.lossless() } else { subscription };
-        let receiver = move |subscription| Self::new(runtime, Source::Messages(subscription));
-        let is_latest = options.flag("latest")?;
-        match history(options)? {
-            Some(history) => {
-                let begun = async move {
-                    Ok(receiver(match history {
-                        History::From(cursor) if is_latest => subscription.resume_latest(cursor).await?,
-                        history => subscription.history(history).await?,
-                    }))
-                };
-                Pending::inline(runtime, begun).wait(py)
-            }
-            None => receiver(subscription).into_bound_py_any(py),
-        }
+        let begun = Wanted::new(options)?.apply(subscription);
+        Pending::inline(runtime, async move { Ok(Self::new(runtime, Source::Messages(begun.await?))) })
+            .wait(py)
     }
 }
 
@@ -183,21 +170,6 @@ impl ToPython for Item {
             Self::End => ().to_python(py),
         }
     }
-}
-
-/// Returns the history that the options of `subscribe` request. A cursor takes precedence over the other
-/// history options. Those therefore matter only in a program's first run, before it has saved a cursor.
-fn history(options: &Options<'_>) -> PyResult<Option<History>> {
-    let first_run = match (options.get("last")?, options.get("since")?, options.flag("latest")?) {
-        (None, None, false) => None,
-        (Some(Count(count)), None, false) => Some(History::Last(count)),
-        (None, Some(Seconds(age)), false) => Some(History::Since(age)),
-        (None, None, true) => Some(History::Latest),
-        _ => return Err(Failure::invalid("give only one of last, since and latest").into()),
-    };
-    let Some(text) = options.get::<String>("cursor")? else { return Ok(first_run) };
-    let cursor = text.parse().map_err(|error| Failure::invalid(format!("cursor: {error}")))?;
-    Ok(Some(History::From(cursor)))
 }
 
 struct Readers(Notify);

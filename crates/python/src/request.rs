@@ -115,7 +115,7 @@ impl From<RequestError> for Failure {
             }
             RequestError::Nobody => ("nobody", Some("no other member was found")),
             RequestError::NotTaken => {
-                ("not_served", Some("the member does not serve requests in this channel"))
+                ("not_served", Some("no member that was asked serves requests in this channel"))
             }
             RequestError::Absent(_) => ("absent", None),
             RequestError::Unreachable(_) => ("unreachable", None),

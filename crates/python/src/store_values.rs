@@ -7,6 +7,7 @@ use peerchannel::store::{
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use crate::headers;
 use crate::values::{ToPython, dict, value};
 
 impl ToPython for RuleUsage {
@@ -131,6 +132,7 @@ impl ToPython for Tally {
 
 impl ToPython for StoredMessage {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        let pairs = headers::to_pairs(&self.headers);
         value!(
             py,
             StoredMessage {
@@ -142,7 +144,10 @@ impl ToPython for StoredMessage {
                 sequence: self.sequence.get(),
                 key: &*self.key,
                 timestamp: seconds(self.published_ms),
-                stored: seconds(self.stored_ms)
+                stored: seconds(self.stored_ms),
+                id: self.id(),
+                headers: headers::to_dict(py, &pairs)?,
+                header_items: &pairs,
             }
         )
     }

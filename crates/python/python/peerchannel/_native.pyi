@@ -1,10 +1,11 @@
 """The extension module. Of its classes only `Message` is public."""
 
 from collections.abc import Callable
+from datetime import datetime
 from types import GenericAlias
 from typing import Any, Generic, Literal, Self, TypeVar, final
 
-from ._options import Path, Payload, Seconds
+from ._options import Headers, Path, Payload, Seconds
 from ._values import (
     Direct,
     Event,
@@ -71,6 +72,18 @@ class Message:
         """The key it was published with; empty if none."""
 
     @property
+    def id(self) -> str | None:
+        """The id that the publisher gave it, if any."""
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers, as a new dictionary. It has the first value of a repeated name."""
+
+    @property
+    def header_items(self) -> list[tuple[str, str]]:
+        """All headers as pairs of a name and a value, in their order."""
+
+    @property
     def channel(self) -> str:
         """The channel it was published in."""
 
@@ -97,6 +110,10 @@ class Message:
     @property
     def timestamp(self) -> float:
         """When it was published by the publisher's clock, like `time.time()`."""
+
+    @property
+    def published(self) -> datetime:
+        """The same time as a `datetime` in UTC."""
 
     @property
     def own(self) -> bool:
@@ -171,17 +188,22 @@ class Mesh:
 @final
 class Channel:
     def publish(
-        self, payload: Payload, key: Payload | None, timeout: Seconds | None
+        self,
+        payload: Payload,
+        key: Payload | None,
+        id: str | None,
+        headers: Headers | None,
+        timeout: Seconds | None,
     ) -> Published | Pending[Published]: ...
     def publish_volatile(self, payload: Payload, key: Payload | None) -> Pending[None]: ...
     def subscribe(self, options: dict[str, Any]) -> Receiver[Message | Loss]: ...
     def request(
-        self, payload: Payload, to: Member | str | None, timeout: Seconds | None
+        self, payload: Payload, to: Member | str | None, no_failover: bool, timeout: Seconds | None
     ) -> Pending[Reply]: ...
     def request_all(
         self, payload: Payload, quorum: int | None, timeout: Seconds | None
     ) -> Pending[Replies]: ...
-    def requests(self) -> Receiver[Request]: ...
+    def requests(self, concurrency: int | None) -> Receiver[Request]: ...
 
 @final
 class Published:

@@ -1,6 +1,6 @@
 """The structured arguments of `join`."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
 from os import PathLike
@@ -12,6 +12,8 @@ Seconds: TypeAlias = float | timedelta
 
 Payload: TypeAlias = bytes | bytearray | memoryview | str
 """Text is sent as UTF-8."""
+
+Headers: TypeAlias = Mapping[str, str] | Iterable[tuple[str, str]]
 
 
 @dataclass(frozen=True)

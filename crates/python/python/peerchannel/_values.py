@@ -377,3 +377,6 @@ class StoredMessage(_Received):
     timestamp: float
     stored: float
     """When an archive first stored it."""
+    id: str | None = None
+    headers: dict[str, str] = field(default_factory=dict, hash=False)
+    header_items: list[tuple[str, str]] = field(default_factory=list, hash=False)

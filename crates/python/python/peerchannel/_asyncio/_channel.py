@@ -1,5 +1,6 @@
 """A channel, and the receipt for a message that was published in it."""
 
+from datetime import datetime
 from time import monotonic  # asyncio
 
 from .. import _native
@@ -8,7 +9,7 @@ from .._loop import (
     next_slice,  # asyncio
 )
 from .._native import Pending
-from .._options import Payload, Seconds
+from .._options import Headers, Payload, Seconds
 from .._tasks import Callback
 from .._values import Member, Reached, Replies, Reply
 from ._listener import Listener, check_listener
@@ -30,7 +31,13 @@ class Channel:
         return self._name
 
     async def publish(
-        self, payload: Payload, *, key: Payload | None = None, timeout: Seconds | None = None
+        self,
+        payload: Payload,
+        *,
+        key: Payload | None = None,
+        id: str | None = None,
+        headers: Headers | None = None,
+        timeout: Seconds | None = None,
     ) -> "Published":
         """Publishes a message. Each member gets it once and in order, or a report of its loss.
 
@@ -44,12 +51,16 @@ class Channel:
             payload: At most `max_message` bytes, 1 MiB by default.
             key: Up to 64 bytes. Members keep the newest message of each key for
                 `subscribe(latest=True)`, and an empty payload deletes it.
+            id: 1 to 128 bytes that make it safe to publish again. Subscriptions and groups skip a
+                message if one with the same id was published in the channel within 10 minutes.
+            headers: Names and values, both text, as a mapping or as pairs. They may take 4,096
+                bytes, where each header counts 8 bytes more than its text.
             timeout: A limit on these waits.
 
         Raises:
             PublishError: The message was not accepted.
         """
-        published = self._native.publish(payload, key, timeout)
+        published = self._native.publish(payload, key, id, headers, timeout)
         if isinstance(published, Pending):
             published = await finish(published)
         # Yielding afterwards keeps concurrent tasks in the order of their calls.  # asyncio
@@ -69,10 +80,11 @@ class Channel:
         self,
         *,
         last: int | None = None,
-        since: Seconds | None = None,
+        since: Seconds | datetime | None = None,
         latest: bool = False,
         cursor: str | None = None,
         lossless: bool = False,
+        until_caught_up: bool = False,
     ) -> "Subscription":
         """Subscribes to the messages from now on, optionally preceded by history.
 
@@ -80,15 +92,24 @@ class Channel:
 
         Args:
             last: Begin with this many earlier messages.
-            since: Begin with the messages that are at most this old.
+            since: Begin with the messages that are at most this old, or that were published at or
+                after this `datetime`. A naive one is in local time.
             latest: Begin with the newest message of each key.
             cursor: Resume after an earlier `Subscription.cursor`. It overrides the options above,
                 so `subscribe(cursor=saved, last=0)` also serves a first run with `saved=None`.
                 With `latest`, superseded values are left out.
             lossless: If this reader falls 16 MiB or 65,536 messages behind, slow the publishers
                 down instead of dropping the oldest messages. They wait 10 s for a stalled reader.
+            until_caught_up: End after the history, instead of waiting for new messages.
         """
-        options = dict(last=last, since=since, latest=latest, cursor=cursor, lossless=lossless)
+        options = dict(
+            last=last,
+            since=since,
+            latest=latest,
+            cursor=cursor,
+            lossless=lossless,
+            until_caught_up=until_caught_up,
+        )
         return Subscription(self._native.subscribe(options), repr(self._name))
 
     async def request(
@@ -97,16 +118,26 @@ class Channel:
         *,
         to: Member | str | None = None,
         timeout: Seconds | None = 10,
+        no_failover: bool = False,
     ) -> Reply:
         """Sends a request of up to 1 MiB, and returns the reply.
 
-        Without `to`, members are asked in random order until one replies, so several may handle it.
-        Right after joining, it first waits for the member list.
+        It runs once, on a free member that serves the channel, and waits for one until the timeout.
+        That member's failure is final. The request moves to another member only if the first is
+        gone, and may then run twice.
+
+        Args:
+            payload: The body.
+            to: The only member to ask: a `Member`, a node id or a name.
+            timeout: A limit on the wait for a member and for its reply together.
+            no_failover: Fail with the reason "gone" instead of moving, so that the request never
+                runs twice, even during a partition.
 
         Raises:
             RequestError: There is no reply.
+            MemberError: The name is unknown or ambiguous.
         """
-        return await finish(self._native.request(payload, to, timeout))
+        return await finish(self._native.request(payload, to, no_failover, timeout))
 
     async def request_all(
         self, payload: Payload = b"", *, quorum: int | None = None, timeout: Seconds | None = 10
@@ -118,9 +149,14 @@ class Channel:
         """
         return await finish(self._native.request_all(payload, quorum, timeout))
 
-    def requests(self) -> "Receiver[Request]":
-        """Receives this channel's requests. A later call ends the receiver of an earlier one."""
-        return Requests(self._native.requests(), f"requests in {self._name!r}")
+    def requests(self, *, concurrency: int | None = None) -> "Receiver[Request]":
+        """Receives this channel's requests. A later call ends the receiver of an earlier one.
+
+        This node counts as free while the program waits for the next request, and has fewer than
+        `concurrency` unanswered ones. At other times, requests go to other members or wait.
+        Set `concurrency` if the program passes requests to tasks or threads.
+        """
+        return Requests(self._native.requests(concurrency), f"requests in {self._name!r}")
 
     def serve(
         self, handler: Callback[Request, Payload | None], *, concurrency: int = 1
@@ -136,7 +172,7 @@ class Channel:
             await request._answer_with(handler)
 
         check_listener(handler, concurrency)
-        return self.requests().listen(answer, concurrency=concurrency)
+        return self.requests(concurrency=concurrency).listen(answer, concurrency=concurrency)
 
     def __repr__(self) -> str:
         return f"<Channel {self._name!r}>"

@@ -3,6 +3,7 @@
 """Joining a mesh, and the operations of a joined node."""
 
 from collections.abc import Sequence
+from datetime import datetime
 from types import TracebackType
 from typing import Literal, Self
 
@@ -139,17 +140,25 @@ class Mesh:
         pattern: str,
         *,
         last: int | None = None,
-        since: Seconds | None = None,
+        since: Seconds | datetime | None = None,
         latest: bool = False,
         cursor: str | None = None,
         lossless: bool = False,
+        until_caught_up: bool = False,
     ) -> "Subscription":
         """Subscribes to the channels that match a pattern, such as "sensors/+/temperature".
 
         As in MQTT, "+" matches one level and a final "#" the rest.
         See `Channel.subscribe` for the options.
         """
-        options = dict(last=last, since=since, latest=latest, cursor=cursor, lossless=lossless)
+        options = dict(
+            last=last,
+            since=since,
+            latest=latest,
+            cursor=cursor,
+            lossless=lossless,
+            until_caught_up=until_caught_up,
+        )
         return Subscription(self._native.subscribe(pattern, options), repr(pattern))
 
     def files(

@@ -1,0 +1,115 @@
+//! A subscription to messages, with the options of Python's `subscribe`.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use peerchannel::{Cursor, History, Incoming};
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+
+use crate::arguments::{Count, Options, Seconds};
+use crate::failure::Failure;
+
+/// Extra history that is requested for a start time, and then dropped. The library takes an age, and measures
+/// it a moment after this module has.
+const SINCE_MARGIN: Duration = Duration::from_secs(1);
+
+/// The largest error of a `datetime`'s timestamp as a float, in seconds: half its resolution.
+const ROUNDING: f64 = 0.5e-6;
+
+/// The checked options of `subscribe`.
+pub(crate) struct Wanted {
+    history: Option<History>,
+    /// The publish time before which history is dropped.
+    since: Option<SystemTime>,
+    is_latest: bool,
+    is_lossless: bool,
+    ends_with_history: bool,
+}
+
+impl Wanted {
+    /// A cursor takes precedence over the other history options. Those therefore matter only in a program's
+    /// first run, before it has saved a cursor.
+    pub(crate) fn new(options: &Options<'_>) -> PyResult<Self> {
+        let is_latest = options.flag("latest")?;
+        let (mut history, mut since) = match (options.get("last")?, options.get("since")?, is_latest) {
+            (None, None, false) => (None, None),
+            (Some(Count(count)), None, false) => (Some(History::Last(count)), None),
+            (None, Some(Since::Age(age)), false) => (Some(History::Since(age)), None),
+            (None, Some(Since::Time(time)), false) => {
+                (Some(History::Since(time.elapsed().unwrap_or_default() + SINCE_MARGIN)), Some(time))
+            }
+            (None, None, true) => (Some(History::Latest), None),
+            _ => return Err(Failure::invalid("give only one of last, since and latest").into()),
+        };
+        if let Some(text) = options.get::<String>("cursor")? {
+            let cursor = text.parse().map_err(|error| Failure::invalid(format!("cursor: {error}")))?;
+            (history, since) = (Some(History::From(cursor)), None);
+        }
+        let ends_with_history = options.flag("until_caught_up")?;
+        if ends_with_history && history.is_none() {
+            return Err(
+                Failure::invalid("until_caught_up needs one of last, since, latest and cursor").into()
+            );
+        }
+        Ok(Self { history, since, is_latest, is_lossless: options.flag("lossless")?, ends_with_history })
+    }
+
+    /// Applies the options. It waits only if history is wanted, for one exchange with the local driver.
+    pub(crate) async fn apply(self, items: peerchannel::Subscription) -> Result<Subscription, Failure> {
+        let items = if self.is_lossless { items.lossless() } else { items };
+        let items = match self.history {
+            Some(History::From(cursor)) if self.is_latest => items.resume_latest(cursor).await?,
+            Some(history) => items.history(history).await?,
+            None => items,
+        };
+        Ok(Subscription { items, since: self.since, ends_with_history: self.ends_with_history })
+    }
+}
+
+pub(crate) struct Subscription {
+    items: peerchannel::Subscription,
+    since: Option<SystemTime>,
+    ends_with_history: bool,
+}
+
+impl Subscription {
+    /// Cancel safe.
+    pub(crate) async fn next(&mut self) -> Option<Incoming> {
+        loop {
+            let item = if self.ends_with_history {
+                self.items.next_in_history().await
+            } else {
+                self.items.next().await
+            };
+            match (&item, self.since) {
+                (Some(Incoming::Message(message)), Some(since))
+                    if message.history && message.published < since => {}
+                _ => return item,
+            }
+        }
+    }
+
+    pub(crate) fn cursor(&self) -> Option<Cursor> {
+        self.items.cursor()
+    }
+}
+
+/// A number of seconds or a `timedelta` as an age, or a `datetime`.
+pub(crate) enum Since {
+    Age(Duration),
+    Time(SystemTime),
+}
+
+impl FromPyObject<'_, '_> for Since {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        if !object.is_instance(&object.py().import("datetime")?.getattr("datetime")?)? {
+            return object.extract().map(|Seconds(age)| Self::Age(age));
+        }
+        let seconds: f64 = object.call_method0("timestamp")?.extract()?;
+        let since_1970 = Duration::try_from_secs_f64((seconds - ROUNDING).max(0.0)).ok();
+        let time = since_1970.and_then(|since_1970| UNIX_EPOCH.checked_add(since_1970));
+        time.map(Self::Time).ok_or_else(|| PyValueError::new_err("the time is out of range"))
+    }
+}
