@@ -46,7 +46,7 @@
 //! * [`Join::store`] makes a member an archive, whose history survives restarts, and gives it an outbox.
 //!   [`Published::stored`] waits until a message is on disk.
 //! * [`Mesh::send_direct`] sends to one member. [`Channel::request`] sends a request to one member and
-//!   returns its reply, [`request_any`](Channel::request_any) returns the first reply of any member, and
+//!   returns its reply, [`request_any`](Channel::request_any) returns the reply of one free worker, and
 //!   [`request_all`](Channel::request_all) the replies of all.
 //! * [`service`]: contracts in `.proto` files as typed proxies and handlers.
 //! * [`Mesh::members`] lists the members with their metadata ([`Mesh::set_metadata`]), and [`Mesh::suspend`]
@@ -123,9 +123,10 @@ pub use prost;
 /// Start with [`Channel`].
 pub mod channel {
     pub use peerchannel_mesh::{GapReason, IncompleteReason, Priority};
-    pub use peerchannel_wire::{ChannelName, ChannelPattern, Channels, Sequence};
+    pub use peerchannel_wire::{ChannelName, ChannelPattern, Channels, Headers, Sequence};
 
-    pub use crate::api::{Publisher, Sent};
+    pub use crate::api::{Publish, Publisher, Sent};
+    pub use crate::dispatch::MESSAGE_ID_WINDOW;
     pub use crate::types::{Lane, Printable, Reached};
 }
 
@@ -144,7 +145,9 @@ pub mod typed {
 ///
 /// Start with [`Channel::request`] and [`Channel::requests`].
 pub mod request {
-    pub use crate::api::{IncomingRequest, Replies, Reply, Request, RequestAll, RequestAny, Requests};
+    pub use crate::api::{
+        IncomingRequest, Outcome, Replies, Reply, Request, RequestAll, RequestAny, Requests,
+    };
     pub use crate::net::REQUEST_MAX;
 }
 
@@ -228,7 +231,8 @@ pub mod error {
     pub use peerchannel_store::StoreError;
     pub use peerchannel_transport::BindError;
     pub use peerchannel_wire::{
-        NameError, ParseCursorError, ParseNodeIdError, ParseTicketError, PatternError, TicketError,
+        HeaderError, NameError, ParseCursorError, ParseNodeIdError, ParseTicketError, PatternError,
+        TicketError,
     };
 
     pub use crate::platform::ContactsError;

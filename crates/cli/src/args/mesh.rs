@@ -191,13 +191,14 @@ fn parse_preset(text: &str) -> Result<Preset, String> {
 }
 
 /// The protocol features and their names in `--features`.
-const FEATURES: [(&str, Features); 13] = [
+const FEATURES: [(&str, Features); 14] = [
     ("neighborhood", Features::NEIGHBORHOOD),
     ("membership", Features::MEMBERSHIP),
     ("trees", Features::TREES),
     ("history", Features::HISTORY),
     ("receipts", Features::RECEIPTS),
     ("byte-streams", Features::BYTE_STREAMS),
+    ("request-sessions", Features::REQUEST_SESSIONS),
     ("large-messages", Features::LARGE_MESSAGES),
     ("interest", Features::INTEREST),
     ("grants", Features::GRANTS),

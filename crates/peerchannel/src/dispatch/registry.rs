@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use peerchannel_mesh::{Interest, PastItem};
+use peerchannel_mesh::Interest;
 use peerchannel_wire::{
     ChannelName, ChannelPattern, Channels, NodeId, Position, Sequence, StreamId, StreamRange,
 };
@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::arrivals::Arrivals;
+use super::backlog::Replayed;
 use super::feed::{Feed, Sink};
 use super::inlet::Inlet;
 use super::items::Messages;
@@ -44,6 +45,8 @@ const REJECTION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Registry {
     limits: QueueLimits,
     clock: WallClock,
+    // Whether every subscription yields this node's own live messages.
+    echo: bool,
     subscribed: Mutex<Subscribers>,
     // Set when the subscribed channels may have changed, and cleared by the driver.
     interest_changed: AtomicBool,
@@ -52,6 +55,7 @@ pub(crate) struct Registry {
     // Wakes the driver when a lossless subscription falls behind or has capacity again.
     catch_up: Arc<Notify>,
     recovered: AtomicU64,
+    deduplicated: AtomicU64,
     admissions_refused: AtomicU64,
 }
 
@@ -88,13 +92,21 @@ impl Registry {
         Self {
             limits,
             clock,
+            echo: true,
             subscribed,
             interest_changed,
             interest: Notify::new(),
             catch_up: Arc::default(),
             recovered: AtomicU64::new(0),
+            deduplicated: AtomicU64::new(0),
             admissions_refused: AtomicU64::new(0),
         }
+    }
+
+    /// Sets whether subscriptions yield this node's own live messages without asking for them.
+    pub(crate) const fn with_echo(mut self, echo: bool) -> Self {
+        self.echo = echo;
+        self
     }
 
     /// Subscribes to the messages of `channels` that have at most `largest` bytes.
@@ -141,6 +153,15 @@ impl Registry {
     /// Returns the number of messages that running subscriptions recovered through catch-up.
     pub(crate) fn recovered(&self) -> u64 {
         self.recovered.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_deduplicated(&self) {
+        self.deduplicated.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of messages that subscriptions skipped for a repeated id.
+    pub(crate) fn deduplicated(&self) -> u64 {
+        self.deduplicated.load(Ordering::Relaxed)
     }
 
     fn add_feed(&self, subscribed: &mut Subscribers, channels: &Channels, feed: Feed) {
@@ -219,7 +240,7 @@ impl Registry {
     /// backlog, returns the position of the slowest subscription.
     pub(crate) fn catch_up(
         &self,
-        replay: impl Fn(&StreamRange) -> Vec<PastItem>,
+        replay: impl Fn(&StreamRange) -> Vec<Replayed>,
     ) -> HashMap<StreamId, Sequence> {
         let mut behind = HashMap::new();
         for feed in self.lock().feeds() {
@@ -293,10 +314,13 @@ impl Registry {
 
     /// Delivers items of one channel in order.
     pub(crate) fn deliver(&self, channel: &ChannelName, items: &[Incoming]) {
+        let needs_echo = !self.echo && matches!(items, [Incoming::Message(message), ..] if message.own);
         self.deliver_with(
             channel,
-            |feed| feed.send(items.to_vec()),
-            |early| items.iter().for_each(|item| early.keep(channel, item.clone())),
+            |feed| {
+                if needs_echo && !feed.inlet().echoes() { feed.is_open() } else { feed.send(items.to_vec()) }
+            },
+            |early| items.iter().filter(|_| !needs_echo).for_each(|item| early.keep(channel, item.clone())),
         );
     }
 

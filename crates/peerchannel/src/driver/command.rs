@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_mesh::{BanError, Filter, History, MetadataTooLong, Priority, Reader};
 use peerchannel_security::StretchedPassword;
-use peerchannel_wire::{ChannelName, Channels, Diagnostics, NodeId, Revocation, Sequence, StreamId};
+use peerchannel_wire::{
+    Attributes, ChannelName, Channels, Diagnostics, NodeId, Revocation, Sequence, StreamId,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::certificate_files::Reloader;
@@ -35,6 +37,8 @@ pub(crate) enum Command {
         history: History,
         /// Whether the cursor to resume from belongs to a subscription to latest values.
         resumes_latest: bool,
+        /// Whether the subscription yields this node's own messages even if the node's echo is off.
+        echo: bool,
         reply: oneshot::Sender<Started>,
     },
     /// Counts the members that have a message published by this node.
@@ -137,6 +141,7 @@ pub(crate) enum PublishLane {
     /// Delivery in order and exactly once. An empty `key` means that the message has no key.
     Reliable {
         key: Bytes,
+        attributes: Attributes,
     },
     Local {
         hops: u32,

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock, Weak};
 
 use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
-use peerchannel_wire::Channels;
 use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
+use peerchannel_wire::{Attributes, Channels};
 
 use super::command::Started;
 use super::context::Context;
@@ -26,6 +26,8 @@ pub(super) struct Request {
     pub(super) history: History,
     /// Whether the cursor to resume from belongs to a subscription to latest values.
     pub(super) resumes_latest: bool,
+    /// Whether the subscription yields this node's own messages even if the node's echo is off.
+    pub(super) echo: bool,
 }
 
 /// The subscriptions whose history the core is gathering, keyed by the token that the core assigned to each
@@ -44,14 +46,22 @@ struct Pending {
     reports: Vec<Incoming>,
     /// The history that the core has gathered. It is held here until this node has received the member table,
     /// which has the publishers' names.
-    past: Option<Past>,
+    past: Option<Gathered>,
+}
+
+/// A history that the core has gathered.
+#[derive(Debug)]
+pub(super) struct Gathered {
+    pub(super) past: Past,
+    /// The attributes of each item. Items beyond the end of the list have none.
+    pub(super) attributes: Vec<Attributes>,
 }
 
 impl Histories {
     /// Subscribes to live messages and requests the earlier ones in a single step, so that no message falls
     /// between the two. Returns `None` for `Channels::All`, which has no history.
     pub(super) fn subscribe(&mut self, cx: &Context, tasks: &mut Tasks, request: Request) -> Option<Started> {
-        let Request { channels, largest, lossless, history, resumes_latest } = request;
+        let Request { channels, largest, lossless, history, resumes_latest, echo } = request;
         let name = match &channels {
             Channels::One(name) => name.clone(),
             Channels::Matching(pattern) => pattern.as_name().clone(),
@@ -59,6 +69,10 @@ impl Histories {
         };
         let arrivals = Arc::default();
         let (beginning, inlet, receiver) = cx.registry.messages_after(&channels, largest, &arrivals);
+        if echo {
+            cx.core.with(|core, _| core.enable_echo());
+            inlet.upgrade().inspect(|inlet| inlet.set_echo(true));
+        }
         if lossless {
             cx.registry.make_lossless(&receiver);
         }
@@ -68,7 +82,7 @@ impl Histories {
         let ((output, prelude), start) = (prelude(largest), Arc::default());
         let wall_ms = cx.registry.clock().now_ms();
         let pending = Pending {
-            began: ReplayStart { channels, name, history, resumes_latest, wall_ms, arrivals },
+            began: ReplayStart { channels, name, history, resumes_latest, echo, wall_ms, arrivals },
             output,
             beginning,
             inlet,
@@ -113,7 +127,7 @@ impl Histories {
     }
 
     /// Handles a history that the core has gathered: delivers it, defers it, or replaces it with a replay.
-    pub(super) fn gathered(&mut self, cx: &Context, tasks: &mut Tasks, token: u64, past: Past) {
+    pub(super) fn gathered(&mut self, cx: &Context, tasks: &mut Tasks, token: u64, gathered: Gathered) {
         if cx.durable.host().knows_archive(&Channels::All) {
             self.switch_to_replay(cx, tasks);
         }
@@ -123,8 +137,8 @@ impl Histories {
         let is_nameless = |item: &PastItem| matches!(item, PastItem::Message(delivery) if cx.core.name_of(delivery.stream.origin).is_none());
         let wants_messages = pending.began.history != History::Last(0);
         let may_replay = wants_messages && !cx.core.with(|core, _| core.has_legacy_neighbor());
-        if !cx.durable.host().knows_members() && (may_replay || past.items.iter().any(is_nameless)) {
-            self.0.insert(token, Pending { past: Some(past), ..pending });
+        if !cx.durable.host().knows_members() && (may_replay || gathered.past.items.iter().any(is_nameless)) {
+            self.0.insert(token, Pending { past: Some(gathered), ..pending });
             return;
         }
         // The core has gathered one spelling of the name. Only a replay covers the others.
@@ -136,7 +150,7 @@ impl Histories {
                 pending.reports.push(report(&pending.began.channels, IncompleteReason::HistoryUnanswered));
             }
         }
-        pending.deliver(cx, tasks, past);
+        pending.deliver(cx, tasks, gathered);
     }
 
     /// Starts a replay for each pending history request that a replay can now serve. The core's own fetch for
@@ -160,9 +174,11 @@ impl Pending {
     }
 
     /// Starts the subscription with the history that the core gathered.
-    fn deliver(self, cx: &Context, tasks: &mut Tasks, past: Past) {
+    fn deliver(self, cx: &Context, tasks: &mut Tasks, Gathered { past, attributes }: Gathered) {
         let Self { began, beginning, inlet, start, reports, .. } = self;
-        let items: Vec<Incoming> = past.items.into_iter().map(|item| to_incoming(cx, item)).collect();
+        let mut attributes = attributes.into_iter();
+        let convert = |item| to_incoming(cx, item, attributes.next().unwrap_or_default());
+        let items: Vec<Incoming> = past.items.into_iter().map(convert).collect();
         // Only a replay can resume a cursor from `Reader::wide`, and release 0.1.0 does not serve replays.
         let is_narrow = cx.core.with(|core, _| core.has_legacy_member());
         let mut reader =
@@ -195,11 +211,11 @@ pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
 /// Returns whether a replay task can stream this history. If not, the core gathers the history from the
 /// neighbors. Unlike a replay, gathering works with members of release 0.1.0, and needs no request for a
 /// history of zero messages.
-fn can_replay(cx: &Context, ReplayStart { channels, history, .. }: &ReplayStart) -> bool {
+fn can_replay(cx: &Context, ReplayStart { channels, history, echo, .. }: &ReplayStart) -> bool {
     let host = cx.durable.host();
     let needs_replay = matches!(history, History::From(cursor)
         if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
-    if needs_replay || channels.name().is_none() || host.knows_archive(&Channels::All) {
+    if needs_replay || *echo || channels.name().is_none() || host.knows_archive(&Channels::All) {
         return true;
     }
     *history != History::Last(0) && host.knows_members() && !cx.core.with(|core, _| core.has_legacy_member())
@@ -210,11 +226,11 @@ fn has_other_spelling(cx: &Context, ReplayStart { channels, name, .. }: &ReplayS
     cx.core.with(|core, _| core.positions(channels).any(|position| position.stream.channel != *name))
 }
 
-fn to_incoming(cx: &Context, item: PastItem) -> Incoming {
+fn to_incoming(cx: &Context, item: PastItem, attributes: Attributes) -> Incoming {
     match item {
         PastItem::Message(delivery) => {
             let name = cx.name_of(delivery.stream.origin);
-            Incoming::Message(Message { history: true, ..Message::new(delivery, name) })
+            Incoming::Message(Message { history: true, ..Message::new(delivery, attributes, name) })
         }
         PastItem::Gap { stream, first, last, reason, hearsay } => {
             let name = cx.name_of(stream.origin);
@@ -246,6 +262,7 @@ mod tests {
             name: channel(name),
             history: History::Last(1),
             resumes_latest: false,
+            echo: false,
             wall_ms: 0,
             arrivals,
         };
