@@ -24,6 +24,7 @@ mod values;
 mod answers;
 mod channel;
 mod files;
+mod group;
 mod join;
 mod leave;
 mod log;
@@ -46,6 +47,7 @@ mod _native {
         channel::{Channel, Published},
         failure::begin_exit,
         files::Files,
+        group::{Consumer, Job},
         join::join,
         log::Log,
         mesh::Mesh,

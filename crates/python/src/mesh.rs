@@ -17,6 +17,7 @@ use crate::arguments::{Count, Options, Payload, Seconds};
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::files::{Exchanges, Files};
+use crate::group::{Consumer, Consumers};
 use crate::leave::Ledger;
 use crate::lock;
 use crate::members::{self, Recipient};
@@ -27,8 +28,8 @@ use crate::turns::Turns;
 use crate::values::ToPython;
 use crate::work::{Queues, WorkQueue};
 
-/// How long leaving the mesh waits for replies to requests that are still being sent. It allows for a few
-/// round trips, and applies even if no `leave_timeout` is set.
+/// How long leaving the mesh waits for replies to requests that are still being sent, and for the results
+/// of jobs to be saved. It allows for a few round trips, and applies even if no `leave_timeout` is set.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
 /// A joined mesh.
@@ -52,6 +53,7 @@ pub(crate) struct Joined {
     pub(crate) ledger: Ledger,
     pub(crate) answers: Arc<Answers>,
     pub(crate) turns: Arc<Turns>,
+    pub(crate) consumers: Consumers,
     pub(crate) exchanges: Exchanges,
     pub(crate) queues: Queues,
     /// The event subscription that began at the join. The first call of `events` takes it.
@@ -72,11 +74,18 @@ impl Joined {
         if self.is_left.load(Ordering::Relaxed) { Err(Failure::Left) } else { Ok(()) }
     }
 
+    /// Waits until requesters have their answers, and closes the workers of consumer groups. Cancel safe.
+    async fn settle(&self) {
+        tokio::join!(self.answers.flush(), self.consumers.close());
+    }
+
     /// Leaves within 3 s, and returns the number of messages that may be lost.
     async fn leave(&self) -> u64 {
-        let _ = tokio::time::timeout(ANSWER_WAIT, self.answers.flush()).await;
+        let _ = tokio::time::timeout(ANSWER_WAIT, self.settle()).await;
         self.is_left.store(true, Ordering::Relaxed);
         let uncommitted = self.ledger.leave(&self.mesh).await;
+        // This returns at once now, and logs the workers that did not close in time.
+        self.consumers.close().await;
         self.exchanges.clear();
         self.queues.clear();
         uncommitted
@@ -99,6 +108,7 @@ impl Mesh {
                     ledger,
                     answers: Arc::default(),
                     turns: Arc::default(),
+                    consumers: Consumers::default(),
                     exchanges: Exchanges::default(),
                     queues: Queues::default(),
                     first_events,
@@ -184,6 +194,23 @@ impl Mesh {
         Ok(WorkQueue::open(self.joined.runtime(), joined, channel)?)
     }
 
+    fn consume(&self, group: String, options: Bound<'_, PyDict>) -> PyResult<Consumer> {
+        let joined = self.joined.get()?;
+        joined.check_not_left()?;
+        Consumer::join(self.joined.runtime(), joined, group, &Options(options))
+    }
+
+    fn groups(&self, max_backlog: Count<u64>, timeout: Option<Seconds>) -> PyResult<Pending> {
+        self.spawn(async move |joined| {
+            within(
+                timeout,
+                "the groups were not listed",
+                peerchannel_work::groups(&joined.mesh, max_backlog.0),
+            )
+            .await
+        })
+    }
+
     fn member(&self, name: Recipient, timeout: Option<Seconds>) -> PyResult<Pending> {
         self.spawn(async move |joined| members::find(&joined.mesh, &name, timeout).await)
     }
@@ -247,12 +274,12 @@ impl Mesh {
         })
     }
 
-    /// Waits up to `timeout` for other members to acknowledge this node's messages and answers.
+    /// Waits up to `timeout` for other members to acknowledge this node's messages, answers and job results.
     fn flush(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
         let limit = timeout.map_or(Duration::MAX, |limit| limit.0);
         self.spawn(async move |joined| {
             // `leave` reports what is still missing.
-            let both = async { tokio::join!(joined.ledger.flush(&joined.mesh), joined.answers.flush()) };
+            let both = async { tokio::join!(joined.ledger.flush(&joined.mesh), joined.settle()) };
             let _ = tokio::time::timeout(limit, both).await;
             Ok(())
         })

@@ -20,8 +20,8 @@ const REPR_BYTES_MAX: usize = 60;
 
 /// One message of a channel. `str()` gives `name: text`, with control characters escaped.
 // This copies the library's type instead of wrapping it, since `pickle` could not construct that type.
-#[pyclass(frozen, eq, hash, module = "peerchannel")]
-#[derive(PartialEq, Eq, Hash)]
+#[pyclass(frozen, eq, hash, skip_from_py_object, module = "peerchannel")]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Message {
     channel: ChannelName,
     from: NodeId,
@@ -62,6 +62,27 @@ impl From<peerchannel::Message> for Message {
             payload: message.payload,
             own: message.own,
             history: message.history,
+        }
+    }
+}
+
+/// A job does not record `own` and `history`, and Python's `Job` does not show them.
+impl From<&peerchannel_work::Job> for Message {
+    fn from(job: &peerchannel_work::Job) -> Self {
+        Self {
+            id: job.id.clone(),
+            headers: headers::to_pairs(&job.headers),
+            channel: job.channel.clone(),
+            from: job.from,
+            name: job.name.clone(),
+            epoch: job.epoch.get(),
+            sequence: job.sequence.get(),
+            lane: Lane::Reliable,
+            published: job.published,
+            key: job.key.clone(),
+            payload: job.payload.clone(),
+            own: false,
+            history: false,
         }
     }
 }

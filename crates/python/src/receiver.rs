@@ -14,6 +14,7 @@ use crate::answers::Answers;
 use crate::arguments::{Options, Seconds};
 use crate::failure::{Failure, is_exiting_elsewhere};
 use crate::files::Download;
+use crate::group::{Job, Jobs};
 use crate::lock;
 use crate::pending::{Pending, within};
 use crate::request::Request;
@@ -42,6 +43,7 @@ pub(crate) enum Source {
     Requests(Requests, Arc<Answers>),
     Downloads(mpsc::Receiver<Download>),
     Tasks(mpsc::Receiver<Task>),
+    Jobs(Jobs),
     Closed(Option<Cursor>),
 }
 
@@ -52,6 +54,7 @@ enum Item {
     Request(Box<Request>),
     Download(Box<Download>),
     Claim(Box<Claim>),
+    Job(Box<Job>),
     End,
 }
 
@@ -60,6 +63,11 @@ impl Receiver {
         let readers = Arc::new(Readers(Notify::new()));
         let shared = Shared { runtime, source: Mutex::new(source), waker: readers.clone().into(), readers };
         Self(Local::new(runtime, Arc::new(shared)))
+    }
+
+    /// Returns another handle to the same stream.
+    pub(crate) fn share(&self) -> Result<Self, Failure> {
+        Ok(Self(Local::new(self.0.runtime(), self.0.get()?.clone())))
     }
 
     /// Applies the keyword arguments of Python's `subscribe` to `subscription`, and returns a receiver for
@@ -94,7 +102,7 @@ impl Receiver {
         Ok(lock(&self.0.get()?.source).cursor().as_ref().map(Cursor::to_string))
     }
 
-    fn close(&self) {
+    pub(crate) fn close(&self) {
         // A forked child must not close an inherited receiver.
         let Ok(shared) = self.0.get() else { return };
         let _context = shared.runtime.enter();
@@ -132,6 +140,9 @@ impl Shared {
             Source::Tasks(tasks) => {
                 poll_item(tasks.recv(), context, |task| Item::Claim(Box::new(Claim::new(self.runtime, task))))
             }
+            Source::Jobs(jobs) => {
+                jobs.poll(self.runtime, context).map(|job| job.map(Box::new).map_or(Item::End, Item::Job))
+            }
             Source::Closed(_) => Poll::Ready(Item::End),
         }
     }
@@ -166,6 +177,7 @@ impl ToPython for Item {
             Self::Request(request) => request.to_python(py),
             Self::Download(download) => download.to_python(py),
             Self::Claim(claim) => claim.to_python(py),
+            Self::Job(job) => job.to_python(py),
             Self::End if is_exiting_elsewhere() => Err(Failure::Left.into()),
             Self::End => ().to_python(py),
         }

@@ -64,7 +64,7 @@ def test_the_readme_example_publishes(run, kitchen, tmp_path):
 
 def test_the_examples_of_the_guide_work(run, kitchen, tmp_path):
     guide = examples(PACKAGE / "../../docs/python.md", tmp_path)
-    publisher, subscriber, listener, server, farm, sender, operator = guide
+    publisher, subscriber, listener, server, biller, farm, sender, operator = guide
     output(run(publisher))
     assert run(subscriber).stdout.readline() == "sensors/attic 21.5\n"
     assert run(listener).stdout.readline() == "21.5\n"
@@ -74,6 +74,9 @@ def test_the_examples_of_the_guide_work(run, kitchen, tmp_path):
     run(server)
     take(inbox, 1)
     assert kitchen.channel("shout").request("hi", timeout=PATIENCE).text == "HI"
+
+    kitchen.channel("orders").publish("tea").stored(timeout=PATIENCE)
+    assert output(run(biller)).startswith("tea 1\nbilling 0 ")
 
     assert output(run(farm)) == "[b'frame 0, rendered', b'frame 1, rendered']\n"
 

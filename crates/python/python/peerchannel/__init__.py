@@ -13,7 +13,9 @@ Start with `join`. `peerchannel.blocking` has the same interface without asyncio
 from . import blocking
 from ._asyncio import (
     Channel,
+    Consumer,
     Files,
+    Job,
     Listener,
     Mesh,
     Published,
@@ -29,6 +31,7 @@ from ._errors import (
     Error,
     FileError,
     ForkError,
+    GroupError,
     JoinError,
     LeaveError,
     MemberError,
@@ -53,6 +56,7 @@ from ._values import (
     Event,
     FailedFile,
     Gap,
+    GroupStatus,
     Incomplete,
     Lagged,
     Loss,
@@ -75,6 +79,7 @@ from ._values import (
     Tally,
     Task,
     Verification,
+    WorkerStatus,
 )
 
 __version__ = _VERSION
@@ -85,6 +90,7 @@ __all__ = [
     "ChannelUsage",
     "Closed",
     "Config",
+    "Consumer",
     "Damage",
     "Direct",
     "DirectError",
@@ -95,7 +101,10 @@ __all__ = [
     "Files",
     "ForkError",
     "Gap",
+    "GroupError",
+    "GroupStatus",
     "Incomplete",
+    "Job",
     "JoinError",
     "Keep",
     "Lagged",
@@ -140,6 +149,7 @@ __all__ = [
     "Verification",
     "WorkError",
     "WorkQueue",
+    "WorkerStatus",
     "blocking",
     "join",
 ]

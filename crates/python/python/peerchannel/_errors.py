@@ -38,6 +38,10 @@ class TaskFailed(WorkError):
     """A worker ran the task, and its handler failed. The task is not run again."""
 
 
+class GroupError(Error):
+    """A consumer's results were not saved, it was replaced, or the groups cannot be listed."""
+
+
 class TicketError(Error):
     """A ticket could not be made or revoked."""
 
@@ -51,7 +55,7 @@ class TimedOut(Error, TimeoutError):
 
 
 class Closed(Error):
-    """The mesh was left, the subscription has ended, or the request is already answered."""
+    """The mesh was left, the subscription has ended, or a request or job already has a result."""
 
 
 class ForkError(Error):

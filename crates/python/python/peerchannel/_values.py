@@ -198,6 +198,41 @@ class Task(_Received):
 
 
 @dataclass(frozen=True, kw_only=True)
+class WorkerStatus:
+    """One worker of a consumer group."""
+
+    node_id: str
+    name: str
+    concurrency: int
+    """0 while it is stopping or disconnected."""
+    running: int
+    """How many jobs it holds."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class GroupStatus:
+    """A consumer group, as its last saved progress describes it."""
+
+    name: str
+    channel: str
+    """Its channel, or its pattern if `is_pattern`."""
+    is_pattern: bool
+    backlog: int
+    """The unfinished messages, including those that are running or wait for a retry."""
+    backlog_exact: bool
+    """False if the count reached `max_backlog`, or an archive did not answer."""
+    workers: list[WorkerStatus] = field(hash=False)
+    """Those that are members now."""
+    acknowledged: int
+    retries: int
+    dead_letters: int
+    """How many messages it has moved to `dead_letter_channel`."""
+    dead_letter_channel: str
+    lost: int
+    """Messages that had expired or were otherwise lost before it read them."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class _File:
     name: str
     """The offered name, without parent folders."""

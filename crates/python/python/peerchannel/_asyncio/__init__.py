@@ -22,6 +22,7 @@ from .._values import (  # noqa: F401
 )
 from ._channel import Channel, Published
 from ._files import Files
+from ._groups import Consumer, Job
 from ._listener import Listener
 from ._mesh import Mesh, join
 from ._receiver import Receiver, Subscription
@@ -30,7 +31,9 @@ from ._work import WorkQueue
 
 __all__ = [
     "Channel",
+    "Consumer",
     "Files",
+    "Job",
     "Listener",
     "Mesh",
     "Published",

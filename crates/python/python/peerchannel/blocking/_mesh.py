@@ -13,9 +13,10 @@ from .._threads import (
 )
 from .._options import Certificate, Config, Path, Payload, Seconds, Store
 from .._threads import INTERRUPTIONS
-from .._values import Direct, Event, Loss, Member, Status, StoreStatus, StoreUsage
+from .._values import Direct, Event, GroupStatus, Loss, Member, Status, StoreStatus, StoreUsage
 from ._channel import Channel
 from ._files import Files
+from ._groups import Consumer
 from ._receiver import Receiver, Subscription
 from ._work import WorkQueue
 
@@ -161,6 +162,53 @@ class Mesh:
         )
         return Subscription(self._native.subscribe(pattern, options), repr(pattern))
 
+    def consume(
+        self,
+        group: str,
+        *,
+        channel: str | None = None,
+        pattern: str | None = None,
+        concurrency: int = 1,
+        attempts: int = 5,
+        backoff: Seconds = 1,
+        dead_letters: str | None = None,
+        start: Literal["oldest", "new"] | Seconds = "oldest",
+        until_caught_up: bool = False,
+    ) -> Consumer:
+        """Joins a consumer group as a worker. Each message goes to one of the group's workers.
+
+        A message runs at least once, and again only if it failed or a worker died or was cut off.
+        Messages with one key run one at a time, in order. During a partition, both sides may run a
+        message. Messages and progress outlive the members only if the mesh has an archive.
+        A node has one worker per group. Give all workers the same options, except `concurrency`.
+
+        Args:
+            group: The group's name, 1 to 64 bytes.
+            channel: The channel to consume.
+            pattern: Instead of `channel`, a pattern as for `subscribe`.
+            concurrency: How many unfinished jobs this worker holds, up to 4,096.
+            attempts: How often a message is tried before it is dead-lettered.
+            backoff: The delay before the first retry. It doubles, up to 64 times this value.
+            dead_letters: The dead-letter channel. The default is "$dead/" and the group's name.
+            start: Where a new group begins: at the oldest stored message, at the next new one, or
+                at the messages of this age.
+            until_caught_up: End once the whole group has finished every message.
+        """
+        options = dict(locals())
+        return Consumer(self._native.consume(group, options), group, concurrency)
+
+    def groups(
+        self, *, max_backlog: int = 100_000, timeout: Seconds | None = None
+    ) -> list[GroupStatus]:
+        """Lists the consumer groups, once this node has found the mesh.
+
+        A backlog is counted by reading its messages, so each count stops at `max_backlog`.
+
+        Raises:
+            GroupError: No archive or neighbor answered.
+        """
+        return finish(self._native.groups(max_backlog, timeout))
+
     def files(
         self, channel: str = "files", *, folder: Path | None = None, max_size: int = 16 << 30
     ) -> Files:
@@ -276,7 +324,8 @@ class Mesh:
         """Leaves the mesh, which ends its subscriptions. Leaving again does nothing.
 
         It first waits up to the `leave_timeout` of `join` until another member has acknowledged
-        every published message, and requesters have their replies. The rest takes at most 3 s.
+        every published message, requesters have their replies, and consumers are closed.
+        The rest takes at most 3 s.
 
         The end of a `with` block and interpreter exit do the same. They do not wait after an
         interruption. At exit or during another exception, the loss is logged instead of raised.
