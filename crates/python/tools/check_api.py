@@ -16,9 +16,27 @@ def load(folder: str) -> griffe.Object | griffe.Alias:
     )
 
 
+def is_moved_base(breakage: griffe.Breakage) -> bool:
+    """Whether a "removed" base is still a base, and can still be imported from its old path.
+
+    Griffe identifies a base by the module that defines it, even if that module is private.
+    """
+    if not isinstance(breakage, griffe.ClassRemovedBaseBreakage):
+        return False
+    derived = breakage.obj
+    assert isinstance(derived, griffe.Class)
+    try:
+        moved = [derived.modules_collection[base.canonical_path] for base in breakage.old_value]
+    except KeyError:
+        return False
+    bases = {base.canonical_path for base in derived.resolved_bases}
+    return all(base.canonical_path in bases for base in moved)
+
+
 def breakages(old: str, new: str) -> Iterator[str]:
     for breakage in griffe.find_breaking_changes(load(old), load(new)):
-        yield f"{breakage.obj.path}: {breakage.explain()}"
+        if not is_moved_base(breakage):
+            yield f"{breakage.obj.path}: {breakage.explain()}"
 
 
 def main() -> None:
