@@ -170,7 +170,7 @@ impl Channel {
                 let request = if no_failover { request.no_failover() } else { request };
                 request.await.map(request::Reply::from)
             };
-            reply.map_err(|error| request::with_full_timeout(error, limit).into())
+            reply.map_err(|error| request::failure(error, limit))
         }))
     }
 

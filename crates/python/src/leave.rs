@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use peerchannel::{ChannelName, Events, Mesh, MeshEvent, Published};
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tokio::task::JoinSet;
 
 use crate::lock;
@@ -19,12 +19,18 @@ pub(crate) struct Ledger {
     /// the channel's earlier messages. The map is bounded because the core limits the number of channels.
     newest: Mutex<BTreeMap<ChannelName, Arc<Published>>>,
     outbox: Option<OutboxWatch>,
+    /// The result of `leave`, which concurrent calls share.
+    lost: OnceCell<u64>,
 }
 
 impl Ledger {
     /// Creates a ledger. Pass the mesh's events if it has a store. Must be called within the runtime.
     pub(crate) fn new(outbox_events: Option<Events>) -> Self {
-        Self { newest: Mutex::new(BTreeMap::new()), outbox: outbox_events.map(OutboxWatch::new) }
+        Self {
+            newest: Mutex::new(BTreeMap::new()),
+            outbox: outbox_events.map(OutboxWatch::new),
+            lost: OnceCell::new(),
+        }
     }
 
     pub(crate) fn record(&self, channel: &ChannelName, published: &Arc<Published>) {
@@ -48,17 +54,35 @@ impl Ledger {
         }
     }
 
-    /// Leaves the mesh within 2 s. Returns how many of this node's messages reached neither another member
-    /// nor the outbox.
+    /// Leaves the mesh within 2 s. Returns how many of the application's messages reached neither another
+    /// member nor the outbox.
     pub(crate) async fn leave(&self, mesh: &Mesh) -> u64 {
+        *self.lost.get_or_init(|| self.leave_and_count(mesh)).await
+    }
+
+    async fn leave_and_count(&self, mesh: &Mesh) -> u64 {
+        let events = mesh.events();
         mesh.leave().await;
         // After leaving, this call only reports the outcome.
         let uncommitted =
             mesh.leave_within(Duration::ZERO).await.map_or_else(|left| left.uncommitted, |()| 0);
         match &self.outbox {
             Some(outbox) if outbox.is_complete().await => 0,
-            _ => uncommitted,
+            _ => uncommitted.saturating_sub(self.uncommitted_notices(events)),
         }
+    }
+
+    /// Counts the uncommitted messages in channels in which the application has not published. They are the
+    /// notices of files, work queues and groups, which report their own failures.
+    fn uncommitted_notices(&self, mut events: Events) -> u64 {
+        let newest = lock(&self.newest);
+        let count = |event| match event {
+            MeshEvent::Uncommitted { channel, first, last } if !newest.contains_key(&channel) => {
+                last.get() - first.get() + 1
+            }
+            _ => 0,
+        };
+        std::iter::from_fn(|| events.try_next()).map(count).sum()
     }
 }
 

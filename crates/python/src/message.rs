@@ -20,7 +20,7 @@ const REPR_BYTES_MAX: usize = 60;
 
 /// One message of a channel. `str()` gives `name: text`, with control characters escaped.
 // This copies the library's type instead of wrapping it, since `pickle` could not construct that type.
-#[pyclass(frozen, eq, hash, skip_from_py_object, module = "peerchannel")]
+#[pyclass(frozen, eq, hash, module = "peerchannel")]
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Message {
     channel: ChannelName,

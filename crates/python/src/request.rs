@@ -99,10 +99,19 @@ pub(crate) async fn find_members(joined: &Joined, limit: Duration) -> Result<Dur
     Ok(limit.saturating_sub(began.elapsed()))
 }
 
-/// Makes a timeout error report `limit`, the caller's whole timeout. Otherwise the error would report only
-/// the time that remained after [`find_members`].
-pub(crate) fn with_full_timeout(error: RequestError, limit: Duration) -> RequestError {
-    if matches!(error, RequestError::TimedOut(_)) { RequestError::TimedOut(limit) } else { error }
+/// Converts the error of a request to one member or worker. A timeout reports `limit`, the caller's whole
+/// timeout, and not only the time that remained after [`find_members`].
+pub(crate) fn failure(error: RequestError, limit: Duration) -> Failure {
+    match error {
+        RequestError::TimedOut(_) => RequestError::TimedOut(limit).into(),
+        // Such a request waits for a busy member, so this error means that its timeout has expired.
+        RequestError::Busy => Failure::Request {
+            message: format!("no member was free to take the request within {} s", limit.as_secs_f64()),
+            reason: "timed_out",
+            may_have_arrived: false,
+        },
+        error => error.into(),
+    }
 }
 
 impl From<RequestError> for Failure {

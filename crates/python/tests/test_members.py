@@ -135,6 +135,7 @@ def test_an_unanswered_request_times_out(ann, bob):
     with ann.channel("c").requests(), pytest.raises(RequestTimedOut, match=r"0\.2 s") as raised:
         bob.channel("c").request(timeout=0.2)
     assert isinstance(raised.value, TimeoutError)
+    assert not raised.value.may_have_arrived
 
 
 def test_replying_to_a_requester_that_left_is_no_error(ann, bob, pool):

@@ -8,7 +8,7 @@ import pytest
 from support import PATIENCE, local
 
 import peerchannel
-from peerchannel import Closed, TaskFailed, TimedOut
+from peerchannel import Closed, LeaveError, TaskFailed, TimedOut
 
 
 def test_a_task_returns_its_result_or_its_exception(ann, bob, caplog):
@@ -68,6 +68,18 @@ def test_leaving_ends_a_submission(ann, pool):
     submitted = pool.submit(ann.work_queue("q").submit, "")
     ann.leave()
     assert isinstance(submitted.exception(PATIENCE), Closed)
+
+
+def test_leaving_reports_only_the_messages_of_the_program(ann):
+    queue = ann.work_queue("q")
+    queue.serve(lambda task: "done")
+    assert queue.submit("", timeout=PATIENCE) == b"done"
+    ann.files().send(__file__, count=0)
+    ann.consume("billing", channel="orders")
+    ann.channel("c").publish("unheard")
+    with pytest.raises(LeaveError) as raised:
+        ann.leave()
+    assert raised.value.uncommitted == 1
 
 
 async def test_a_coroutine_handles_tasks(ann):

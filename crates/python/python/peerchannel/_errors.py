@@ -74,7 +74,7 @@ class RequestError(Error):
 
 
 class RequestTimedOut(RequestError, TimedOut):
-    """No reply arrived in time. The request may have been handled."""
+    """No reply arrived in time. Unless `may_have_arrived` is false, it may have been handled."""
 
 
 class LeaveError(Error):
