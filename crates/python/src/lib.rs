@@ -16,21 +16,27 @@ mod wakeups;
 
 mod arena;
 mod arguments;
+mod headers;
 mod message;
 mod store_values;
 mod values;
 
 mod answers;
 mod channel;
+mod files;
+mod group;
 mod join;
 mod leave;
 mod log;
+mod members;
 mod mesh;
 mod receiver;
 mod request;
 mod secrets;
 mod store_folder;
+mod subscription;
 mod turns;
+mod work;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -40,6 +46,8 @@ mod _native {
     use crate::{
         channel::{Channel, Published},
         failure::begin_exit,
+        files::Files,
+        group::{Consumer, Job},
         join::join,
         log::Log,
         mesh::Mesh,
@@ -50,6 +58,7 @@ mod _native {
         runtime::after_fork,
         store_folder::StoreFolder,
         wakeups::Wakeups,
+        work::{Claim, WorkQueue},
     };
 
     #[pymodule_export]

@@ -1,29 +1,35 @@
 //! The Python class for a joined mesh.
 
 use std::num::NonZeroU32;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use peerchannel::{Events, Left};
+use peerchannel_content::ContentOptions;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use tokio::sync::OnceCell;
 
 use crate::answers::Answers;
-use crate::arguments::{Count, Options, Payload, Recipient, Seconds};
+use crate::arguments::{Count, Options, Payload, Seconds};
 use crate::channel::Channel;
 use crate::failure::Failure;
+use crate::files::{Exchanges, Files};
+use crate::group::{Consumer, Consumers};
 use crate::leave::Ledger;
 use crate::lock;
+use crate::members::{self, Recipient};
 use crate::pending::{Pending, within};
 use crate::receiver::{Receiver, Source};
 use crate::runtime::{Local, Runtime};
 use crate::turns::Turns;
 use crate::values::ToPython;
+use crate::work::{Queues, WorkQueue};
 
-/// How long leaving the mesh waits for replies to requests that are still being sent. It allows for a few
-/// round trips, and applies even if no `leave_timeout` is set.
+/// How long leaving the mesh waits for replies to requests that are still being sent, and for the results
+/// of jobs to be saved. It allows for a few round trips, and applies even if no `leave_timeout` is set.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
 /// A joined mesh.
@@ -47,6 +53,9 @@ pub(crate) struct Joined {
     pub(crate) ledger: Ledger,
     pub(crate) answers: Arc<Answers>,
     pub(crate) turns: Arc<Turns>,
+    pub(crate) consumers: Consumers,
+    pub(crate) exchanges: Exchanges,
+    pub(crate) queues: Queues,
     /// The event subscription that began at the join. The first call of `events` takes it.
     first_events: Mutex<Option<Events>>,
     members_known: OnceCell<()>,
@@ -65,11 +74,21 @@ impl Joined {
         if self.is_left.load(Ordering::Relaxed) { Err(Failure::Left) } else { Ok(()) }
     }
 
+    /// Waits until requesters have their answers, and closes the workers of consumer groups. Cancel safe.
+    async fn settle(&self) {
+        tokio::join!(self.answers.flush(), self.consumers.close());
+    }
+
     /// Leaves within 3 s, and returns the number of messages that may be lost.
     async fn leave(&self) -> u64 {
-        let _ = tokio::time::timeout(ANSWER_WAIT, self.answers.flush()).await;
+        let _ = tokio::time::timeout(ANSWER_WAIT, self.settle()).await;
         self.is_left.store(true, Ordering::Relaxed);
-        self.ledger.leave(&self.mesh).await
+        let uncommitted = self.ledger.leave(&self.mesh).await;
+        // This returns at once now, and logs the workers that did not close in time.
+        self.consumers.close().await;
+        self.exchanges.clear();
+        self.queues.clear();
+        uncommitted
     }
 }
 
@@ -89,6 +108,9 @@ impl Mesh {
                     ledger,
                     answers: Arc::default(),
                     turns: Arc::default(),
+                    consumers: Consumers::default(),
+                    exchanges: Exchanges::default(),
+                    queues: Queues::default(),
                     first_events,
                     members_known: OnceCell::new(),
                     is_left: AtomicBool::new(false),
@@ -146,7 +168,51 @@ impl Mesh {
     }
 
     fn send_direct(&self, to: Recipient, payload: Payload) -> PyResult<Pending> {
-        self.spawn(async move |joined| Ok(joined.mesh.send_direct(to.0, payload.0).await?))
+        self.spawn(async move |joined| {
+            let to = to.resolve(&joined.mesh, None).await?;
+            Ok(joined.mesh.send_direct(to, payload.0).await?)
+        })
+    }
+
+    fn files(
+        &self,
+        py: Python<'_>,
+        channel: &str,
+        folder: Option<PathBuf>,
+        max_size: Count<u64>,
+    ) -> PyResult<Files> {
+        let joined = self.joined.get()?.clone();
+        joined.check_not_left()?;
+        let mut options = ContentOptions::default();
+        (options.folder, options.size_max, options.accept_folders) = (folder, max_size.0, true);
+        Files::open(py, self.joined.runtime(), joined, channel, options)
+    }
+
+    fn work_queue(&self, channel: &str) -> PyResult<WorkQueue> {
+        let joined = self.joined.get()?.clone();
+        joined.check_not_left()?;
+        Ok(WorkQueue::open(self.joined.runtime(), joined, channel)?)
+    }
+
+    fn consume(&self, group: String, options: Bound<'_, PyDict>) -> PyResult<Consumer> {
+        let joined = self.joined.get()?;
+        joined.check_not_left()?;
+        Consumer::join(self.joined.runtime(), joined, group, &Options(options))
+    }
+
+    fn groups(&self, max_backlog: Count<u64>, timeout: Option<Seconds>) -> PyResult<Pending> {
+        self.spawn(async move |joined| {
+            within(
+                timeout,
+                "the groups were not listed",
+                peerchannel_work::groups(&joined.mesh, max_backlog.0),
+            )
+            .await
+        })
+    }
+
+    fn member(&self, name: Recipient, timeout: Option<Seconds>) -> PyResult<Pending> {
+        self.spawn(async move |joined| members::find(&joined.mesh, &name, timeout).await)
     }
 
     fn members(&self) -> PyResult<Pending> {
@@ -208,12 +274,12 @@ impl Mesh {
         })
     }
 
-    /// Waits up to `timeout` for other members to acknowledge this node's messages and answers.
+    /// Waits up to `timeout` for other members to acknowledge this node's messages, answers and job results.
     fn flush(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
         let limit = timeout.map_or(Duration::MAX, |limit| limit.0);
         self.spawn(async move |joined| {
             // `leave` reports what is still missing.
-            let both = async { tokio::join!(joined.ledger.flush(&joined.mesh), joined.answers.flush()) };
+            let both = async { tokio::join!(joined.ledger.flush(&joined.mesh), joined.settle()) };
             let _ = tokio::time::timeout(limit, both).await;
             Ok(())
         })

@@ -6,10 +6,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel::{Bytes, ChannelName, Lane, MemberName, NodeId, Printable};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyType};
+use pyo3::types::{PyBytes, PyDict, PyType};
 
 use crate::arguments::Payload;
 use crate::failure::Failure;
+use crate::headers;
 
 /// The largest timestamp that a `datetime` can hold, in seconds. A publisher can send any value.
 const TIMESTAMP_MAX: f64 = 253_402_300_799.0;
@@ -20,7 +21,7 @@ const REPR_BYTES_MAX: usize = 60;
 /// One message of a channel. `str()` gives `name: text`, with control characters escaped.
 // This copies the library's type instead of wrapping it, since `pickle` could not construct that type.
 #[pyclass(frozen, eq, hash, module = "peerchannel")]
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Message {
     channel: ChannelName,
     from: NodeId,
@@ -33,18 +34,23 @@ pub(crate) struct Message {
     payload: Bytes,
     own: bool,
     history: bool,
+    id: Option<String>,
+    headers: Vec<(String, String)>,
 }
 
-/// The pickled form of a [`Message`]: its fields in declaration order, with the publish time in milliseconds.
+/// The pickled form of a [`Message`]: its fields up to `history` in declaration order, with the publish time
+/// in milliseconds. The id and the headers are separate arguments, which older pickles lack.
 type Pickled<B> = (String, String, String, u64, u64, String, u64, B, B, bool, bool);
 
 /// The result of `__reduce__` for `pickle`: a function that restores a message, and the arguments to call it
 /// with.
-type Reduced<'py, 'a> = (Bound<'py, PyAny>, (Pickled<&'a [u8]>,));
+type Reduced<'py, 'a> = (Bound<'py, PyAny>, (Pickled<&'a [u8]>, Option<&'a str>, Vec<(String, String)>));
 
 impl From<peerchannel::Message> for Message {
     fn from(message: peerchannel::Message) -> Self {
         Self {
+            id: message.id().map(str::to_owned),
+            headers: headers::to_pairs(&message.headers),
             channel: message.channel,
             from: message.from,
             name: message.name,
@@ -56,6 +62,27 @@ impl From<peerchannel::Message> for Message {
             payload: message.payload,
             own: message.own,
             history: message.history,
+        }
+    }
+}
+
+/// A job does not record `own` and `history`, and Python's `Job` does not show them.
+impl From<&peerchannel_work::Job> for Message {
+    fn from(job: &peerchannel_work::Job) -> Self {
+        Self {
+            id: job.id.clone(),
+            headers: headers::to_pairs(&job.headers),
+            channel: job.channel.clone(),
+            from: job.from,
+            name: job.name.clone(),
+            epoch: job.epoch.get(),
+            sequence: job.sequence.get(),
+            lane: Lane::Reliable,
+            published: job.published,
+            key: job.key.clone(),
+            payload: job.payload.clone(),
+            own: false,
+            history: false,
         }
     }
 }
@@ -88,6 +115,24 @@ impl Message {
     #[getter]
     fn key(&self) -> &[u8] {
         &self.key
+    }
+
+    /// The id that the publisher gave the message, if any.
+    #[getter]
+    fn id(&self) -> Option<&str> {
+        self.id.as_deref()
+    }
+
+    /// The headers, as a new dictionary. It has the first value of a repeated name.
+    #[getter]
+    fn headers<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        headers::to_dict(py, &self.headers)
+    }
+
+    /// All headers as pairs of a name and a value, in their order.
+    #[getter]
+    fn header_items(&self) -> Vec<(String, String)> {
+        self.headers.clone()
     }
 
     /// The channel in which the message was published.
@@ -133,6 +178,13 @@ impl Message {
         self.since_1970().as_secs_f64().min(TIMESTAMP_MAX)
     }
 
+    /// The publish time on the publisher's clock, as a `datetime` in UTC.
+    #[getter]
+    fn published<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let module = py.import("datetime")?;
+        module.getattr("datetime")?.call_method1("fromtimestamp", (self.timestamp(), module.getattr("UTC")?))
+    }
+
     /// Whether this node published the message.
     #[getter]
     const fn own(&self) -> bool {
@@ -171,11 +223,17 @@ impl Message {
             self.own,
             self.history,
         );
-        Ok((py.get_type::<Self>().getattr("_unpickle")?, (fields,)))
+        Ok((py.get_type::<Self>().getattr("_unpickle")?, (fields, self.id(), self.header_items())))
     }
 
     #[classmethod]
-    fn _unpickle(_class: &Bound<'_, PyType>, fields: Pickled<Payload>) -> Result<Self, Failure> {
+    #[pyo3(signature = (fields, id = None, headers = Vec::new()))]
+    fn _unpickle(
+        _class: &Bound<'_, PyType>,
+        fields: Pickled<Payload>,
+        id: Option<String>,
+        headers: Vec<(String, String)>,
+    ) -> Result<Self, Failure> {
         let (channel, from, name, epoch, sequence, lane, published_ms, key, payload, own, history) = fields;
         let known =
             [Lane::Reliable, Lane::Local, Lane::Volatile].into_iter().find(|known| known.to_string() == lane);
@@ -192,6 +250,8 @@ impl Message {
             payload: payload.0,
             own,
             history,
+            id,
+            headers,
         })
     }
 }

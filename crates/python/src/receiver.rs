@@ -1,25 +1,27 @@
-//! The Python class for a stream of messages, events, direct messages or requests. Any number of readers can
-//! share one stream.
+//! The Python class for a stream of messages, events, requests or other items. Any number of readers can share
+//! one stream.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
-use peerchannel::{
-    Cursor, Directs, Events, History, Incoming, IncomingDirect, MeshEvent, Requests, Subscription,
-};
+use peerchannel::{Cursor, Directs, Events, Incoming, IncomingDirect, MeshEvent, Requests};
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 
 use crate::answers::Answers;
-use crate::arguments::{Count, Options, Seconds};
+use crate::arguments::{Options, Seconds};
 use crate::failure::{Failure, is_exiting_elsewhere};
+use crate::files::Download;
+use crate::group::{Job, Jobs};
 use crate::lock;
 use crate::pending::{Pending, within};
 use crate::request::Request;
 use crate::runtime::{Local, Runtime};
+use crate::subscription::{Subscription, Wanted};
 use crate::values::ToPython;
+use crate::work::{Claim, Task};
 
 /// A stream of items.
 #[pyclass(frozen, generic, module = "peerchannel._native")]
@@ -39,6 +41,9 @@ pub(crate) enum Source {
     Events(Events),
     Directs(Directs),
     Requests(Requests, Arc<Answers>),
+    Downloads(mpsc::Receiver<Download>),
+    Tasks(mpsc::Receiver<Task>),
+    Jobs(Jobs),
     Closed(Option<Cursor>),
 }
 
@@ -47,6 +52,9 @@ enum Item {
     Event(MeshEvent),
     Direct(IncomingDirect),
     Request(Box<Request>),
+    Download(Box<Download>),
+    Claim(Box<Claim>),
+    Job(Box<Job>),
     End,
 }
 
@@ -57,30 +65,23 @@ impl Receiver {
         Self(Local::new(runtime, Arc::new(shared)))
     }
 
+    /// Returns another handle to the same stream.
+    pub(crate) fn share(&self) -> Result<Self, Failure> {
+        Ok(Self(Local::new(self.0.runtime(), self.0.get()?.clone())))
+    }
+
     /// Applies the keyword arguments of Python's `subscribe` to `subscription`, and returns a receiver for
     /// it. If history is requested, this blocks for one exchange with the local driver, so that the
     /// subscription exists when the call returns.
     pub(crate) fn subscribe<'py>(
         py: Python<'py>,
         runtime: &'static Runtime,
-        subscription: Subscription,
+        subscription: peerchannel::Subscription,
         options: &Options<'_>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let subscription = if options.flag("lossless")? { subscription.lossless() } else { subscription };
-        let receiver = move |subscription| Self::new(runtime, Source::Messages(subscription));
-        let is_latest = options.flag("latest")?;
-        match history(options)? {
-            Some(history) => {
-                let begun = async move {
-                    Ok(receiver(match history {
-                        History::From(cursor) if is_latest => subscription.resume_latest(cursor).await?,
-                        history => subscription.history(history).await?,
-                    }))
-                };
-                Pending::inline(runtime, begun).wait(py)
-            }
-            None => receiver(subscription).into_bound_py_any(py),
-        }
+        let begun = Wanted::new(options)?.apply(subscription);
+        Pending::inline(runtime, async move { Ok(Self::new(runtime, Source::Messages(begun.await?))) })
+            .wait(py)
     }
 }
 
@@ -101,7 +102,7 @@ impl Receiver {
         Ok(lock(&self.0.get()?.source).cursor().as_ref().map(Cursor::to_string))
     }
 
-    fn close(&self) {
+    pub(crate) fn close(&self) {
         // A forked child must not close an inherited receiver.
         let Ok(shared) = self.0.get() else { return };
         let _context = shared.runtime.enter();
@@ -133,6 +134,15 @@ impl Shared {
             Source::Requests(requests, answers) => poll_item(requests.next(), context, |request| {
                 Item::Request(Box::new(Request::new(self.runtime, request, answers.clone())))
             }),
+            Source::Downloads(downloads) => {
+                poll_item(downloads.recv(), context, |download| Item::Download(Box::new(download)))
+            }
+            Source::Tasks(tasks) => {
+                poll_item(tasks.recv(), context, |task| Item::Claim(Box::new(Claim::new(self.runtime, task))))
+            }
+            Source::Jobs(jobs) => {
+                jobs.poll(self.runtime, context).map(|job| job.map(Box::new).map_or(Item::End, Item::Job))
+            }
             Source::Closed(_) => Poll::Ready(Item::End),
         }
     }
@@ -153,7 +163,7 @@ impl Source {
         match self {
             Self::Messages(messages) => messages.cursor(),
             Self::Closed(cursor) => cursor.clone(),
-            Self::Events(_) | Self::Directs(_) | Self::Requests(..) => None,
+            _ => None,
         }
     }
 }
@@ -165,25 +175,13 @@ impl ToPython for Item {
             Self::Event(event) => event.to_python(py),
             Self::Direct(direct) => direct.to_python(py),
             Self::Request(request) => request.to_python(py),
+            Self::Download(download) => download.to_python(py),
+            Self::Claim(claim) => claim.to_python(py),
+            Self::Job(job) => job.to_python(py),
             Self::End if is_exiting_elsewhere() => Err(Failure::Left.into()),
             Self::End => ().to_python(py),
         }
     }
-}
-
-/// Returns the history that the options of `subscribe` request. A cursor takes precedence over the other
-/// history options. Those therefore matter only in a program's first run, before it has saved a cursor.
-fn history(options: &Options<'_>) -> PyResult<Option<History>> {
-    let first_run = match (options.get("last")?, options.get("since")?, options.flag("latest")?) {
-        (None, None, false) => None,
-        (Some(Count(count)), None, false) => Some(History::Last(count)),
-        (None, Some(Seconds(age)), false) => Some(History::Since(age)),
-        (None, None, true) => Some(History::Latest),
-        _ => return Err(Failure::invalid("give only one of last, since and latest").into()),
-    };
-    let Some(text) = options.get::<String>("cursor")? else { return Ok(first_run) };
-    let cursor = text.parse().map_err(|error| Failure::invalid(format!("cursor: {error}")))?;
-    Ok(Some(History::From(cursor)))
 }
 
 struct Readers(Notify);

@@ -22,6 +22,26 @@ class DirectError(Error):
     """A direct message was not acknowledged."""
 
 
+class MemberError(Error, ValueError):
+    """No other member has the given name, or several do. Nothing was sent."""
+
+
+class FileError(Error):
+    """A file or folder cannot be read or created, or its recipient declined it."""
+
+
+class WorkError(Error):
+    """A task has no result, for example because too many tasks are open."""
+
+
+class TaskFailed(WorkError):
+    """A worker ran the task, and its handler failed. The task is not run again."""
+
+
+class GroupError(Error):
+    """A consumer's results were not saved, it was replaced, or the groups cannot be listed."""
+
+
 class TicketError(Error):
     """A ticket could not be made or revoked."""
 
@@ -35,7 +55,7 @@ class TimedOut(Error, TimeoutError):
 
 
 class Closed(Error):
-    """The mesh was left, the subscription has ended, or the request is already answered."""
+    """The mesh was left, the subscription has ended, or a request or job already has a result."""
 
 
 class ForkError(Error):
@@ -54,7 +74,7 @@ class RequestError(Error):
 
 
 class RequestTimedOut(RequestError, TimedOut):
-    """No reply arrived in time. The request may have been handled."""
+    """No reply arrived in time. Unless `may_have_arrived` is false, it may have been handled."""
 
 
 class LeaveError(Error):

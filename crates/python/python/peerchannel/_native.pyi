@@ -1,30 +1,40 @@
 """The extension module. Of its classes only `Message` is public."""
 
 from collections.abc import Callable
+from datetime import datetime
 from types import GenericAlias
 from typing import Any, Generic, Literal, Self, TypeVar, final
 
-from ._options import Path, Payload, Seconds
+from ._options import Headers, Path, Payload, Seconds
 from ._values import (
     Direct,
     Event,
+    FailedFile,
+    GroupStatus,
     Loss,
     Member,
     Reached,
+    ReceivedFile,
     Replies,
     Reply,
+    SentFile,
     Status,
     StoreContents,
     StoredMessage,
     StoreStatus,
     StoreUsage,
     Tally,
+    Task,
     Verification,
 )
 
 __all__ = [
     "VERSION",
     "Channel",
+    "Claim",
+    "Consumer",
+    "Files",
+    "Job",
     "Log",
     "Mesh",
     "Message",
@@ -34,6 +44,7 @@ __all__ = [
     "Request",
     "StoreFolder",
     "Wakeups",
+    "WorkQueue",
     "after_fork",
     "begin_exit",
     "join",
@@ -64,6 +75,18 @@ class Message:
         """The key it was published with; empty if none."""
 
     @property
+    def id(self) -> str | None:
+        """The id that the publisher gave it, if any."""
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers, as a new dictionary. It has the first value of a repeated name."""
+
+    @property
+    def header_items(self) -> list[tuple[str, str]]:
+        """All headers as pairs of a name and a value, in their order."""
+
+    @property
     def channel(self) -> str:
         """The channel it was published in."""
 
@@ -90,6 +113,10 @@ class Message:
     @property
     def timestamp(self) -> float:
         """When it was published by the publisher's clock, like `time.time()`."""
+
+    @property
+    def published(self) -> datetime:
+        """The same time as a `datetime` in UTC."""
 
     @property
     def own(self) -> bool:
@@ -144,6 +171,11 @@ class Mesh:
     def events(self) -> Receiver[Event]: ...
     def directs(self) -> Receiver[Direct | Loss]: ...
     def send_direct(self, to: Member | str, payload: Payload) -> Pending[None]: ...
+    def files(self, channel: str, folder: Path | None, max_size: int) -> Files: ...
+    def work_queue(self, channel: str) -> WorkQueue: ...
+    def consume(self, group: str, options: dict[str, Any]) -> Consumer: ...
+    def groups(self, max_backlog: int, timeout: Seconds | None) -> Pending[list[GroupStatus]]: ...
+    def member(self, name: str, timeout: Seconds | None) -> Pending[Member]: ...
     def members(self) -> Pending[list[Member]]: ...
     def wait_members(self, timeout: Seconds | None) -> Pending[list[Member]]: ...
     def wait_online(self, timeout: Seconds | None) -> Pending[None]: ...
@@ -161,17 +193,22 @@ class Mesh:
 @final
 class Channel:
     def publish(
-        self, payload: Payload, key: Payload | None, timeout: Seconds | None
+        self,
+        payload: Payload,
+        key: Payload | None,
+        id: str | None,
+        headers: Headers | None,
+        timeout: Seconds | None,
     ) -> Published | Pending[Published]: ...
     def publish_volatile(self, payload: Payload, key: Payload | None) -> Pending[None]: ...
     def subscribe(self, options: dict[str, Any]) -> Receiver[Message | Loss]: ...
     def request(
-        self, payload: Payload, to: Member | str | None, timeout: Seconds | None
+        self, payload: Payload, to: Member | str | None, no_failover: bool, timeout: Seconds | None
     ) -> Pending[Reply]: ...
     def request_all(
         self, payload: Payload, quorum: int | None, timeout: Seconds | None
     ) -> Pending[Replies]: ...
-    def requests(self) -> Receiver[Request]: ...
+    def requests(self, concurrency: int | None) -> Receiver[Request]: ...
 
 @final
 class Published:
@@ -192,6 +229,41 @@ class Request:
     @property
     def payload(self) -> bytes: ...
     def reply(self, payload: Payload) -> bool: ...
+    def fail(self, reason: str) -> bool: ...
+
+@final
+class Files:
+    @property
+    def downloads(self) -> Receiver[ReceivedFile | FailedFile]: ...
+    def send(
+        self, path: Path, to: Member | str | None, count: int, timeout: Seconds | None
+    ) -> Pending[SentFile]: ...
+
+@final
+class WorkQueue:
+    def submit(self, payload: Payload, timeout: Seconds | None) -> Pending[bytes]: ...
+    def serve(self, concurrency: int) -> Receiver[Claim]: ...
+    def stop(self) -> None: ...
+
+@final
+class Claim:
+    def task(self) -> Task | None: ...
+    def complete(self, result: Payload) -> None: ...
+    def fail(self, reason: str) -> None: ...
+    def abandon(self) -> None: ...
+
+@final
+class Consumer:
+    def jobs(self) -> Receiver[Job]: ...
+    def stop(self) -> None: ...
+    def close(self, timeout: Seconds | None) -> Pending[None]: ...
+
+@final
+class Job:
+    @property
+    def attempt(self) -> int: ...
+    def message(self) -> Message: ...
+    def ack(self) -> bool: ...
     def fail(self, reason: str) -> bool: ...
 
 @final

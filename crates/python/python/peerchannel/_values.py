@@ -4,6 +4,7 @@ Durations are in seconds, and times are like `time.time()`.
 """
 
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
 from ._errors import RequestError
@@ -188,6 +189,86 @@ class Replies:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Task(_Received):
+    """A task of a `WorkQueue` that this node runs."""
+
+    id: str
+    attempt: int
+    """From 1. It increases when a worker takes the task over from another."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorkerStatus:
+    """One worker of a consumer group."""
+
+    node_id: str
+    name: str
+    concurrency: int
+    """0 while it is stopping or disconnected."""
+    running: int
+    """How many jobs it holds."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class GroupStatus:
+    """A consumer group, as its last saved progress describes it."""
+
+    name: str
+    channel: str
+    """Its channel, or its pattern if `is_pattern`."""
+    is_pattern: bool
+    backlog: int
+    """The unfinished messages, including those that are running or wait for a retry."""
+    backlog_exact: bool
+    """False if the count reached `max_backlog`, or an archive did not answer."""
+    workers: list[WorkerStatus] = field(hash=False)
+    """Those that are members now."""
+    acknowledged: int
+    retries: int
+    dead_letters: int
+    """How many messages it has moved to `dead_letter_channel`."""
+    dead_letter_channel: str
+    lost: int
+    """Messages that had expired or were otherwise lost before it read them."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class _File:
+    name: str
+    """The offered name, without parent folders."""
+    size: int
+    """In bytes. For a folder, its files and their index."""
+    hash: str
+    """The BLAKE3 hash in hexadecimal, as `b3sum` prints it for a file."""
+    is_folder: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class SentFile(_File):
+    """The result of `Files.send`."""
+
+    members: list[str] = field(hash=False)
+    """The node ids of the members that had stored it when the call returned."""
+    skipped: list[Path] = field(hash=False)
+    """The symbolic links and special files in a folder, which are not sent."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReceivedFile(_File):
+    """A file or folder that is complete and verified."""
+
+    path: Path
+    """Where it is stored. If its name was taken, it has a numbered variant of that name."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class FailedFile(_File):
+    """A download that this node declined or could not finish, or an offer that it withdrew."""
+
+    reason: str
+
+
+@dataclass(frozen=True, kw_only=True)
 class RuleUsage:
     """One `Keep` rule, and how much of its limit is used."""
 
@@ -331,3 +412,6 @@ class StoredMessage(_Received):
     timestamp: float
     stored: float
     """When an archive first stored it."""
+    id: str | None = None
+    headers: dict[str, str] = field(default_factory=dict, hash=False)
+    header_items: list[tuple[str, str]] = field(default_factory=list, hash=False)
