@@ -33,8 +33,7 @@ def exported(folder, **options):
 def test_the_status_describes_the_store(archive, ann, path):
     eventually(lambda: archive.store_status().health.messages == 4)
     status = archive.store_status()
-    rule, *built_in = status.health.rules
-    assert [rule.pattern for rule in built_in] == ["$groups/#", "$dead/#"]
+    (rule,) = status.health.rules
     assert (rule.pattern, rule.max_bytes, rule.max_age) == ("s/#", 1 << 24, 3600)
     assert (status.id, status.failure) == (StoreFolder(path).contents().id, None)
     assert status.syncs >= 4

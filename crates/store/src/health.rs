@@ -11,7 +11,8 @@ use peerchannel_wire::{ChannelName, Channels, StreamRange};
 #[non_exhaustive]
 pub struct Health {
     /// The usage of each retention rule, in the order of the rules. Empty for a store that is only an outbox,
-    /// because it has no rules.
+    /// because it has no rules. [Built-in rules](crate::Rules::with_built_in) come last, and only while they
+    /// hold messages.
     pub rules: Vec<RuleUsage>,
     /// The disk bytes used by the log, the index and the file that reserves space for compaction.
     pub disk_bytes: u64,

@@ -24,6 +24,14 @@ const EXPIRED_BYTES_MIN: u64 = 2 << 20;
 /// even a tiny limit hold some messages.
 const OVERHEAD_BYTES: u64 = 512 << 10;
 
+/// The pattern and limits for the progress of consumer groups. Only its latest values matter. They get 16 MiB,
+/// which holds several hundred groups (a guess).
+const GROUP_PROGRESS: (&str, Limits) =
+    ("$groups/#", Limits { bytes: 128 << 20, age: Some(Duration::from_mins(10)) });
+
+/// The pattern and limits for the dead letters of consumer groups (a guess).
+const DEAD_LETTERS: (&str, Limits) = ("$dead/#", Limits { bytes: 256 << 20, age: None });
+
 /// Retention limits, shared by all channels of one rule. The oldest batches are evicted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
@@ -102,6 +110,25 @@ impl Rules {
         self
     }
 
+    /// Adds the rules that every archive has for consumer groups, unless a rule for their patterns exists:
+    /// `$groups/#` up to 128 MiB and 10 minutes, and `$dead/#` up to 256 MiB. A rule for all channels keeps
+    /// the dead letters, but must not fill up with outdated progress. Default: no such rules.
+    #[must_use]
+    pub fn with_built_in(mut self) -> Self {
+        let [progress, dead_letters] = built_in();
+        let covering =
+            |rules: &Self, wanted: &Channels| rules.0.iter().position(|(kept, _)| kept.covers(wanted));
+        match covering(&self, &progress.0) {
+            Some(index) if self.0[index].0 == Channels::All => self.0.insert(index, progress),
+            Some(_) => {}
+            None => self.0.push(progress),
+        }
+        if covering(&self, &dead_letters.0).is_none() {
+            self.0.push(dead_letters);
+        }
+        self
+    }
+
     /// Returns whether a rule matches the channel.
     #[must_use]
     pub fn keeps(&self, channel: &ChannelName) -> bool {
@@ -162,6 +189,13 @@ impl Rules {
     }
 }
 
+/// Returns the rules of [`Rules::with_built_in`].
+pub(crate) fn built_in() -> [(Channels, Limits); 2] {
+    [GROUP_PROGRESS, DEAD_LETTERS].map(|(pattern, limits)| {
+        (Channels::Matching(ChannelPattern::new(pattern).expect("a valid pattern")), limits)
+    })
+}
+
 impl Pool {
     /// Returns the number that identifies the pool on disk.
     pub(crate) const fn number(self) -> u64 {
@@ -177,5 +211,31 @@ impl Pool {
     /// Returns whether the pool with this number holds batches.
     pub(crate) const fn holds_messages(number: u64) -> bool {
         number % 2 == 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the byte limit that applies to each of three channels: orders, progress and dead letters.
+    fn limits(rules: Rules) -> [Option<u64>; 3] {
+        let rules = rules.with_built_in();
+        let limit = |name| Some(rules.0[rules.index_of(&ChannelName::new(name).unwrap())?].1.bytes);
+        ["orders", "$groups/1", "$dead/billing"].map(limit)
+    }
+
+    #[test]
+    fn built_in_rules_yield_to_explicit_ones_except_for_progress_under_keep_all() {
+        let keep =
+            |pattern: &str| Rules::default().keep(pattern.parse().unwrap(), Limits::default().bytes(1));
+        let (progress, dead_letters) = (Some(GROUP_PROGRESS.1.bytes), Some(DEAD_LETTERS.1.bytes));
+        assert_eq!(limits(keep("#")), [Some(1), progress, dead_letters]);
+        assert_eq!(limits(keep("$groups/#")), [None, Some(1), dead_letters]);
+        assert_eq!(limits(keep("$dead/#")), [None, progress, Some(1)]);
+        assert_eq!(
+            limits(Rules::default().keep_all(Limits::default().bytes(1))),
+            [Some(1), progress, Some(1)]
+        );
     }
 }

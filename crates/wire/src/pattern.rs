@@ -185,6 +185,10 @@ impl Channels {
             (Self::One(name), wide) | (wide, Self::One(name)) => return wide.contains(name),
             (Self::Matching(a), Self::Matching(b)) => (a, b),
         };
+        // A wildcard in the first level does not match a name that begins with `$`.
+        if a.as_str().starts_with('$') != b.as_str().starts_with('$') {
+            return false;
+        }
         let (mut a, mut b) = (a.as_str().split('/'), b.as_str().split('/'));
         // A level that is not ASCII has other spellings.
         let is_open = |level: &str| level == "+" || !level.is_ascii();
@@ -262,5 +266,15 @@ mod tests {
         }
         assert_eq!(ChannelPattern::new("a/#/b"), Err(PatternError::AfterHash("a/#/b".into())));
         assert!(matches!(ChannelPattern::new(""), Err(PatternError::Name(_))));
+    }
+
+    #[test]
+    fn leading_wildcard_does_not_overlap_reserved_channels() {
+        let matching = |pattern| Channels::Matching(ChannelPattern::new(pattern).unwrap());
+        for (a, b, overlap) in
+            [("#", "$dead/#", false), ("$dead/#", "+/x", false), ("$dead/+", "$dead/#", true)]
+        {
+            assert_eq!(matching(a).may_overlap(&matching(b)), overlap, "{a} and {b}");
+        }
     }
 }

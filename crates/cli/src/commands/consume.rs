@@ -1,6 +1,5 @@
 //! `consume`: a worker of a consumer group, which runs a command for each job.
 
-mod archives;
 mod runner;
 mod variables;
 
@@ -119,7 +118,7 @@ async fn advise(mesh: &Mesh, channels: &Channels) -> std::convert::Infallible {
         tell(&format!("note: {}", no_member_text(mesh, ALONE_TIME).await));
     };
     let unarchived = async {
-        if archives::is_unarchived(mesh, channels).await {
+        if mesh.wait_members().await.is_ok() && !mesh.has_archive_for(channels) {
             tell(
                 "note: no archive keeps this channel, so its messages exist only in the members' memory; the \
                  `archive` command stores them",

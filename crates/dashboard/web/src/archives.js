@@ -8,9 +8,6 @@ import { send } from "./server.js";
 /** Routine synchronization is shorter than this, and is not shown as lag. */
 const LAG_SHOWN_MS = 5000;
 
-/** Every archive has rules for these channels of consumer groups, which are shown once they are in use. */
-const GROUP_PATTERNS = new Set(["$groups/#", "$dead/#"]);
-
 const FAILURES = {
   full: "its disk is full",
   corrupt: "it is corrupt",
@@ -41,9 +38,6 @@ export class Archives {
 
 /** @type {(archive: Archive) => string} */
 const keyOf = ({ store, node }) => store ?? node;
-
-/** @type {(rule: ArchiveRule) => boolean} */
-const isShown = ({ pattern, bytes: used }) => used > 0 || !GROUP_PATTERNS.has(pattern ?? "");
 
 /** @type {(key: string, onBrowse: (pattern: string) => void) => Row<Archive>} */
 function createRow(key, onBrowse) {
@@ -79,7 +73,7 @@ function createRow(key, onBrowse) {
       setText(reason, reasonOf(archive));
       setText(totals, report ? totalsOf(report) : "");
       dismiss.hidden = problem !== "absent";
-      list.render(report?.rules.map((rule, index) => ({ ...rule, index })).filter(isShown) ?? []);
+      list.render(report?.rules.map((rule, index) => ({ ...rule, index })) ?? []);
     },
   };
 }

@@ -8,21 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_store::{Disk, Health, Limits, Rules, Store, StoreError};
-use peerchannel_wire::{ChannelPattern, Channels, MeshId};
+use peerchannel_wire::{ChannelPattern, MeshId};
 use thiserror::Error;
 
 use super::error::Left;
 use super::message::Printable;
-
-/// A retention rule that every archive has: its pattern, byte limit and age limit.
-type BuiltInRule = (&'static str, u64, Option<Duration>);
-
-/// The rule for the progress of consumer groups. Only the latest values matter, and they get an eighth of the
-/// bytes: 16 MiB, which holds the progress of several hundred groups (a guess).
-const GROUP_PROGRESS: BuiltInRule = ("$groups/#", 128 << 20, Some(Duration::from_mins(10)));
-
-/// The rule for the dead letters of consumer groups, in an archive whose own rules omit them (a guess).
-const DEAD_LETTERS: BuiltInRule = ("$dead/#", 256 << 20, None);
 
 /// The location and limits of a node's message store; see [`Join::store_with`](crate::Join::store_with).
 ///
@@ -122,26 +112,14 @@ impl StoreOptions {
     pub(crate) fn open(self, mesh: MeshId) -> Result<Store, StoreError> {
         let rules = match self.rules {
             _ if !self.archives => Rules::default(),
-            rules if rules.is_empty() => {
-                keep_unless_covered(rules, GROUP_PROGRESS).keep_all(Limits::default())
-            }
-            rules => keep_unless_covered(keep_unless_covered(rules, GROUP_PROGRESS), DEAD_LETTERS),
+            rules if rules.is_empty() => rules.keep_all(Limits::default()).with_built_in(),
+            rules => rules.with_built_in(),
         };
         match self.location {
             Location::Folder(folder) => Store::open(folder, mesh, rules),
             Location::Disk(disk) => Store::on_disk(disk, mesh, rules),
         }
     }
-}
-
-/// Adds a built-in rule, unless an earlier rule already matches all of its channels.
-fn keep_unless_covered(rules: Rules, (pattern, bytes, age): BuiltInRule) -> Rules {
-    let pattern = ChannelPattern::new(pattern).expect("a valid pattern");
-    if rules.channels().any(|kept| kept.covers(&Channels::Matching(pattern.clone()))) {
-        return rules;
-    }
-    let limits = Limits::default().bytes(bytes);
-    rules.keep(pattern, age.map_or(limits, |age| limits.age(age)))
 }
 
 /// The state of a node's store. Its counters start at zero when the node joins.

@@ -52,7 +52,7 @@ pub use self::store::Store;
 pub use self::tools::{ChannelUsage, Contents, Progress, StoreFolder, StoredMessage, Tally, Verification};
 use crate::error::Fault;
 use crate::health::{Health, RuleUsage};
-use crate::rules::{Limits, Pool, Rules};
+use crate::rules::{Limits, Pool, Rules, built_in};
 
 /// State shared by the readers and the writer.
 struct Storage {
@@ -93,8 +93,12 @@ impl Storage {
                 let bytes = cost.nominal.max(cost.disk.saturating_sub(self.rules.overhead_bytes()));
                 RuleUsage { channels: channels.clone(), bytes, bytes_max: limits.bytes, age_max: limits.age }
             };
+            let built_in = built_in();
+            let (built_in, own): (Vec<_>, Vec<_>) =
+                self.rules.0.iter().enumerate().partition(|(_, rule)| built_in.contains(rule));
+            let in_use = built_in.into_iter().map(rule).filter(|usage| usage.bytes > 0);
             Health {
-                rules: self.rules.0.iter().enumerate().map(rule).collect(),
+                rules: own.into_iter().map(rule).chain(in_use).collect(),
                 disk_bytes: meta.log.bytes + other_bytes,
                 free_bytes,
                 messages: meta.messages - meta.damaged_messages,

@@ -152,7 +152,7 @@ pub enum GroupError {
     OutOfRange {
         /// The option's name.
         option: &'static str,
-        /// The largest valid value.
+        /// The largest valid number of jobs or attempts.
         max: usize,
     },
     /// The worker has stopped, but this many of its results are not known to be saved. Those jobs may run
