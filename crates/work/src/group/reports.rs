@@ -13,9 +13,16 @@ const UNSAVED_MAX: usize = 65_536;
 pub(super) struct Reports {
     /// The report on each job that this worker holds.
     running: BTreeMap<Position, Report>,
-    unsaved: VecDeque<Report>,
+    unsaved: VecDeque<Unsaved>,
     /// Number of results on the current link that precede the first in `unsaved`.
     removed: u64,
+}
+
+/// A result that waits to be saved. A fast worker has many, and nearly all are plain acknowledgements.
+#[derive(Debug)]
+enum Unsaved {
+    Acknowledged(Position, u32),
+    Other(Box<Report>),
 }
 
 impl Reports {
@@ -35,14 +42,23 @@ impl Reports {
         if self.unsaved.len() == UNSAVED_MAX {
             self.on_saved(self.removed + 1);
         }
-        self.unsaved.push_back(report.clone());
+        self.unsaved.push_back(match (outcome, id) {
+            (Outcome::Acknowledged, None) => Unsaved::Acknowledged(position, attempt),
+            _ => Unsaved::Other(Box::new(report.clone())),
+        });
         Some(report)
     }
 
     /// Returns the reports with which a new link begins.
     pub(super) fn relink(&mut self) -> impl Iterator<Item = Report> {
         self.removed = 0;
-        self.unsaved.iter().chain(self.running.values()).cloned()
+        let results = self.unsaved.iter().map(|result| match result {
+            Unsaved::Acknowledged(position, attempt) => {
+                Report::new(*position, *attempt, Outcome::Acknowledged, "")
+            }
+            Unsaved::Other(report) => (**report).clone(),
+        });
+        results.chain(self.running.values().cloned())
     }
 
     /// Forgets the first `count` results of the current link.
