@@ -110,7 +110,7 @@ impl World {
         Worker { mesh, close, task }
     }
 
-    fn kill(&self, worker: Worker) {
+    fn kill(&self, worker: &Worker) {
         self.network.silence(worker.mesh.local_address());
         worker.task.abort();
     }
@@ -204,7 +204,7 @@ async fn long_job_keeps_its_lease_when_the_dispatcher_dies() {
     world.started(2).await;
     let _idle = [world.worker("idle", SECOND).await, world.worker("idle", SECOND).await];
     sleep(5 * SECOND).await;
-    world.kill(dispatcher);
+    world.kill(&dispatcher);
     sleep(700 * SECOND).await;
     assert_eq!(world.runs(), [("dies", 0, 1), ("slow", 1, 1), ("idle", 0, 2)]);
 }

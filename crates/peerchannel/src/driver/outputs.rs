@@ -79,7 +79,7 @@ impl Driver {
             }
             Output::VerifyMember { job, record } => queues.push_job(Job::VerifyMember { job, record }),
             Output::Deliver(first) => {
-                delivery::deliver(cx, first, attributes.pop().unwrap_or_default(), queues)
+                delivery::deliver(cx, first, attributes.pop().unwrap_or_default(), queues);
             }
             Output::History { token, past } => {
                 self.subscriptions.histories().gathered(cx, tasks, token, Gathered { past, attributes });

@@ -73,7 +73,7 @@ fn headers(group: &str, DeadLetter { job, reason }: &DeadLetter) -> Headers {
         let dropped = job.headers.len() - kept;
         let dropped = ("headers-dropped", if dropped == 0 { String::new() } else { dropped.to_string() });
         for (name, value) in details.iter().chain([&dropped]).filter(|(_, value)| !value.is_empty()) {
-            headers.append(&format!("{PREFIX}{name}"), value).ok()?;
+            headers.append(format!("{PREFIX}{name}"), value).ok()?;
         }
         for header in &job.headers[..kept] {
             headers.append(&header.name, &header.value).ok()?;

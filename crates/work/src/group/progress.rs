@@ -57,11 +57,12 @@ impl Progress {
                         }
                         Ok(_) => {}
                         Err(problem) => {
-                            unreadable = Some(format!("cannot read the progress in {channel}: {problem}"))
+                            unreadable = Some(format!("cannot read the progress in {channel}: {problem}"));
                         }
                     },
                     loss => {
-                        unanswered = Some(format!("waiting for an archive with the group's progress: {loss}"))
+                        unanswered =
+                            Some(format!("waiting for an archive with the group's progress: {loss}"));
                     }
                 }
             }

@@ -130,7 +130,7 @@ impl Dispatcher {
         mut arrivals: mpsc::Receiver<Arrival>,
         mut ending: oneshot::Receiver<Ending>,
     ) -> Result<Ending, GroupError> {
-        self.on_roster(roster.borrow_and_update().workers.clone());
+        self.on_roster(&roster.borrow_and_update());
         let mut timer = std::pin::pin!(sleep_until(self.began));
         loop {
             self.read_burst()?;
@@ -144,7 +144,7 @@ impl Dispatcher {
             tokio::select! {
                 biased;
                 ending = &mut ending => return Ok(ending.unwrap_or(Ending::Deposed)),
-                Ok(()) = roster.changed() => self.on_roster(roster.borrow_and_update().workers.clone()),
+                Ok(()) = roster.changed() => self.on_roster(&roster.borrow_and_update()),
                 event = events.next() => {
                     if let MeshEvent::MemberDown { node, .. } = event.ok_or(GroupError::Left)? {
                         self.remove_worker(node);
@@ -293,9 +293,9 @@ impl Dispatcher {
         self.saver.note_change();
     }
 
-    fn on_roster(&mut self, workers: BTreeSet<NodeId>) {
+    fn on_roster(&mut self, Roster { workers, .. }: &Roster) {
         let before = std::mem::replace(&mut self.announced, workers.clone());
-        before.difference(&workers).for_each(|worker| self.remove_worker(*worker));
+        before.difference(workers).for_each(|worker| self.remove_worker(*worker));
         for &worker in workers.difference(&before).filter(|_| !self.has_started) {
             self.links.stop_expecting(worker);
             self.links.expect(worker, Instant::now() + LEASE);
