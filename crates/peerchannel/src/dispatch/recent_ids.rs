@@ -3,7 +3,7 @@
 //! No member decides for the mesh which copy of a message counts. Each subscription yields the first copy that
 //! it reads, so the rule also holds for copies that were published on both sides of a partition.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use peerchannel_wire::Cursor;
@@ -15,6 +15,8 @@ use crate::types::Message;
 /// message: 10 minutes between their publish times.
 pub const MESSAGE_ID_WINDOW: Duration = Duration::from_mins(10);
 
+const WINDOW_MS: u64 = MESSAGE_ID_WINDOW.as_secs() * 1000;
+
 /// Maximum number of ids that a subscription remembers (a guess). At this limit they take about 3 MiB, and
 /// each new id evicts the oldest.
 const IDS_MAX: usize = 1 << 16;
@@ -24,11 +26,10 @@ const CURSOR_IDS_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct RecentIds {
-    /// The publish time of the last yielded message with each id, in ms since 1970, by the hash of channel
-    /// and id.
-    published: BTreeMap<u64, u64>,
-    /// The hash and publish time of each yielded message, in the order of reading. An id that was reused
-    /// outside the window occurs again.
+    /// For each yielded message, the hash of its channel and id, and its publish time in ms since 1970. An id
+    /// that was reused outside the window occurs again.
+    published: BTreeSet<(u64, u64)>,
+    /// The same pairs in the order of reading.
     order: VecDeque<(u64, u64)>,
 }
 
@@ -56,9 +57,9 @@ impl RecentIds {
     }
 
     fn admit_hash(&mut self, id: u64, published_ms: u64) -> bool {
-        let is_near =
-            |known_ms: &u64| Duration::from_millis(known_ms.abs_diff(published_ms)) <= MESSAGE_ID_WINDOW;
-        let is_new = !self.published.get(&id).is_some_and(is_near);
+        let window =
+            (id, published_ms.saturating_sub(WINDOW_MS))..=(id, published_ms.saturating_add(WINDOW_MS));
+        let is_new = self.published.range(window).next().is_none();
         if is_new {
             self.insert(id, published_ms);
         }
@@ -67,18 +68,19 @@ impl RecentIds {
 
     fn insert(&mut self, id: u64, published_ms: u64) {
         if self.order.len() == IDS_MAX
-            && let Some((oldest, oldest_ms)) = self.order.pop_front()
-            && self.published.get(&oldest) == Some(&oldest_ms)
+            && let Some(oldest) = self.order.pop_front()
         {
             self.published.remove(&oldest);
         }
-        self.published.insert(id, published_ms);
+        self.published.insert((id, published_ms));
         self.order.push_back((id, published_ms));
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use peerchannel_wire::ChannelName;
 
     use super::*;
@@ -98,6 +100,13 @@ mod tests {
         check(400_000, false);
         check(1_600_000, false);
         check(1_600_001, true);
+    }
+
+    #[test]
+    fn delayed_retry_is_duplicate_after_the_id_was_reused() {
+        let mut recent = RecentIds::default();
+        let admitted = [0, 660_000, 30_000].map(|published_ms| recent.admit_hash(1, published_ms));
+        assert_eq!(admitted, [true, true, false]);
     }
 
     #[test]
