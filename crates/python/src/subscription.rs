@@ -9,17 +9,13 @@ use pyo3::prelude::*;
 use crate::arguments::{Count, Options, Seconds};
 use crate::failure::Failure;
 
-/// Extra history that is requested for a start time, and then dropped. The library takes an age, and measures
-/// it a moment after this module has.
-const SINCE_MARGIN: Duration = Duration::from_secs(1);
-
 /// The largest error of a `datetime`'s timestamp as a float, in seconds: half its resolution.
 const ROUNDING: f64 = 0.5e-6;
 
 /// The checked options of `subscribe`.
 pub(crate) struct Wanted {
     history: Option<History>,
-    /// The publish time before which history is dropped.
+    /// The publish time at which history starts. Set only if `history` is not.
     since: Option<SystemTime>,
     is_latest: bool,
     is_lossless: bool,
@@ -35,9 +31,7 @@ impl Wanted {
             (None, None, false) => (None, None),
             (Some(Count(count)), None, false) => (Some(History::Last(count)), None),
             (None, Some(Since::Age(age)), false) => (Some(History::Since(age)), None),
-            (None, Some(Since::Time(time)), false) => {
-                (Some(History::Since(time.elapsed().unwrap_or_default() + SINCE_MARGIN)), Some(time))
-            }
+            (None, Some(Since::Time(time)), false) => (None, Some(time)),
             (None, None, true) => (Some(History::Latest), None),
             _ => return Err(Failure::invalid("give only one of last, since and latest").into()),
         };
@@ -46,7 +40,7 @@ impl Wanted {
             (history, since) = (Some(History::From(cursor)), None);
         }
         let ends_with_history = options.flag("until_caught_up")?;
-        if ends_with_history && history.is_none() {
+        if ends_with_history && history.is_none() && since.is_none() {
             return Err(
                 Failure::invalid("until_caught_up needs one of last, since, latest and cursor").into()
             );
@@ -57,36 +51,25 @@ impl Wanted {
     /// Applies the options. It waits only if history is wanted, for one exchange with the local driver.
     pub(crate) async fn apply(self, items: peerchannel::Subscription) -> Result<Subscription, Failure> {
         let items = if self.is_lossless { items.lossless() } else { items };
-        let items = match self.history {
-            Some(History::From(cursor)) if self.is_latest => items.resume_latest(cursor).await?,
-            Some(history) => items.history(history).await?,
-            None => items,
+        let items = match (self.history, self.since) {
+            (Some(History::From(cursor)), _) if self.is_latest => items.resume_latest(cursor).await?,
+            (Some(history), _) => items.history(history).await?,
+            (None, Some(time)) => items.history_since(time).await?,
+            (None, None) => items,
         };
-        Ok(Subscription { items, since: self.since, ends_with_history: self.ends_with_history })
+        Ok(Subscription { items, ends_with_history: self.ends_with_history })
     }
 }
 
 pub(crate) struct Subscription {
     items: peerchannel::Subscription,
-    since: Option<SystemTime>,
     ends_with_history: bool,
 }
 
 impl Subscription {
     /// Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<Incoming> {
-        loop {
-            let item = if self.ends_with_history {
-                self.items.next_in_history().await
-            } else {
-                self.items.next().await
-            };
-            match (&item, self.since) {
-                (Some(Incoming::Message(message)), Some(since))
-                    if message.history && message.published < since => {}
-                _ => return item,
-            }
-        }
+        if self.ends_with_history { self.items.next_in_history().await } else { self.items.next().await }
     }
 
     pub(crate) fn cursor(&self) -> Option<Cursor> {

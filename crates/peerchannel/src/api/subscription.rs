@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, SystemTime};
 
 use futures_core::Stream;
 use peerchannel_mesh::{History, IncompleteReason, Reader};
@@ -13,6 +14,10 @@ use peerchannel_wire::{Channels, Cursor, NameError};
 use crate::dispatch::{Next, Prelude, QueueReceiver, Queued, RecentIds, Registers, Screening, Yielded};
 use crate::driver::{Command, DriverHandle, Started, report};
 use crate::types::{HistoryError, Incoming, IncomingDirect, Incomplete, MeshEvent, Message};
+
+/// Extra history that is requested for a start time, and then skipped. The driver takes an age, and measures
+/// it a moment after the handle has.
+const SINCE_MARGIN: Duration = Duration::from_secs(1);
 
 /// A subscription to the messages, events or direct messages of one mesh.
 ///
@@ -59,6 +64,8 @@ struct Progress<T> {
     reader: Option<Reader>,
     // The cursor that the subscription resumed from.
     from: Option<Cursor>,
+    // The publish time before which history is skipped.
+    since: Option<SystemTime>,
     // Whether the subscription begins with latest values. Its cursor then already counts all these values,
     // and the messages between them, as read.
     latest: bool,
@@ -79,6 +86,8 @@ enum Mode {
     Echo,
     /// Resumes from a cursor in latest values.
     ResumeLatest,
+    /// Skips the history that was published before this time.
+    Since(SystemTime),
 }
 
 impl<T> Subscribed<T> {
@@ -191,11 +200,15 @@ impl<T> Subscribed<T> {
         }
     }
 
-    /// Returns whether to yield an item. It is `false` for a retried publish, and for a superseded value in a
-    /// subscription to latest values.
+    /// Returns whether to yield an item. It is `false` for history before the start time, for a retried
+    /// publish, and for a superseded value in a subscription to latest values.
     fn is_current(&mut self, item: &T) -> bool {
         let Some(message) = (self.as_message)(item) else { return true };
         let screening = match self.progress.as_deref_mut() {
+            // The id of such a message is not recorded, so that a retry after the start time is yielded.
+            Some(Progress { since: Some(since), .. }) if message.history && message.published < *since => {
+                return false;
+            }
             Some(Progress { registers: Some((registers, to_item)), report, .. })
                 if Registers::is_value(message) =>
             {
@@ -341,6 +354,18 @@ impl Subscribed<Incoming> {
         self.begin(history, Mode::Plain).await
     }
 
+    /// Starts like [`history`](Self::history), with the messages that were published at or after `time` by
+    /// their publishers' clocks. [`History::Since`] takes an age instead.
+    ///
+    /// Dropping the future drops the subscription.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    pub async fn history_since(self, time: SystemTime) -> Result<Self, HistoryError> {
+        let age = self.driver.registry().clock().now().duration_since(time).unwrap_or_default();
+        self.begin(History::Since(age.saturating_add(SINCE_MARGIN)), Mode::Since(time)).await
+    }
+
     /// Starts like [`history`](Self::history), and also yields this node's own messages, even if the node's
     /// [echo](crate::Join::echo) is off. Other subscriptions are not affected. The history does not come from
     /// members of release 0.1.0.
@@ -420,6 +445,7 @@ impl Subscribed<Incoming> {
             start,
             reader: None,
             from,
+            since: if let Mode::Since(time) = mode { Some(time) } else { None },
             latest,
             registers,
             report: None,

@@ -9,7 +9,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
-use peerchannel::{ChannelName, Channels, Incoming, Mesh, Message, Subscription};
+use peerchannel::{ChannelName, Channels, Incoming, Mesh, Subscription};
 
 use super::selection::Selection;
 use crate::commands::subscribe::Start;
@@ -32,7 +32,6 @@ pub(super) struct Inbox {
 struct Source {
     channels: Channels,
     subscription: Subscription,
-    start: Option<Start>,
 }
 
 impl Inbox {
@@ -40,7 +39,7 @@ impl Inbox {
     pub(super) fn all(mesh: &Mesh, lossless: bool) -> Self {
         let subscription = in_mode(mesh.subscribe_all(), lossless);
         Self {
-            subscriptions: vec![Source { channels: Channels::All, subscription, start: None }],
+            subscriptions: vec![Source { channels: Channels::All, subscription }],
             selection: Selection::new(),
             turn: 0,
             lossless,
@@ -52,7 +51,6 @@ impl Inbox {
         loop {
             let (index, incoming) = self.any().await?;
             let channel = match &incoming {
-                Incoming::Message(message) if self.subscriptions[index].precedes_start(message) => continue,
                 Incoming::Message(message) => Some(&message.channel),
                 Incoming::Gap(gap) => Some(&gap.channel),
                 // A subscription with history reports about itself, and may name its pattern as the channel.
@@ -108,15 +106,11 @@ impl Inbox {
             }
             Channels::One(name) => mesh.channel(name.as_str()).subscribe(),
         };
-        let subscription = in_mode(subscription, self.lossless).history(start.history());
+        let subscription = start.apply(in_mode(subscription, self.lossless));
         let subscription = subscription.await.map_err(|error| error.to_string())?;
         self.selection.subscribe(channels)?;
         self.remove_covered(channels);
-        self.subscriptions.push(Source {
-            channels: with_normalized_name(channels),
-            subscription,
-            start: Some(start),
-        });
+        self.subscriptions.push(Source { channels: with_normalized_name(channels), subscription });
         Ok(())
     }
 
@@ -134,14 +128,8 @@ impl Inbox {
     /// Removes the subscriptions with history that `channels` covers.
     fn remove_covered(&mut self, channels: &Channels) {
         let channels = with_normalized_name(channels);
-        self.subscriptions.retain(|source| source.start.is_none() || !channels.covers(&source.channels));
-    }
-}
-
-impl Source {
-    /// Returns whether a message is only in the margin of history that [`Start::history`] adds.
-    fn precedes_start(&self, message: &Message) -> bool {
-        matches!(self.start, Some(Start::Since(time)) if message.history && message.published < time)
+        self.subscriptions
+            .retain(|source| source.channels == Channels::All || !channels.covers(&source.channels));
     }
 }
 

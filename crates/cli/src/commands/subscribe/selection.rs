@@ -9,18 +9,15 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use peerchannel::{
-    ChannelName, ChannelPattern, Channels, Cursor, Gap, History, Incoming, Mesh, Message, Subscription,
+    ChannelName, ChannelPattern, Channels, Cursor, Gap, History, HistoryError, Incoming, Mesh, Message,
+    Subscription,
 };
 
 use crate::failure::Failure;
 use crate::session;
-
-/// Extra history that is requested for `--since` and then dropped. The library takes an age, and measures it
-/// a moment after the command has.
-const SINCE_MARGIN: Duration = Duration::from_secs(1);
 
 /// Where a selection without a saved cursor starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,12 +28,12 @@ pub(crate) enum Start {
 }
 
 impl Start {
-    /// Returns the history to request. For `Since`, the reader must drop the messages before that time.
-    pub(crate) fn history(self) -> History {
+    /// Makes a subscription start here.
+    pub(crate) async fn apply(self, subscription: Subscription) -> Result<Subscription, HistoryError> {
         match self {
-            Self::Last(count) => History::Last(count),
-            Self::Since(time) => History::Since(time.elapsed().unwrap_or_default() + SINCE_MARGIN),
-            Self::Latest => History::Latest,
+            Self::Last(count) => subscription.history(History::Last(count)).await,
+            Self::Since(time) => subscription.history_since(time).await,
+            Self::Latest => subscription.history(History::Latest).await,
         }
     }
 }
@@ -98,7 +95,7 @@ impl Selection {
     async fn subscribe(
         &self,
         mesh: &Mesh,
-        history: Option<History>,
+        start: Option<Start>,
         cursor: Option<Cursor>,
     ) -> Result<Subscription, Failure> {
         let subscription = match self {
@@ -109,10 +106,10 @@ impl Selection {
             Self::All => mesh.subscribe_all(),
         }
         .lossless();
-        let begun = match (cursor, history) {
-            (Some(cursor), Some(History::Latest)) => subscription.resume_latest(cursor).await,
+        let begun = match (cursor, start) {
+            (Some(cursor), Some(Start::Latest)) => subscription.resume_latest(cursor).await,
             (Some(cursor), _) => subscription.history(History::From(cursor)).await,
-            (None, Some(history)) => subscription.history(history).await,
+            (None, Some(start)) => start.apply(subscription).await,
             (None, None) => Ok(subscription),
         };
         begun.map_err(|error| Failure::runtime(error.to_string()))
@@ -143,8 +140,6 @@ pub(super) struct Merged {
 struct Selected {
     channels: Channels,
     subscription: Subscription,
-    /// The publish time before which history is dropped.
-    since: Option<SystemTime>,
 }
 
 impl Merged {
@@ -160,12 +155,8 @@ impl Merged {
         start: Option<Start>,
         cursor: Option<Cursor>,
     ) -> Result<(), Failure> {
-        let since = match start {
-            Some(Start::Since(time)) if cursor.is_none() => Some(time),
-            _ => None,
-        };
-        let subscription = selection.subscribe(mesh, start.map(Start::history), cursor).await?;
-        self.subscriptions.push(Selected { channels: selection.channels(), subscription, since });
+        let subscription = selection.subscribe(mesh, start, cursor).await?;
+        self.subscriptions.push(Selected { channels: selection.channels(), subscription });
         Ok(())
     }
 
@@ -177,11 +168,7 @@ impl Merged {
             else {
                 return Some(incoming);
             };
-            let is_too_old = matches!((&incoming, self.subscriptions[index].since),
-                (Incoming::Message(message), Some(since)) if message.history && message.published < since);
-            if !is_too_old
-                && !self.subscriptions[..index].iter().any(|earlier| earlier.channels.contains(channel))
-            {
+            if !self.subscriptions[..index].iter().any(|earlier| earlier.channels.contains(channel)) {
                 return Some(incoming);
             }
             // A long run of duplicates must not keep timers and signals waiting.

@@ -70,6 +70,25 @@ fn headers_arrive_and_a_repeated_id_counts_once() {
 }
 
 #[test]
+fn message_before_the_given_time_does_not_hide_its_retry() {
+    let place = Place::open();
+    let (mut ann, mut bob) = pair(&place);
+    let with_id = |text: &str| json!({ "cmd": "publish", "channel": "c", "payload": text, "id": "i" });
+    ann.send(&with_id("original"));
+    let since = bob.wait("message", ONLINE).event["published"].as_u64().unwrap() + 50;
+    eventually("the clock has advanced", ONLINE, || {
+        UNIX_EPOCH.elapsed().unwrap() > Duration::from_millis(since + 50)
+    });
+    ann.send(&with_id("retry"));
+    publish(&mut ann, "c", "last");
+    bob.wait_from(0, "message", ONLINE, |message| message["payload"] == "last");
+
+    let mark = bob.mark();
+    done(&mut bob, json!({ "cmd": "subscribe", "channel": "c", "since": since }));
+    assert_eq!(bob.wait_from(mark, "message", ONLINE, |_| true).event["payload"], "retry");
+}
+
+#[test]
 fn history_starts_at_the_given_time() {
     let place = Place::open();
     let (mut ann, mut bob) = pair(&place);
