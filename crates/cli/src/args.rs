@@ -35,7 +35,7 @@ pub(crate) use general::{General, Global};
 pub(crate) use groups::{BACKLOG_MAX, ConsumeArgs, GroupsArgs, StartAt};
 pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
-pub(crate) use messages::{PublishArgs, SubscribeArgs};
+pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
 pub(crate) use operands::{Operands, Payload};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::parse_since;

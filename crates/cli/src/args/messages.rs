@@ -10,7 +10,7 @@ use super::since::parse_since;
 use super::{MeshOptions, Operands, parse_duration};
 
 /// Maximum length of a message id in bytes, as in the library.
-const ID_MAX: usize = 128;
+pub(crate) const ID_MAX: usize = 128;
 
 /// Arguments of `publish`.
 #[derive(Debug, Args)]
@@ -27,7 +27,7 @@ with that folder sends them first, even without input.
 
 With --id, a failed command can be run again: readers drop a message whose id they have seen in the same
 channel with a publish time within 10 minutes. The second line of stdin gets the id ID#2, the third ID#3,
-and so on, so use a new ID for different input.
+and so on, so use a new ID for different input. ID itself cannot end in # and a number.
 
 Examples:
   peerchannel pub kitchen 'dinner is ready' --channel chat --password-file kitchen.pass
@@ -55,7 +55,7 @@ pub(crate) struct PublishArgs {
     /// Add a header to each message (repeatable); together at most 4 KiB
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header, conflicts_with_all = ["hops", "volatile"])]
     pub(crate) headers: Vec<(String, String)>,
-    /// Give the message an id of up to 128 bytes, so that a retry counts once
+    /// Give the message an id of up to 128 bytes (107 with lines on stdin), so that a retry counts once
     #[arg(long, value_name = "ID", value_parser = parse_id, conflicts_with_all = ["hops", "volatile"])]
     pub(crate) id: Option<String>,
     /// Send at the lowest priority
@@ -162,6 +162,10 @@ fn parse_header(text: &str) -> Result<(String, String), &'static str> {
 }
 
 fn parse_id(text: &str) -> Result<String, String> {
+    let stem = text.trim_end_matches(|character: char| character.is_ascii_digit());
+    if stem.len() < text.len() && stem.ends_with('#') {
+        return Err("an ending such as #2 is reserved for the lines of stdin: use another separator".into());
+    }
     match text.len() {
         1..=ID_MAX => Ok(text.to_owned()),
         size => Err(format!("expected 1 to {ID_MAX} bytes, not {size}")),

@@ -50,7 +50,10 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         Some(payload) => {
             Source::Single(Some(payload::read(payload, limit, TOO_LARGE_HINT, &mut stop).await?))
         }
-        None => Source::Lines(input::lines(limit), limit),
+        None => {
+            template.check_for_lines()?;
+            Source::Lines(input::lines(limit), limit)
+        }
     };
     let Some(mesh) =
         session::join_as(peerchannel::Role::Transient, name.as_deref(), args.options, settings, &mut stop)

@@ -99,8 +99,9 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     }
     let (printed, complete) = (printer.printed, printer.losses.verdict());
     drop((lines, printer));
-    // The node also commits what arrives after --count or --timeout.
-    let printed_all = mesh.stats().await.is_ok_and(|stats| stats.mesh.delivered <= printed);
+    // The node also commits what arrives after --count or --timeout. A skipped retry counts as read.
+    let printed_all =
+        mesh.stats().await.is_ok_and(|stats| stats.mesh.delivered <= printed + stats.deduplicated);
     let is_selected = |channel: &_| selections.iter().any(|selection| selection.channels().contains(channel));
     session::leave_as_consumer(&mesh, |channel| printed_all && is_selected(channel)).await;
     let written = written.wait().await;

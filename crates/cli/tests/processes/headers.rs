@@ -1,12 +1,13 @@
 //! End-to-end tests of headers, message ids, and the options of `subscribe` that bound what a script reads.
 
+use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::common::{ONLINE, Place, peerchannel, run};
+use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 use crate::durable::{NO_SEED, archive, ran, succeeds};
 
 fn objects(lines: &str) -> Vec<Value> {
@@ -40,6 +41,46 @@ fn repeated_publish_is_read_once_with_its_headers() {
     let mut export = peerchannel(["store", "export"]);
     export.arg(place.path("archive"));
     check(&objects(&succeeds(run(export, "", ONLINE)))[4..], &[("run#3", "new")]);
+}
+
+#[test]
+fn id_for_lines_leaves_room_for_the_line_number() {
+    let place = Place::open();
+    let (_archive, at) = archive(&place, NO_SEED, "archive");
+    let publish = |operands: &str, id_bytes, lines| {
+        ran(&place, &at, &format!("publish {operands} --channel c --id {}", "i".repeat(id_bytes)), lines)
+    };
+    publish("m", 127, "one\ntwo\n").expect(2, &["at most 107 bytes"]);
+    succeeds(publish("m", 107, "one\ntwo\n"));
+    succeeds(publish("m single", 128, ""));
+}
+
+#[test]
+fn id_cannot_look_like_that_of_a_line() {
+    let place = Place::open();
+    let (_archive, at) = archive(&place, NO_SEED, "archive");
+    let publish = |id: &str| ran(&place, &at, &format!("publish m x --channel c --id {id}"), "");
+    publish("order#2").expect(2, &["reserved for the lines of stdin"]);
+    for id in ["order#", "order#2b", "2"] {
+        succeeds(publish(id));
+    }
+}
+
+#[test]
+fn last_subscriber_does_not_warn_of_a_skipped_duplicate() {
+    let place = Place::open();
+    let at = place.reserve_address();
+    let mut subscribe = peerchannel(["subscribe", "m", "--channel", "c", "--raw", "--resolver", "none"]);
+    subscribe.args(["--listen", &at]).arg(place.credential());
+    let mut subscriber = Proc::start_unread("subscriber", subscribe);
+    let stdout = subscriber.take_stdout();
+    for text in ["original", "retry"] {
+        succeeds(ran(&place, &at, &format!("publish m {text} --channel c --id i"), ""));
+    }
+    subscriber.terminate();
+    assert!(subscriber.wait_end(ONLINE).0.success());
+    assert_eq!(io::read_to_string(stdout).unwrap(), "original\n");
+    assert!(!subscriber.stderr().contains("took over"), "{}", subscriber.stderr());
 }
 
 #[test]

@@ -3,8 +3,11 @@
 use peerchannel::channel::{Headers, Publish};
 use peerchannel::{Bytes, Channel};
 
-use crate::args::PublishArgs;
+use crate::args::{ID_MAX, PublishArgs};
 use crate::failure::Failure;
+
+/// Maximum length of `--id` in bytes for lines of stdin. It leaves room for `#` and the 20 digits of a `u64`.
+const LINES_ID_MAX: usize = ID_MAX - 21;
 
 /// The values of `--keyed`, `--id` and `--header`.
 pub(super) struct Template {
@@ -21,6 +24,17 @@ impl Template {
             headers.append(name, value).map_err(|error| Failure::usage(format!("--header: {error}")))?;
         }
         Ok(Self { key: args.keyed.clone().unwrap_or_default().into(), id: args.id.clone(), headers })
+    }
+
+    /// Fails if the id is too long to append a line number to it.
+    pub(super) fn check_for_lines(&self) -> Result<(), Failure> {
+        match self.id.as_ref().map_or(0, String::len) {
+            0..=LINES_ID_MAX => Ok(()),
+            size => Err(Failure::usage(format!(
+                "--id: expected at most {LINES_ID_MAX} bytes, not {size}, to leave room for the number of \
+                 each line of stdin"
+            ))),
+        }
     }
 
     /// Builds the reliable message at position `number` of the input, from 1. Each position has its own id,
