@@ -381,6 +381,12 @@ impl Batch {
         self.totals.bytes as usize
     }
 
+    /// Returns the total size of the payloads and the attributes in bytes.
+    #[must_use]
+    pub fn content_bytes(&self) -> usize {
+        self.payload_bytes() + self.attribute_bytes()
+    }
+
     /// Returns the size of the largest payload in bytes.
     #[must_use]
     pub const fn largest_payload(&self) -> usize {

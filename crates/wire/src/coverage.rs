@@ -7,6 +7,9 @@
 //! [`Cursor`] has only public fields, so adding a field for coverage would break the released API. Coverage
 //! is therefore stored as extra entries in the cursor's map of stream positions. These entries use the
 //! highest possible epoch, which no real stream has. Older releases preserve them.
+//!
+//! Message ids are such entries only in memory. They are encoded in a field that older releases ignore,
+//! because those would count them as streams, and drop real positions to make room.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -22,7 +25,7 @@ const RESERVED: Epoch = Epoch::new(SEQUENCE_MAX).expect("the limit itself");
 /// entry's value is `Coverage::horizon_ms` plus one.
 pub(crate) const ARCHIVE_MARK: (NodeId, Epoch) = key([0; 32]);
 
-/// `HISTORY_END`, `WATERMARK`, `BACKFILL`, `VALUE_DATE`, `FORGOTTEN_DATE` and `MESSAGE_IDS` are type codes
+/// `HISTORY_END`, `WATERMARK`, `BACKFILL`, `VALUE_DATE`, `FORGOTTEN_DATE` and `MESSAGE_ID` are type codes
 /// for the reserved entries of `Cursor::positions`, which hold metadata instead of a stream's position. The
 /// key of such an entry has a fake node id, whose first eight bytes are the type code.
 const HISTORY_END: u64 = 1;
@@ -30,12 +33,7 @@ const WATERMARK: u64 = 2;
 const BACKFILL: u64 = 3;
 const VALUE_DATE: u64 = 4;
 const FORGOTTEN_DATE: u64 = 5;
-const MESSAGE_IDS: u64 = 6;
-
-/// Number of low bits that hold a publish time in the second word of a `MESSAGE_IDS` entry. The bits above
-/// them hold the entry's rank.
-const TIME_BITS: u32 = 48;
-const TIME_MAX: u64 = (1 << TIME_BITS) - 1;
+const MESSAGE_ID: u64 = 6;
 
 /// How far a cursor has read the archives of its channels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -150,32 +148,35 @@ impl Cursor {
     /// Removes and returns the message ids that the cursor's subscription has delivered, oldest first. Each
     /// is a hash of the channel and the id, with the message's publish time in ms since 1970.
     pub fn take_message_ids(&mut self) -> Vec<(u64, u64)> {
-        let holds_ids = |key: &(NodeId, Epoch), _: &mut Sequence| {
-            !Self::is_stream(key) && words(&key.0)[0] == MESSAGE_IDS
-        };
-        let mut ids = Vec::new();
-        for ((id, _), newer_ms) in self.positions.extract_if(.., holds_ids) {
-            let [_, rank_and_time, newer, older] = words(&id);
-            ids.extend([(newer, newer_ms.get()), (older, rank_and_time & TIME_MAX)]);
-        }
-        ids.dedup();
+        let mut ids: Vec<_> = self.message_ids().collect();
         ids.reverse();
+        self.positions.retain(|key, _| !is_message_id(key));
         ids
     }
 
-    /// Stores message ids in a cursor that has none, in the form of
-    /// [`take_message_ids`](Self::take_message_ids) but newest first. Omits the oldest if they do not fit in
-    /// the cursor.
-    pub fn add_message_ids(&mut self, ids: impl IntoIterator<Item = (u64, u64)>) {
-        let (mut ids, free) = (ids.into_iter(), WIDE_CURSOR_STREAMS_MAX.saturating_sub(self.positions.len()));
-        // An entry holds two ids, or the last one twice.
-        for rank in (0..=u64::from(u16::MAX)).take(free) {
-            let Some((newer, newer_ms)) = ids.next() else { break };
-            let (older, older_ms) = ids.next().unwrap_or((newer, newer_ms));
-            let key = entry([MESSAGE_IDS, rank << TIME_BITS | older_ms.min(TIME_MAX), newer, older]);
-            self.positions.insert(key, position(newer_ms.min(TIME_MAX)));
+    /// Stores message ids in the cursor, in the form of [`take_message_ids`](Self::take_message_ids) but
+    /// newest first. Replaces any ids that the cursor already has. Omits the oldest if they do not fit in the
+    /// cursor.
+    pub fn set_message_ids(&mut self, ids: impl IntoIterator<Item = (u64, u64)>) {
+        self.positions.retain(|key, _| !is_message_id(key));
+        let free = WIDE_CURSOR_STREAMS_MAX.saturating_sub(self.positions.len());
+        for (rank, (hash, published_ms)) in (0..).zip(ids).take(free) {
+            self.positions.insert(entry([MESSAGE_ID, rank, hash, published_ms]), Sequence::ZERO);
         }
     }
+
+    /// Returns the hash and publish time of each message id, newest first.
+    pub(crate) fn message_ids(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.positions.keys().filter(|key| is_message_id(key)).map(|(id, _)| {
+            let [_, _, hash, published_ms] = words(id);
+            (hash, published_ms)
+        })
+    }
+}
+
+/// Returns whether a key of `Cursor::positions` holds a message id.
+pub(crate) fn is_message_id(key: &(NodeId, Epoch)) -> bool {
+    !Cursor::is_stream(key) && words(&key.0)[0] == MESSAGE_ID
 }
 
 fn position(number: u64) -> Sequence {

@@ -10,7 +10,7 @@ use data_encoding::BASE64URL_NOPAD;
 use prost::Message as _;
 use thiserror::Error;
 
-use crate::coverage::ARCHIVE_MARK;
+use crate::coverage::{ARCHIVE_MARK, is_message_id};
 use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::id::{Epoch, NodeId, Sequence};
@@ -96,15 +96,19 @@ impl Cursor {
             epoch: epoch.get(),
             sequence: sequence.get(),
         };
+        let streams: Vec<_> =
+            self.positions.iter().filter(|(key, _)| !is_message_id(key)).map(stream).collect();
+        let message_id = |(hash, published_ms)| proto::CursorMessageId { hash, published_ms };
         let content = proto::Cursor {
             version: match self.positions.get(&ARCHIVE_MARK) {
                 Some(horizon) if horizon.get() > 1 => COMPACT_VERSION,
-                _ if self.positions.len() > CURSOR_STREAMS_MAX => WIDE_VERSION,
+                _ if streams.len() > CURSOR_STREAMS_MAX => WIDE_VERSION,
                 _ => VERSION,
             },
             channel: self.channel.as_str().to_owned(),
             since_ms: self.since_ms,
-            streams: self.positions.iter().map(stream).collect(),
+            streams,
+            message_ids: self.message_ids().map(message_id).collect(),
         };
         let mut bytes = content.encode_to_vec();
         bytes.extend(checksum(&bytes));
@@ -133,7 +137,9 @@ impl Cursor {
             let sequence = Sequence::decode("sequence", stream.sequence)?;
             positions.insert((origin, Epoch::decode(stream.epoch)?), sequence);
         }
-        Ok(Self { channel: channel(&content.channel)?, since_ms: content.since_ms, positions })
+        let mut cursor = Self { channel: channel(&content.channel)?, since_ms: content.since_ms, positions };
+        cursor.set_message_ids(content.message_ids.iter().map(|id| (id.hash, id.published_ms)));
+        Ok(cursor)
     }
 }
 
@@ -184,6 +190,24 @@ mod tests {
             assert_eq!(format!(" {cursor}\n").parse(), Ok(cursor));
         }
         assert!(cursor(10).to_bytes().len() < 550, "{}", cursor(10).to_bytes().len());
+    }
+
+    #[test]
+    fn message_ids_change_neither_the_encoded_streams_nor_the_version() {
+        let decoded = |cursor: &Cursor| {
+            let bytes = cursor.to_bytes();
+            proto::Cursor::decode(&bytes[..bytes.len() - CHECKSUM_LEN]).unwrap()
+        };
+        let plain = cursor(CURSOR_STREAMS_MAX as u64);
+        let ids: Vec<_> = (0..1024).map(|n| (u64::MAX - n, 1_760_000_000_000 + n)).collect();
+        let mut with_ids = plain.clone();
+        with_ids.set_message_ids(ids.iter().rev().copied());
+        assert_eq!(proto::Cursor { message_ids: Vec::new(), ..decoded(&with_ids) }, decoded(&plain));
+
+        let mut restored = Cursor::from_bytes(&with_ids.to_bytes()).unwrap();
+        assert_eq!(restored, with_ids);
+        assert_eq!(restored.take_message_ids(), ids);
+        assert_eq!(restored, plain);
     }
 
     #[test]

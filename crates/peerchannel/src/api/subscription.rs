@@ -500,7 +500,7 @@ impl Subscribed<Incoming> {
     /// For exactly-once processing, store the cursor in the same transaction as the effects of the messages.
     /// Storing it afterwards gives at-least-once processing.
     ///
-    /// The cursor includes the newest 1,024 [message ids](crate::channel::Publish::id) that were yielded, at 27
+    /// The cursor includes the newest 1,024 [message ids](crate::channel::Publish::id) that were yielded, at 18
     /// bytes each.
     ///
     /// Returns `None` if the subscription did not start with [`history`](Self::history), or is still waiting

@@ -21,7 +21,7 @@ const WINDOW_MS: u64 = MESSAGE_ID_WINDOW.as_secs() * 1000;
 /// each new id evicts the oldest.
 const IDS_MAX: usize = 1 << 16;
 
-/// Maximum number of ids in a cursor (a guess). At this limit they take 27 kB.
+/// Maximum number of ids in a cursor (a guess). At this limit they take 18 kB.
 const CURSOR_IDS_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl RecentIds {
 
     /// Stores the newest ids in a cursor.
     pub(crate) fn save_in(&self, cursor: &mut Cursor) {
-        cursor.add_message_ids(self.order.iter().rev().take(CURSOR_IDS_MAX).copied());
+        cursor.set_message_ids(self.order.iter().rev().take(CURSOR_IDS_MAX).copied());
     }
 
     /// Returns whether the subscription should yield a message, and if so remembers its id.
@@ -127,7 +127,7 @@ mod tests {
         assert!((0..2000).rev().all(|id| recent.admit_hash(id, 5)));
         recent.save_in(&mut saved);
         let bytes = saved.to_bytes();
-        assert!(bytes[..2] == [8, 1] && bytes.len() < 28_000, "every release reads version 1");
+        assert!(bytes[..2] == [8, 1] && bytes.len() < 19_000, "every release reads version 1");
 
         let mut saved = Cursor::from_bytes(&bytes).unwrap();
         let mut resumed = RecentIds::take_from(&mut saved);

@@ -271,6 +271,19 @@ pub struct Cursor {
     pub since_ms: u64,
     #[prost(message, repeated, tag = "4")]
     pub streams: ::prost::alloc::vec::Vec<CursorStream>,
+    /// The ids of the last messages read, newest first (docs/protocol.md section 4.18).
+    #[prost(message, repeated, tag = "5")]
+    pub message_ids: ::prost::alloc::vec::Vec<CursorMessageId>,
+}
+/// A message id that the subscription has yielded.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CursorMessageId {
+    /// Hash of the channel and the id.
+    #[prost(fixed64, tag = "1")]
+    pub hash: u64,
+    /// Publish time of the message, in ms since 1970.
+    #[prost(uint64, tag = "2")]
+    pub published_ms: u64,
 }
 /// The read position in one stream. Entries with the highest possible epoch are not streams: they
 /// encode archive coverage (docs/protocol.md section 9.6).

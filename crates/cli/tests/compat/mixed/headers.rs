@@ -59,8 +59,7 @@ fn old_node_serves_headers_and_resumes_a_cursor_with_ids() {
     assert_eq!(read(Build::New)["headers"], json!({ "n": "one" }));
     publish("two");
     assert_eq!(read(Build::Old)["payload"], "two");
-    // The old reader has preserved the id in the cursor.
+    // The old reader has saved the position, and dropped the ids.
     publish("one");
-    publish("three");
-    assert_eq!(read(Build::New)["id"], "three");
+    assert_eq!(read(Build::New)["id"], "one");
 }

@@ -15,7 +15,7 @@ use peerchannel_wire::{Batch, ControlFrame, Sequence, StreamId, StreamRange};
 use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::stream::PULL_TIMEOUT_MIN;
-use crate::broadcast::tree::FALLBACK_PAYLOAD_MAX;
+use crate::broadcast::tree::FALLBACK_CONTENT_MAX;
 use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::policy::{DELIVERS_FOR, Unanswered};
@@ -108,7 +108,7 @@ impl LossRecovery {
             .is_some_and(|inbound| parts.tree.is_busy(stream.origin, inbound.route()));
         let Some(held) = env.store.find(stream, last).filter(|_| !is_busy) else { return false };
         let request = StreamRange::new(stream.clone(), held.batch.first(), held.batch.last());
-        if held.batch.payload_bytes() > FALLBACK_PAYLOAD_MAX {
+        if held.batch.content_bytes() > FALLBACK_CONTENT_MAX {
             return false;
         }
         if let Some(asked) = asked {

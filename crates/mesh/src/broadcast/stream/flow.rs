@@ -32,7 +32,7 @@ const OVERDUE: Duration = Duration::from_secs(2);
 pub(crate) struct Flow {
     /// When the last new message arrived.
     last_arrival: Time,
-    /// Average payload bytes per message in the last batch.
+    /// Average bytes of payload and attributes per message in the last batch.
     message_bytes: u64,
     /// The latest range of consecutive messages that this node's tree parent only announced, instead of
     /// pushing them.
@@ -55,7 +55,7 @@ impl Flow {
     /// Records that a batch with new messages arrived.
     pub(crate) fn note_new_messages(&mut self, now: Time, batch: &Batch) {
         self.last_arrival = now;
-        self.message_bytes = (batch.payload_bytes() / batch.count().max(1)) as u64;
+        self.message_bytes = (batch.content_bytes() / batch.count().max(1)) as u64;
     }
 
     /// Records that the publisher striped the batch `first..=last`, and returns the last sequence number of
@@ -196,5 +196,28 @@ impl Flow {
 
     pub(crate) fn clear_backlog(&mut self) {
         self.backlog = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::{Attributes, UnsignedBatch};
+
+    use super::*;
+
+    #[test]
+    fn headers_count_toward_the_size_of_messages_in_flight() {
+        let is_pulled = |attributes: Attributes| {
+            let (first, last) = (Sequence::ZERO.next(), Sequence::new(9).unwrap());
+            let batch = UnsignedBatch::new(first, 0, vec!["x".into()]).unwrap();
+            let (mut flow, mut missing) = (Flow::default(), vec![(first.next(), last)]);
+            flow.note_new_messages(Time::ZERO, &batch.with_attributes(&[attributes]).sign(None));
+            flow.exclude_in_flight(&mut missing, last, false);
+            !missing.is_empty()
+        };
+        let mut large = Attributes::NONE;
+        large.headers.append("n", "v".repeat(4000)).unwrap();
+        assert!(is_pulled(Attributes::NONE));
+        assert!(!is_pulled(large));
     }
 }

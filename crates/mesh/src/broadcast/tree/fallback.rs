@@ -20,9 +20,9 @@ use crate::broadcast::env::Env;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum payload in bytes of a batch that this node also pushes outside the broadcast tree while neighbors
-/// withhold messages. Duplicates of this size are cheap. Larger batches are only announced.
-pub(crate) const FALLBACK_PAYLOAD_MAX: usize = 4096;
+/// Maximum bytes of payloads and attributes in a batch that this node also pushes outside the broadcast tree
+/// while neighbors withhold messages. Duplicates of this size are cheap. Larger batches are only announced.
+pub(crate) const FALLBACK_CONTENT_MAX: usize = 4096;
 
 impl Plumtree {
     /// Returns whether this node must also push a publisher's messages to neighbors outside their broadcast
@@ -42,7 +42,7 @@ impl Plumtree {
     /// Returns whether this node also pushes a batch to neighbors outside the batch's tree, because some
     /// neighbors withhold messages.
     pub(crate) fn uses_fallback_push(&self, env: &Env<'_>, now: Time, flood: &Flood) -> bool {
-        flood.batch.payload_bytes() <= FALLBACK_PAYLOAD_MAX
+        flood.batch.content_bytes() <= FALLBACK_CONTENT_MAX
             && self.needs_fallback_for(env, now, flood.stream.origin, flood.route)
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use peerchannel_wire::{ControlFrame, Flood, Route, Sequence, StreamId, StreamRange};
 
 use super::Plumtree;
-use super::fallback::FALLBACK_PAYLOAD_MAX;
+use super::fallback::FALLBACK_CONTENT_MAX;
 use super::interest::POSITION_INTERVAL;
 use crate::broadcast::env::Env;
 use crate::broadcast::stream::StreamTable;
@@ -81,7 +81,7 @@ impl Plumtree {
         others.retain(lacks);
         let (selected, after) = if fallback {
             (others, ANNOUNCE_MIN)
-        } else if flood.route != Route::OwnTree && flood.batch.payload_bytes() <= FALLBACK_PAYLOAD_MAX {
+        } else if flood.route != Route::OwnTree && flood.batch.content_bytes() <= FALLBACK_CONTENT_MAX {
             (others, LAZY_DELAY)
         } else {
             (self.select_lazy_peers(env.cx, stream, others), LAZY_DELAY)

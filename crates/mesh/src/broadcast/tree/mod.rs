@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use peerchannel_wire::{ChannelPattern, StreamId};
 
-pub(crate) use self::fallback::FALLBACK_PAYLOAD_MAX;
+pub(crate) use self::fallback::FALLBACK_CONTENT_MAX;
 pub(crate) use self::graft::{Grafted, Grafts, send_graft};
 pub use self::interest::Interest;
 pub(crate) use self::interest::unsuppress;
