@@ -48,7 +48,7 @@ pub(crate) struct RequestArgs {
     /// Send each input line as a job of its own
     #[arg(long, conflicts_with = "all")]
     pub(crate) lines: bool,
-    /// With --lines: how many jobs are in flight, 1 to 1024; at most 8 go to one worker
+    /// With --lines: how many jobs are in flight, 1 to 1024; at most 16 go to one worker, or 8 with --to
     #[arg(long, short = 'P', value_name = "N", default_value_t = 8, requires = "lines", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) concurrency: u16,
     /// With --lines: print one JSON object for each job
@@ -89,7 +89,7 @@ pub(crate) struct ReplyArgs {
     /// The shell command to run for each request
     #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) command: String,
-    /// How many commands may run at once, 1 to 64; further requests go to another worker or wait
+    /// How many commands may run at once, 1 to 64, at most 16 for one requester; further requests go to another worker or wait
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) concurrency: u8,
     /// Kill a command that runs longer than this

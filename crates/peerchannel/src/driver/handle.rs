@@ -65,7 +65,8 @@ struct Inner {
 impl DriverHandle {
     pub(super) fn new(shared: Shared) -> Self {
         let [publishers, background] = [PUBLISHERS_MAX; 2].map(Semaphore::new);
-        let requester = Requester::new(shared.commands.downgrade(), shared.core.clone());
+        let requester =
+            Requester::new(shared.commands.downgrade(), shared.core.clone(), shared.listeners.clone());
         let inner = Arc::new(Inner { shared, publishers, background, requester });
         inner.shared.durable.writes().attach(WeakHandle(Arc::downgrade(&inner)));
         Self { inner }

@@ -117,10 +117,11 @@ pub(crate) async fn serve(node: Arc<NodeState>, connection: Connection, uses: Ar
 
 /// Runs the responder side of one admission.
 async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
+    let began = Instant::now();
     let (peer, address) = (control.connection().peer(), control.connection().remote_address());
     let mut responder = Responder::new(node.now(), peer, address.ip(), &mut node.gate(), rand::random());
     // Deadline for sends, so that a peer cannot stall the admission through flow control.
-    let send_until = Instant::now() + ADMISSION_DEADLINE;
+    let send_until = began + ADMISSION_DEADLINE;
     loop {
         while let Some(output) = responder.poll_output() {
             match output {
@@ -137,7 +138,7 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
                     if is_for_relay(control.connection()) {
                         return relay(&node, &admitted, control).await;
                     }
-                    return hand_over(&node, &admitted, control, usage).await;
+                    return hand_over(&node, &admitted, control, usage, began).await;
                 }
                 Output::Refused(refused) => {
                     report_refusal(&node, &responder, peer, address, refused);
@@ -185,14 +186,20 @@ fn answer(node: &NodeState, control: &ControlStream, responder: &mut Responder, 
     responder.handle(node.now(), &frame, &mut reception);
 }
 
-async fn hand_over(node: &NodeState, admitted: &Admitted, control: ControlStream, usage: Use) {
+async fn hand_over(
+    node: &NodeState,
+    admitted: &Admitted,
+    control: ControlStream,
+    usage: Use,
+    began: Instant,
+) {
     // The node has just left the mesh. The peer sees the stream end and dials another member.
     let Some(entry) = node.mesh(&admitted.mesh) else { return control.reject(CloseReason::Abandoned) };
     if admitted.features & !Features::REQUEST_SESSIONS == Features::BYTE_STREAMS {
         // A request session may outlast the mesh, so it must not hold the mesh's entry.
         let listeners = entry.listeners.clone();
         drop(entry);
-        return stream::take(&listeners, control, usage).await;
+        return stream::take(&listeners, control, usage, began).await;
     }
     let opened = Box::new(Opened::new(None, control, admitted.features, usage));
     // If the driver has ended, the failed send drops the link, which closes it.

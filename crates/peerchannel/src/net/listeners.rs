@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerchannel_wire::ChannelName;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
-use super::exchange::{Counter, RequestCounters, RequestQueue};
+use super::exchange::{RequestCounters, RequestQueue, SESSION_LIFETIME};
 use super::stream::MemberStream;
 use crate::dispatch::Registry;
 
@@ -41,14 +42,14 @@ pub(crate) struct Listeners {
     // Notified of each new listener, because listening can make this node a custodian.
     registry: Arc<Registry>,
     counters: RequestCounters,
-    // A request session is valid only in the generation in which it was admitted.
-    session_generation: Counter,
 }
 
 #[derive(Default)]
 struct Tables {
     // Whether the node has left the mesh. New listeners then end immediately.
     closed: bool,
+    // When `expire_sessions` was last called.
+    sessions_expired: Option<Instant>,
     // This map and `requests` are keyed by the normalized channel name.
     streams: HashMap<ChannelName, StreamListener>,
     requests: HashMap<ChannelName, Arc<RequestQueue>>,
@@ -57,12 +58,7 @@ struct Tables {
 
 impl Listeners {
     pub(crate) fn new(registry: Arc<Registry>) -> Self {
-        Self {
-            tables: Mutex::default(),
-            registry,
-            counters: RequestCounters::default(),
-            session_generation: Counter::default(),
-        }
+        Self { tables: Mutex::default(), registry, counters: RequestCounters::default() }
     }
 
     /// Accepts the byte streams of a channel until the receiver is dropped.
@@ -106,13 +102,15 @@ impl Listeners {
         self.expire_sessions();
     }
 
-    /// Makes every requester repeat its admission before its next request.
+    /// Invalidates the request sessions in both directions, including those whose admission is in progress.
     pub(crate) fn expire_sessions(&self) {
-        self.session_generation.increment();
+        self.lock().sessions_expired = Some(Instant::now());
     }
 
-    pub(super) fn session_generation(&self) -> u64 {
-        self.session_generation.get()
+    /// Returns whether a request session whose admission began at `began` may carry another exchange.
+    pub(crate) fn is_session_valid(&self, began: Instant) -> bool {
+        began.elapsed() < SESSION_LIFETIME
+            && self.lock().sessions_expired.is_none_or(|expired| expired < began)
     }
 
     pub(super) fn stream_listener(&self, channel: &ChannelName) -> Option<StreamListener> {

@@ -12,7 +12,7 @@ use peerchannel_transport::{
 use peerchannel_wire::{ChannelName, Features, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::dial::AdmittedStream;
 use super::exchange;
@@ -143,12 +143,13 @@ pub(super) fn frame(text: impl AsRef<[u8]>) -> Bytes {
     frame.into()
 }
 
-/// Passes an admitted member's stream or request to the application, or refuses it.
-pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usage: Use) {
+/// Passes an admitted member's stream or request to the application, or refuses it. `began` is when the
+/// admission began.
+pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usage: Use, began: Instant) {
     let Ok(Ok(Some(name))) = timeout(ACCEPT_TIMEOUT, control.recv()).await else { return };
     if name == exchange::SESSION {
         let Ok(stream) = MemberStream::new(control, usage) else { return };
-        return exchange::serve_session(listeners, stream).await;
+        return exchange::serve_session(listeners, stream, began).await;
     }
     let (asks, name) = match name.strip_prefix(&[exchange::ENQUIRY]) {
         Some(name) => (true, name),

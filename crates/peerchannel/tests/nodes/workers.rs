@@ -1,6 +1,8 @@
 //! Tests of load balancing: which worker runs a request, and how often. They run in virtual time.
 
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use peerchannel::{Features, Mesh, NodeId, Reply, RequestError, Requests};
@@ -68,6 +70,27 @@ impl Farm {
                 }
             }
         });
+    }
+
+    /// Handles any number of jobs at a time, each in 3 s.
+    fn work_concurrently(&self, index: usize) {
+        let mut requests = self.listen(index);
+        tokio::spawn(async move {
+            while let Some(request) = requests.next().await {
+                tokio::spawn(async move {
+                    sleep(3 * SECOND).await;
+                    drop(request.reply("done").await);
+                });
+            }
+        });
+    }
+
+    /// Sends a backlog of 200 jobs that name the first member.
+    fn flood(&self, job: &'static str) {
+        for _ in 0..200 {
+            let request = self.client.channel("c").request(self.members[0].node_id(), job);
+            tokio::spawn(request.within(600 * SECOND).into_future());
+        }
     }
 
     fn submit(&self, job: &'static str, seconds: u32) -> JoinHandle<Result<Reply, RequestError>> {
@@ -252,4 +275,120 @@ async fn leaving_ends_a_waiting_request() {
     sleep(SECOND).await;
     farm.client.leave().await;
     assert!(matches!(job.await.unwrap(), Err(RequestError::Left(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn ban_during_admission_applies_to_the_session() {
+    for millis in (5..80).step_by(10) {
+        let farm = Farm::working(1).await;
+        let (client, worker) = (&farm.client, &farm.members[0]);
+        tokio::spawn(client.channel("c").request(worker.node_id(), "0").into_future());
+        sleep(Duration::from_millis(millis)).await;
+        worker.ban(client.node_id(), 60 * SECOND).await.unwrap();
+        farm.take_runs();
+        sleep(SECOND).await;
+        assert_eq!(farm.take_runs(), [], "banned after {millis} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_with_the_former_password_gets_no_request() {
+    let mut world = World::new();
+    let client = world.join_mesh("m", "client").password("k7Qm-x2Vd-9rTz-Lw4p").await.unwrap();
+    let worker = world.join_mesh("m", "worker").password("k7Qm-x2Vd-9rTz-Lw4p");
+    let worker = worker.resolver(format!("static:{}", client.local_address()).as_str()).await.unwrap();
+    sleep(3 * SECOND).await;
+    let farm = Farm { world, client, members: vec![worker], runs: Arc::default() };
+    farm.work(0);
+    let ask = || farm.client.channel("c").request(farm.members[0].node_id(), "0").no_wait();
+    ask().await.unwrap();
+    farm.client.change_password("b3Hs-n8Yc-5fJu-Ge6a", Duration::ZERO).await.unwrap();
+    sleep(Duration::from_millis(5)).await;
+    assert!(!ask().await.unwrap_err().may_have_arrived());
+    assert_eq!(farm.take_runs().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unpolled_requests_do_not_block_younger_ones() {
+    let farm = Farm::working(1).await;
+    let request = |_| farm.client.channel("c").request_any("0").within(60 * SECOND).into_future();
+    let mut unpolled: Vec<_> = (0..100).map(request).collect();
+    for request in &mut unpolled {
+        assert!(poll_fn(|context| Poll::Ready(request.as_mut().poll(context))).await.is_pending());
+    }
+    farm.ask("0", 1).await.unwrap();
+    for request in unpolled {
+        request.await.unwrap();
+    }
+    assert_eq!(farm.take_runs().len(), 101);
+}
+
+#[tokio::test(start_paused = true)]
+async fn directed_backlog_leaves_turns_for_other_requests() {
+    let farm = Farm::new(1).await;
+    farm.work_concurrently(0);
+    farm.flood("x");
+    for _ in 0..3 {
+        farm.ask("x", 5).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_channels_do_not_starve_a_free_one() {
+    let farm = Farm::working(1).await;
+    let mut never_read = Vec::new();
+    for busy in (0..40).map(|n| format!("busy{n}")) {
+        never_read.push(farm.members[0].channel(busy.as_str()).requests());
+        tokio::spawn(farm.client.channel(busy).request_any("x").within(600 * SECOND).into_future());
+    }
+    sleep(5 * SECOND).await;
+    for job in [(); 5].map(|()| farm.submit("100", 2)) {
+        job.await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requesters_with_a_backlog_take_turns() {
+    for (job, seconds) in [("0", 1), ("100", 2), ("3000", 20)] {
+        for is_directed in [false, true] {
+            let farm = Farm::new(3).await;
+            farm.work(0);
+            if is_directed {
+                farm.flood(job);
+            }
+            for requester in [&farm.client, &farm.members[1]] {
+                for _ in 0..200 {
+                    tokio::spawn(requester.channel("c").request_any(job).within(600 * SECOND).into_future());
+                }
+                sleep(SECOND / 4).await;
+            }
+            let late = farm.members[2].channel("c");
+            let any = late.request_any(job).within(2 * seconds * SECOND).await;
+            assert!(any.is_ok(), "{job} ms, directed: {is_directed}: {any:?}");
+            let one = late.request(farm.members[0].node_id(), job).within(4 * seconds * SECOND).await;
+            assert!(one.is_ok(), "{job} ms, directed: {is_directed}: {one:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn application_that_stopped_waiting_is_busy() {
+    let farm = Farm::new(1).await;
+    let mut requests = farm.listen(0);
+    assert!(tokio::time::timeout(SECOND, requests.next()).await.is_err());
+    assert_eq!(farm.ask("x", 5).await, Err(RequestError::Busy));
+    assert_eq!(farm.members[0].stats().await.unwrap().requests_declined, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn requester_fills_its_share_of_a_worker() {
+    let farm = Farm::new(1).await;
+    let mut requests = farm.listen(0).concurrency(32);
+    let _jobs = [(); 32].map(|()| farm.submit("x", 60));
+    let mut running = Vec::new();
+    while let Ok(request) = tokio::time::timeout(5 * SECOND, requests.next()).await {
+        running.push(request.unwrap());
+    }
+    assert_eq!(running.len(), 16);
+    assert_eq!(farm.members[0].stats().await.unwrap().requests_refused, 0);
 }

@@ -20,8 +20,8 @@ impl Channel {
     /// The request waits until the member is present and its application accepts
     /// [`requests`](Self::requests) in this channel, unless [`no_wait`](Request::no_wait) is set. It runs at
     /// most once. This node connects to the member in the same way as [`open_stream`](Self::open_stream)
-    /// does, and has at most 8 requests in flight per member; further ones wait. Dropping the future cancels
-    /// the request and notifies the responder.
+    /// does, and has at most 8 such requests in flight per member; further ones wait. Dropping the future
+    /// cancels the request and notifies the responder.
     ///
     /// # Errors
     /// [`RequestError`](crate::RequestError); its
@@ -55,6 +55,9 @@ impl Channel {
     /// 5 s. A worker that is gone may have run the request, or may be running it behind a partition;
     /// [`no_failover`](RequestAny::no_failover) rules out a second run. Dropping the future cancels the
     /// request and notifies the worker.
+    ///
+    /// This node has at most 16 requests in flight to one worker, in all channels together and including those
+    /// that name it, whatever the worker's [`concurrency`](crate::Requests::concurrency).
     ///
     /// # Errors
     /// [`RequestError`](crate::RequestError). When the timeout expires, the error names what the request was

@@ -12,8 +12,8 @@ use peerchannel_wire::{ChannelName, NodeId};
 use tokio::time::timeout;
 
 use super::{Reply, RequestFuture, RequestSpec};
-use crate::driver::{Lease, Sessions, Workers};
-use crate::net::exchange::{Delivery, Unserved};
+use crate::driver::Workers;
+use crate::net::exchange::{Delivery, Lane, Unserved};
 use crate::types::{RequestError, log_target};
 
 /// How long a request waits for a session to its worker before it tries another (a guess). A probe, which has
@@ -139,16 +139,7 @@ impl<T> RequestAny<T> {
         loop {
             let assignment = workers.assign(ticket).await;
             let worker = assignment.worker;
-            progress.connecting = Some(worker);
-            let lease = connect(sessions, worker).await;
-            progress.connecting = None;
-            let result = match lease {
-                Ok(mut lease) => {
-                    progress.sent = Some(worker);
-                    lease.session().ask(channel, &self.spec.payload, Delivery::Offered).await
-                }
-                Err(unserved) => Err(unserved),
-            };
+            let result = self.offer(channel, worker, progress).await;
             assignment.end(&result);
             match result {
                 Ok(reply) => return Ok(reply),
@@ -165,16 +156,24 @@ impl<T> RequestAny<T> {
             progress.sent = None;
         }
     }
-}
 
-/// Leases a session to a worker, unless that would hold the request back from other workers.
-async fn connect(sessions: &Arc<Sessions>, worker: NodeId) -> Result<Lease, Unserved> {
-    if sessions.is_saturated(worker) {
-        return Err(Unserved::Declined);
+    /// Offers the request to one worker. Waiting too long for a turn counts as a decline, so that the request
+    /// is not held back from other workers.
+    async fn offer(
+        &self,
+        channel: &ChannelName,
+        worker: NodeId,
+        progress: &mut Progress,
+    ) -> Result<Bytes, Unserved> {
+        let sessions = self.spec.channel.driver().requester().sessions();
+        let turn = sessions.prompt_turn(worker, Lane::Offer).await.ok_or(Unserved::Declined)?;
+        progress.connecting = Some(worker);
+        let lease = timeout(CONNECT_TIMEOUT, sessions.lease(turn)).await;
+        progress.connecting = None;
+        let mut lease = lease.map_err(|_| RequestError::no_connection())??;
+        progress.sent = Some(worker);
+        lease.session().ask(channel, &self.spec.payload, Delivery::Offered).await
     }
-    Ok(timeout(CONNECT_TIMEOUT, sessions.lease(worker))
-        .await
-        .map_err(|_| RequestError::no_connection())??)
 }
 
 impl<T: Send + 'static> IntoFuture for RequestAny<T> {

@@ -115,6 +115,7 @@ impl fmt::Debug for IncomingRequest {
 /// [`concurrency`](Self::concurrency). At other times, requests from
 /// [`request_any`](crate::Channel::request_any) are declined and go to another worker. A loop that handles one
 /// request at a time therefore needs no setting. Requests that name this member wait in a queue instead.
+/// Requesters that wait for a busy application get its free slots in turn.
 #[must_use = "requests are refused once it is dropped"]
 pub struct Requests {
     queue: Arc<RequestQueue>,

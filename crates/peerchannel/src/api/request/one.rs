@@ -9,7 +9,7 @@ use peerchannel_wire::{ChannelName, NodeId};
 use tokio::time::sleep;
 
 use super::{RequestFuture, RequestSpec};
-use crate::net::exchange::{Delivery, Unserved};
+use crate::net::exchange::{Delivery, Lane, Unserved};
 use crate::types::RequestError;
 
 /// Delay before the first retry. It doubles up to `RETRY_DELAY_MAX` (a guess).
@@ -113,7 +113,8 @@ impl<T> Request<T> {
     }
 
     async fn attempt(&self, channel: &ChannelName, progress: &mut Progress) -> Result<Bytes, Unserved> {
-        let mut lease = self.spec.channel.driver().requester().sessions().lease(self.member).await?;
+        let sessions = self.spec.channel.driver().requester().sessions();
+        let mut lease = sessions.lease(sessions.turn(self.member, Lane::Directed).await).await?;
         if progress.refusal.is_some() {
             // Do not upload the payload again before the member listens.
             match lease.session().probe(channel).await {

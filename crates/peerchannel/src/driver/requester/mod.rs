@@ -14,10 +14,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use peerchannel_wire::ChannelName;
 use tokio::sync::mpsc::WeakSender;
 
+use self::sessions::Sessions;
 use super::command::Command;
 use super::shared::SharedCore;
+use crate::net::Listeners;
 
-pub(crate) use self::sessions::{Lease, Sessions};
 pub(crate) use self::workers::Workers;
 
 /// Number of channels above which the workers of unused channels are no longer remembered (a guess).
@@ -31,8 +32,12 @@ pub(crate) struct Requester {
 }
 
 impl Requester {
-    pub(super) fn new(commands: WeakSender<Command>, core: Weak<SharedCore>) -> Self {
-        Self { sessions: Arc::new(Sessions::new(commands, core)), workers: Mutex::default() }
+    pub(super) fn new(
+        commands: WeakSender<Command>,
+        core: Weak<SharedCore>,
+        listeners: Arc<Listeners>,
+    ) -> Self {
+        Self { sessions: Arc::new(Sessions::new(commands, core, listeners)), workers: Mutex::default() }
     }
 
     pub(crate) const fn sessions(&self) -> &Arc<Sessions> {

@@ -1,6 +1,7 @@
 //! The task that finds the free workers of one channel. It runs while the channel has requests.
 //!
 //! Probes carry no payload and run concurrently, so a member that is slow or unreachable delays no request.
+//! The task also has the timer that skips waiting requests whose futures are not polled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::roster::{Demand, Probe};
 use super::workers::{State, Workers};
-use crate::net::exchange::{Availability, Unserved};
+use crate::net::exchange::{Availability, Lane, Unserved};
 use crate::types::MemberInfo;
 
 /// Interval between reads of the member table while a request waits. The table is local.
@@ -32,8 +33,10 @@ pub(super) async fn run(workers: Arc<Workers>) {
         start_probes(&workers, demand, &mut probes);
         loop {
             let interval = if demand == Demand::Waiting { WAITING_INTERVAL } else { RELAXED_INTERVAL };
+            let stall = workers.with(|state| state.stall_deadline());
             tokio::select! {
                 biased;
+                () = sleep_until(stall.unwrap_or(refreshed)), if stall.is_some() => workers.skip_stalled(),
                 () = sleep_until(refreshed + interval) => break,
                 Some(_) = probes.join_next() => {}
                 () = workers.demand.notified() => {}
@@ -77,9 +80,13 @@ fn candidates(members: &[MemberInfo]) -> Vec<(NodeId, Epoch)> {
 }
 
 async fn probe(workers: &Workers, member: NodeId, kind: Probe) -> Result<Availability, Unserved> {
-    let mut lease = workers.sessions.lease(member).await?;
-    match kind {
-        Probe::Discover => lease.session().probe(&workers.channel).await,
-        Probe::Watch => lease.session().watch(&workers.channel).await,
+    let sessions = &workers.sessions;
+    // If other channels use all watches of the member, a probe still finds it when it is free.
+    if kind == Probe::Watch
+        && let Some(turn) = sessions.prompt_turn(member, Lane::Watch).await
+    {
+        return sessions.lease(turn).await?.session().watch(&workers.channel).await;
     }
+    let turn = sessions.turn(member, Lane::Probe).await;
+    sessions.lease(turn).await?.session().probe(&workers.channel).await
 }

@@ -1,31 +1,36 @@
 //! The pool of idle request sessions, which saves consecutive requests to a member their admission.
 //!
-//! A session is used only under a per-member turn, so at most `IN_FLIGHT_MAX` of them are open to a member.
+//! A session is used only under a per-member turn, which bounds the number of sessions to a member.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use peerchannel_wire::{MemberStatus, NodeId};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::WeakSender;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::lock;
 use crate::driver::command::{Command, ask};
 use crate::driver::member_link::connect_to_member;
 use crate::driver::shared::SharedCore;
-use crate::net::exchange::{Session, Turns};
+use crate::net::Listeners;
+use crate::net::exchange::{Lane, Session, Turn, Turns};
 use crate::types::{Left, MemberInfo, RequestError};
 
 /// How long a session may be idle before it is closed (a guess). The check runs at the same interval.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
+/// How long an exchange that has an alternative waits for its turn (a guess).
+const TURN_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// The sessions of one mesh.
 pub(crate) struct Sessions {
     commands: WeakSender<Command>,
     core: Weak<SharedCore>,
+    // Decides when sessions expire, which does not depend on the member's cooperation.
+    listeners: Arc<Listeners>,
     turns: Turns,
     pool: Mutex<Pool>,
 }
@@ -33,38 +38,56 @@ pub(crate) struct Sessions {
 #[derive(Default)]
 struct Pool {
     // Each session with the time at which it became idle, the newest last.
-    idle: HashMap<NodeId, Vec<(Session, Instant)>>,
+    idle: HashMap<NodeId, Vec<(Admitted, Instant)>>,
     // The task that closes idle sessions. It runs while `idle` has entries.
     reaper: JoinSet<()>,
+}
+
+/// A session, and when its admission began.
+struct Admitted {
+    session: Session,
+    began: Instant,
 }
 
 /// The exclusive use of a session. Dropping it returns the session to the pool if it is between exchanges,
 /// and otherwise closes it, which cancels its request.
 pub(crate) struct Lease {
     sessions: Arc<Sessions>,
-    member: NodeId,
     // `None` only while the lease is dropped.
-    session: Option<Session>,
-    _turn: Option<OwnedSemaphorePermit>,
+    admitted: Option<Admitted>,
+    turn: Turn,
 }
 
 impl Sessions {
-    pub(super) fn new(commands: WeakSender<Command>, core: Weak<SharedCore>) -> Self {
-        Self { commands, core, turns: Turns::default(), pool: Mutex::default() }
+    pub(super) fn new(
+        commands: WeakSender<Command>,
+        core: Weak<SharedCore>,
+        listeners: Arc<Listeners>,
+    ) -> Self {
+        Self { commands, core, listeners, turns: Turns::default(), pool: Mutex::default() }
     }
 
-    /// Waits for a turn, and then takes an idle session to a member or opens one. Cancel safe.
-    pub(crate) async fn lease(self: &Arc<Self>, member: NodeId) -> Result<Lease, RequestError> {
-        let turn = self.turns.take(member).await;
-        let session = match self.take_idle(member) {
-            Some(session) => session,
+    /// Waits for a turn with a member. Cancel safe.
+    pub(crate) async fn turn(&self, member: NodeId, lane: Lane) -> Turn {
+        self.turns.take(member, lane).await
+    }
+
+    /// Like [`turn`](Self::turn), but returns `None` after a short wait.
+    pub(crate) async fn prompt_turn(&self, member: NodeId, lane: Lane) -> Option<Turn> {
+        timeout(TURN_TIMEOUT, self.turn(member, lane)).await.ok()
+    }
+
+    /// Takes an idle session to the turn's member, or opens one. Cancel safe.
+    pub(crate) async fn lease(self: &Arc<Self>, turn: Turn) -> Result<Lease, RequestError> {
+        let admitted = match self.take_idle(turn.member) {
+            Some(admitted) => admitted,
             // Boxed, so that a request on an idle session does not pay for the size of this future.
-            None => Box::pin(self.open(member)).await?,
+            None => Box::pin(self.open(turn.member)).await?,
         };
-        Ok(Lease { sessions: self.clone(), member, session: Some(session), _turn: turn })
+        Ok(Lease { sessions: self.clone(), admitted: Some(admitted), turn })
     }
 
-    /// Returns whether [`lease`](Self::lease) would wait for another exchange with the member to end.
+    /// Returns whether a directed request would wait for another request to the member to end.
     pub(crate) fn is_saturated(&self, member: NodeId) -> bool {
         self.turns.is_exhausted(member)
     }
@@ -78,19 +101,29 @@ impl Sessions {
         ask(&self.commands, Command::Members).await
     }
 
-    async fn open(&self, member: NodeId) -> Result<Session, RequestError> {
-        Session::open(connect_to_member(&self.commands, member).await?).await
+    /// Opens a session, and repeats that once if the session has expired during its admission.
+    async fn open(&self, member: NodeId) -> Result<Admitted, RequestError> {
+        for _ in 0..2 {
+            let began = Instant::now();
+            let session = Session::open(connect_to_member(&self.commands, member).await?).await?;
+            if self.listeners.is_session_valid(began) {
+                return Ok(Admitted { session, began });
+            }
+        }
+        Err(RequestError::Unreachable("its admission expired before it was complete".to_owned()))
     }
 
-    fn take_idle(&self, member: NodeId) -> Option<Session> {
+    fn take_idle(&self, member: NodeId) -> Option<Admitted> {
         if !self.may_reach(member) {
             self.close_idle(member);
             return None;
         }
         let mut pool = lock(&self.pool);
         let idle = pool.idle.get_mut(&member)?;
-        std::iter::from_fn(|| idle.pop())
-            .find_map(|(mut session, _)| session.is_reusable().then_some(session))
+        std::iter::from_fn(|| idle.pop()).find_map(|(mut admitted, _)| {
+            (self.listeners.is_session_valid(admitted.began) && admitted.session.is_reusable())
+                .then_some(admitted)
+        })
     }
 
     /// Returns whether the core knows no reason against a request to the member.
@@ -105,7 +138,7 @@ impl Sessions {
         })
     }
 
-    fn put_idle(self: &Arc<Self>, member: NodeId, session: Session) {
+    fn put_idle(self: &Arc<Self>, member: NodeId, admitted: Admitted) {
         // A lease may be dropped outside a runtime, where no task could close the session later.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let mut pool = lock(&self.pool);
@@ -114,7 +147,7 @@ impl Sessions {
             pool.reaper = JoinSet::new();
             pool.reaper.spawn_on(reap(Arc::downgrade(self)), &runtime);
         }
-        pool.idle.entry(member).or_default().push((session, Instant::now()));
+        pool.idle.entry(member).or_default().push((admitted, Instant::now()));
     }
 }
 
@@ -136,14 +169,14 @@ async fn reap(sessions: Weak<Sessions>) {
 
 impl Lease {
     pub(crate) const fn session(&mut self) -> &mut Session {
-        self.session.as_mut().expect("the session is taken only on drop")
+        &mut self.admitted.as_mut().expect("the session is taken only on drop").session
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        if let Some(session) = self.session.take_if(Session::is_reusable) {
-            self.sessions.put_idle(self.member, session);
+        if let Some(admitted) = self.admitted.take_if(|admitted| admitted.session.is_reusable()) {
+            self.sessions.put_idle(self.turn.member, admitted);
         }
     }
 }

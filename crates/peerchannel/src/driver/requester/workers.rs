@@ -1,9 +1,13 @@
 //! The requests that wait for a worker of one channel. They are assigned to workers oldest first.
+//!
+//! A request takes a worker only when its future is polled. One that was woken and is not polled is skipped
+//! until its next poll, so that it does not block the younger ones.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, NodeId};
 use tokio::sync::Notify;
@@ -15,6 +19,9 @@ use super::sessions::Sessions;
 use super::{lock, scout};
 use crate::net::exchange::Unserved;
 use crate::types::RequestError;
+
+/// How long a woken request may remain unpolled before it is skipped. It covers scheduling delays (a guess).
+const STALL_MAX: Duration = Duration::from_millis(10);
 
 /// The workers of one channel, and the requests that wait for them.
 pub(crate) struct Workers {
@@ -31,8 +38,14 @@ pub(super) struct State {
     // Whether a request was assigned since the last call of `take_use`.
     was_used: bool,
     scout: Option<AbortHandle>,
-    waiting: BTreeMap<Ticket, Waker>,
+    waiting: BTreeMap<Ticket, Waiter>,
     tickets: u64,
+}
+
+struct Waiter {
+    waker: Waker,
+    // When the request was first woken after its latest poll.
+    woken: Option<Instant>,
 }
 
 /// A request's position in the order of assignment, which it retains if a worker declines it.
@@ -84,10 +97,23 @@ impl Workers {
     pub(super) fn update(&self, change: impl FnOnce(&mut State)) {
         let oldest = self.with(|state| {
             change(state);
-            state.waiting.values().next().cloned()
+            state.waiting.values_mut().next().map(|oldest| oldest.mark_woken(Instant::now()))
         });
         if let Some(oldest) = oldest {
             oldest.wake();
+        }
+    }
+
+    /// Skips the requests that were woken and have not been polled. If there are any, wakes all others, which
+    /// reveals further stalled ones in a single step.
+    pub(super) fn skip_stalled(&self) {
+        let (mut state, now) = (lock(&self.state), Instant::now());
+        let before = state.waiting.len();
+        state.waiting.retain(|_, waiter| waiter.stall_deadline().is_none_or(|deadline| now < deadline));
+        if state.waiting.len() < before {
+            let wakers: Vec<_> = state.waiting.values_mut().map(|waiter| waiter.mark_woken(now)).collect();
+            drop(state);
+            wakers.into_iter().for_each(Waker::wake);
         }
     }
 
@@ -103,8 +129,8 @@ impl Workers {
             state.was_used = true;
             return Poll::Ready(worker);
         }
-        state.waiting.insert(ticket, context.waker().clone());
-        if is_oldest {
+        state.waiting.insert(ticket, Waiter { waker: context.waker().clone(), woken: None });
+        if is_oldest || state.stall_deadline().is_some() {
             self.demand.notify_one();
         }
         Poll::Pending
@@ -114,6 +140,11 @@ impl Workers {
 impl State {
     pub(super) fn demand(&self) -> Demand {
         if self.waiting.is_empty() { Demand::Met } else { Demand::Waiting }
+    }
+
+    /// Returns when the oldest request counts as stalled unless it is polled.
+    pub(super) fn stall_deadline(&self) -> Option<Instant> {
+        self.waiting.values().next()?.stall_deadline()
     }
 
     /// Returns whether a request is waiting, or was assigned since the last call.
@@ -126,6 +157,17 @@ impl State {
         let is_unused = !self.was_used && self.waiting.is_empty();
         self.scout.take_if(|_| is_unused);
         is_unused
+    }
+}
+
+impl Waiter {
+    fn mark_woken(&mut self, now: Instant) -> Waker {
+        self.woken.get_or_insert(now);
+        self.waker.clone()
+    }
+
+    fn stall_deadline(&self) -> Option<Instant> {
+        self.woken.map(|woken| woken + STALL_MAX)
     }
 }
 

@@ -23,6 +23,7 @@
 //!
 //! In both forms, the requester sends nothing while it waits, and closing its side cancels the request.
 
+mod claims;
 mod permits;
 mod queue;
 mod responder;
@@ -41,7 +42,7 @@ use super::stream::MemberStream;
 pub(crate) use self::queue::{Answer, RequestQueue, Responder, Taken};
 pub(super) use self::responder::{serve_session, serve_single};
 pub(crate) use self::session::{Availability, Delivery, Session, Unserved};
-pub(crate) use self::turns::{IN_FLIGHT_MAX, Turns};
+pub(crate) use self::turns::{IN_FLIGHT_MAX, Lane, Turn, Turns};
 
 /// Maximum size of a request or a reply, in bytes. Use a [byte stream](crate::Channel::open_stream) for
 /// larger data.
@@ -53,6 +54,10 @@ pub(super) const ENQUIRY: u8 = 5;
 
 /// The first frame of a session. It is not a valid channel name.
 pub(super) const SESSION: &[u8] = &[6];
+
+/// How long after the start of its admission a session may begin exchanges. It bounds how long a peer whose
+/// credential has expired can still send or receive requests, and how long an idle session is open (a guess).
+pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The byte with which a requester confirms that it has read an answer.
 const RECEIPT: u8 = 4;

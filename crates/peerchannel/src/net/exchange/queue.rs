@@ -4,6 +4,7 @@
 //! * A request is either taken by the application or withdrawn, never both. A requester that is notified of
 //!   a withdrawal can therefore send the request elsewhere without running it twice.
 //! * The application is not given a request while it has as many unanswered ones as its concurrency limit.
+//! * Reservations alternate with the queued requests that name this member, so neither starves the other.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,8 +14,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::NodeId;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
+use super::Delivery;
+use super::claims::Claims;
 use super::permits::{Permit, Permits};
 
 /// How long an offer waits for an application that is not waiting for a request. It covers the moment in
@@ -41,14 +47,34 @@ struct State {
     // The number of live `Slot`s.
     unanswered: usize,
     concurrency: Option<usize>,
-    // Whether the application's last poll found no request to take.
-    is_waiting: bool,
+    attention: Attention,
+    // Whether an offer has lapsed, unnoticed by the application, since it last took a request.
+    has_missed_offer: bool,
+    claims: Claims,
+    // Whether a slot was reserved since the application last took a request without a reservation.
+    has_overtaken: bool,
+    // The task that ends the latest reservation.
+    expiry: JoinSet<()>,
     waker: Option<Waker>,
     is_closed: bool,
 }
 
+/// What the application's polls show. The queue cannot observe that a call of `next` is dropped.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Attention {
+    /// The application has taken a request, or has missed an offer, and has not polled since.
+    #[default]
+    Away,
+    /// The application's last poll found no request to take.
+    Waiting,
+    /// Like `Waiting`, but the application has missed an offer and then polled again while a member watched.
+    /// It may never wait for a round trip, so offers continue although they lapse, and a later poll finds one.
+    Sampling,
+}
+
 struct Queued {
     id: u64,
+    delivery: Delivery,
     from: NodeId,
     payload: Bytes,
     verdict: oneshot::Sender<Verdict>,
@@ -83,24 +109,26 @@ impl RequestQueue {
 
     /// Takes the next request for the application; `None` once the queue is closed and empty.
     pub(crate) fn poll_take(self: &Arc<Self>, context: &Context<'_>) -> Poll<Option<Taken>> {
-        let mut state = self.lock();
-        if state.has_capacity(0)
-            && let Some(Queued { from, payload, verdict, .. }) = state.queued.pop_front()
-        {
-            state.unanswered += 1;
-            state.is_waiting = false;
-            let responder = Responder { slot: Slot(self.clone()), verdict };
-            return Poll::Ready(Some(Taken { from, payload, responder }));
-        }
-        if state.is_closed && state.queued.is_empty() {
-            return Poll::Ready(None);
-        }
-        state.is_waiting = true;
-        state.waker = Some(context.waker().clone());
-        if state.is_free() {
+        let (mut state, now) = (self.lock(), Instant::now());
+        let is_sampling = state.has_missed_offer && state.claims.has_watcher();
+        state.attention = if is_sampling { Attention::Sampling } else { Attention::Waiting };
+        state.update_reservation(now);
+        let taken = state.take(now);
+        let is_pending = taken.is_none() && !state.has_ended();
+        state.waker = is_pending.then(|| context.waker().clone());
+        let has_news = state.has_news();
+        drop(state);
+        if has_news {
             self.changed.notify_waiters();
         }
-        Poll::Pending
+        if is_pending {
+            return Poll::Pending;
+        }
+        Poll::Ready(taken.map(|Queued { from, payload, verdict, .. }| Taken {
+            from,
+            payload,
+            responder: Responder { slot: Slot(self.clone()), verdict },
+        }))
     }
 
     /// Refuses further requests. The application can still take those that are queued.
@@ -128,30 +156,35 @@ impl RequestQueue {
 
     /// Queues a request until the application takes it.
     pub(super) fn push(&self, from: NodeId, payload: Bytes) -> Pending<'_> {
-        self.update(|state| state.push(self, from, payload))
+        self.update(|state| state.push(self, Delivery::Queued, from, payload))
     }
 
-    /// Queues a request unless the application is at its concurrency limit. Also returns the time after which
-    /// the request should be withdrawn.
+    /// Queues a request unless the application has no slot for it. Also returns the time after which the
+    /// request should [lapse](Pending::lapse).
     pub(super) fn offer(&self, from: NodeId, payload: Bytes) -> Option<(Pending<'_>, Duration)> {
         self.update(|state| {
-            let pickup = if state.is_free() { PICKUP_EXPECTED } else { PICKUP_BRIEF };
-            state.has_capacity(state.queued.len()).then(|| (state.push(self, from, payload), pickup))
+            let is_free = state.is_free_for(from);
+            let pickup = if is_free { PICKUP_EXPECTED } else { PICKUP_BRIEF };
+            (is_free || state.has_unreserved_capacity(state.queued.len()))
+                .then(|| (state.push(self, Delivery::Offered, from, payload), pickup))
         })
     }
 
-    /// Returns whether the application would take a request now.
-    pub(super) fn is_free(&self) -> bool {
-        self.lock().is_free()
+    /// Returns whether the application would take a member's offer now.
+    pub(super) fn is_free_for(&self, member: NodeId) -> bool {
+        self.lock().is_free_for(member)
     }
 
-    /// Waits until the application is free or the queue is closed. Cancel safe.
-    pub(super) async fn free_or_closed(&self) {
+    /// Waits until the application is free for a member or the queue is closed. Meanwhile the member may get
+    /// a reservation, whose duration depends on its round-trip time `rtt`. Cancel safe.
+    pub(super) async fn watch(self: &Arc<Self>, member: NodeId, rtt: Duration) {
+        let mut watch = None;
         loop {
             let changed = self.changed.notified();
-            if self.is_free() || !self.is_open() {
+            if self.is_free_for(member) || !self.is_open() {
                 return;
             }
+            watch.get_or_insert_with(|| Watch::begin(self, member, rtt));
             changed.await;
         }
     }
@@ -160,9 +193,10 @@ impl RequestQueue {
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
         let result = change(&mut state);
-        let is_ready = if state.queued.is_empty() { state.is_closed } else { state.has_capacity(0) };
+        state.update_reservation(Instant::now());
+        let is_ready = state.next_index().is_some() || state.has_ended();
         let waker = state.waker.take_if(|_| is_ready);
-        let has_news = state.is_free() || state.is_closed;
+        let has_news = state.has_news();
         drop(state);
         if let Some(waker) = waker {
             waker.wake();
@@ -179,15 +213,58 @@ impl RequestQueue {
 }
 
 impl State {
-    fn push<'a>(&mut self, queue: &'a RequestQueue, from: NodeId, payload: Bytes) -> Pending<'a> {
+    fn push<'a>(
+        &mut self,
+        queue: &'a RequestQueue,
+        delivery: Delivery,
+        from: NodeId,
+        payload: Bytes,
+    ) -> Pending<'a> {
         let (id, (sender, verdict)) = (self.next_id, oneshot::channel());
         self.next_id += 1;
         if self.is_closed {
             let _ = sender.send(Verdict::Untaken);
         } else {
-            self.queued.push_back(Queued { id, from, payload, verdict: sender });
+            self.queued.push_back(Queued { id, delivery, from, payload, verdict: sender });
         }
         Pending { queue, id, verdict }
+    }
+
+    /// Removes the next request for the application, and counts it as unanswered.
+    fn take(&mut self, now: Instant) -> Option<Queued> {
+        let request = self.queued.remove(self.next_index()?)?;
+        self.unanswered += 1;
+        (self.attention, self.has_missed_offer) = (Attention::Away, false);
+        self.has_overtaken &= self.reserved_for().is_some();
+        if request.delivery == Delivery::Offered {
+            self.claims.offer_taken(request.from, now);
+        }
+        Some(request)
+    }
+
+    /// Ends an expired reservation, and reserves a free slot for a watcher unless it is the queue's turn.
+    fn update_reservation(&mut self, now: Instant) {
+        self.claims.expire(now);
+        let is_queue_next =
+            self.has_overtaken && self.queued.iter().any(|queued| queued.delivery == Delivery::Queued);
+        if self.is_waiting() && self.has_capacity(0) && !self.is_closed && !is_queue_next {
+            self.has_overtaken |= self.claims.reserve(now);
+        }
+    }
+
+    /// Returns the position of the request that the application may take now.
+    fn next_index(&self) -> Option<usize> {
+        let reserved = self.reserved_for().and_then(|member| self.offer_index(member));
+        let first = (!self.queued.is_empty() && self.has_unreserved_capacity(0)).then_some(0);
+        reserved.filter(|_| self.has_capacity(0)).or(first)
+    }
+
+    fn offer_index(&self, member: NodeId) -> Option<usize> {
+        self.queued.iter().position(|queued| queued.delivery == Delivery::Offered && queued.from == member)
+    }
+
+    fn reserved_for(&self) -> Option<NodeId> {
+        self.claims.reservation().map(|reservation| reservation.member)
     }
 
     /// Returns whether the concurrency limit allows another request after `ahead` queued ones.
@@ -195,8 +272,64 @@ impl State {
         self.concurrency.is_none_or(|limit| self.unanswered + ahead < limit)
     }
 
+    /// Like `has_capacity`, but excludes a reserved slot. An application without a limit may have no other.
+    fn has_unreserved_capacity(&self, ahead: usize) -> bool {
+        match self.reserved_for() {
+            Some(_) => self.concurrency.is_some() && self.has_capacity(ahead + 1),
+            None => self.has_capacity(ahead),
+        }
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.attention != Attention::Away
+    }
+
     fn is_free(&self) -> bool {
-        self.is_waiting && self.queued.is_empty() && self.has_capacity(0)
+        self.is_waiting() && self.queued.is_empty() && self.has_unreserved_capacity(0)
+    }
+
+    fn is_free_for(&self, member: NodeId) -> bool {
+        self.is_free() || (self.reserved_for() == Some(member) && self.offer_index(member).is_none())
+    }
+
+    /// Returns whether a watch may have ended.
+    fn has_news(&self) -> bool {
+        self.is_free() || self.reserved_for().is_some() || self.is_closed
+    }
+
+    fn has_ended(&self) -> bool {
+        self.is_closed && self.queued.is_empty()
+    }
+}
+
+/// A member's watch of a busy application. Dropping it starts the timer of the member's reservation, if any.
+struct Watch<'a> {
+    queue: &'a Arc<RequestQueue>,
+    member: NodeId,
+}
+
+impl<'a> Watch<'a> {
+    fn begin(queue: &'a Arc<RequestQueue>, member: NodeId, rtt: Duration) -> Self {
+        queue.update(|state| state.claims.watch_began(member, rtt, Instant::now()));
+        Self { queue, member }
+    }
+}
+
+impl Drop for Watch<'_> {
+    fn drop(&mut self) {
+        let mut state = self.queue.lock();
+        state.claims.watch_ended(self.member);
+        let reservation = state.claims.reservation().filter(|reservation| reservation.member == self.member);
+        let Some((reservation, runtime)) = reservation.zip(Handle::try_current().ok()) else { return };
+        let queue = Arc::downgrade(self.queue);
+        let expire = async move {
+            sleep_until(reservation.until).await;
+            if let Some(queue) = queue.upgrade() {
+                queue.update(|state| state.claims.expire(reservation.until));
+            }
+        };
+        state.expiry = JoinSet::new();
+        state.expiry.spawn_on(expire, &runtime);
     }
 }
 
@@ -208,19 +341,27 @@ pub(super) struct Pending<'a> {
 }
 
 impl Pending<'_> {
-    /// Removes the request from the queue. Returns `false` if it is no longer queued.
-    pub(super) fn withdraw(&self) -> bool {
-        let withdrawn = self.queue.update(|state| {
-            let index = state.queued.iter().position(|queued| queued.id == self.id)?;
-            state.queued.remove(index)
-        });
-        withdrawn.is_some()
+    /// Withdraws an offer whose pickup time is over. Returns `false` if it is no longer queued.
+    pub(super) fn lapse(&self) -> bool {
+        self.queue.update(|state| {
+            let is_withdrawn = self.withdraw(state);
+            // An application that was woken and has not polled has stopped waiting.
+            if is_withdrawn && state.attention == Attention::Waiting && state.waker.is_none() {
+                (state.attention, state.has_missed_offer) = (Attention::Away, true);
+            }
+            is_withdrawn
+        })
+    }
+
+    fn withdraw(&self, state: &mut State) -> bool {
+        let index = state.queued.iter().position(|queued| queued.id == self.id);
+        index.and_then(|index| state.queued.remove(index)).is_some()
     }
 }
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        self.withdraw();
+        self.queue.update(|state| self.withdraw(state));
     }
 }
 
@@ -281,22 +422,22 @@ mod tests {
     fn request_is_taken_or_withdrawn_but_not_both() {
         let queue = Arc::<RequestQueue>::default();
         let (first, second) = (queue.push(ANN, "1".into()), queue.push(ANN, "2".into()));
-        assert!(first.withdraw());
+        assert!(first.lapse());
         assert_eq!(take(&queue).unwrap().payload, "2");
-        assert!(!second.withdraw() && take(&queue).is_none());
+        assert!(!second.lapse() && take(&queue).is_none());
     }
 
     #[test]
     fn application_is_free_only_while_it_waits() {
         let queue = Arc::<RequestQueue>::default();
-        assert!(!queue.is_free());
-        assert!(take(&queue).is_none() && queue.is_free());
+        assert!(!queue.is_free_for(ANN));
+        assert!(take(&queue).is_none() && queue.is_free_for(ANN));
         let (_pending, pickup) = queue.offer(ANN, Bytes::new()).unwrap();
         assert_eq!(pickup, PICKUP_EXPECTED);
         let _working = take(&queue).unwrap();
         assert_eq!(queue.offer(ANN, Bytes::new()).unwrap().1, PICKUP_BRIEF);
-        assert!(!queue.is_free());
-        assert!(take(&queue).is_none() && queue.is_free());
+        assert!(!queue.is_free_for(ANN));
+        assert!(take(&queue).is_none() && queue.is_free_for(ANN));
     }
 
     #[test]
@@ -306,9 +447,23 @@ mod tests {
         let _first = queue.offer(ANN, Bytes::new()).unwrap();
         assert!(queue.offer(ANN, Bytes::new()).is_none());
         let (working, _second) = (take(&queue).unwrap(), queue.push(ANN, "2".into()));
-        assert!(take(&queue).is_none() && !queue.is_free());
+        assert!(take(&queue).is_none() && !queue.is_free_for(ANN));
         drop(working);
         assert_eq!(take(&queue).unwrap().payload, "2");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unused_reservation_delays_the_queue_briefly() {
+        let (queue, rtt) = (Arc::<RequestQueue>::default(), Duration::from_millis(100));
+        let _queued = queue.push(ANN, Bytes::new());
+        let application = async {
+            tokio::time::sleep(rtt).await;
+            assert!(take(&queue).is_none() && queue.offer(ANN, Bytes::new()).is_none());
+            std::future::poll_fn(|context| queue.poll_take(context)).await
+        };
+        let both = async { tokio::join!(queue.watch(NodeId::from_bytes([2; 32]), rtt), application) };
+        let ((), taken) = tokio::time::timeout(4 * rtt, both).await.unwrap();
+        assert_eq!(taken.unwrap().from, ANN);
     }
 
     #[test]

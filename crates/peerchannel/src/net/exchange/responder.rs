@@ -7,15 +7,15 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_wire::ChannelName;
+use peerchannel_wire::{ChannelName, NodeId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::permits::Permit;
 use super::queue::{Answer, RequestQueue, Verdict};
 use super::{
-    HEARTBEAT_INTERVAL, Kind, READ_BUFFER, REASON_MAX, RECEIPT, REQUEST_MAX, Status, Stream, malformed,
-    put_field, read_exactly, read_field, read_length,
+    HEARTBEAT_INTERVAL, Kind, READ_BUFFER, REASON_MAX, RECEIPT, REQUEST_MAX, SESSION_LIFETIME, Status,
+    Stream, malformed, put_field, read_exactly, read_field, read_length,
 };
 use crate::net::listeners::Listeners;
 use crate::net::stream::{BUSY, MemberStream, NO_LISTENER, TAKEN};
@@ -25,19 +25,15 @@ use crate::types::log_target;
 /// members.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long after its admission a session may begin exchanges. It bounds how long a peer whose credential has
-/// expired can still send requests, and how long an idle session is open (a guess).
-const SESSION_LIFETIME: Duration = Duration::from_secs(10);
-
 /// Maximum delay of the answer to a watch. It is well below the silence after which a requester gives up.
 const WATCH_MAX: Duration = Duration::from_secs(2);
 
 /// Maximum length of the channel field in bytes, which any valid name fits into.
 const CHANNEL_MAX: usize = 1024;
 
-/// Serves the exchanges of a session until it ends.
-pub(in crate::net) async fn serve_session(listeners: &Listeners, stream: MemberStream) {
-    log_end(session(listeners, &mut BufReader::with_capacity(READ_BUFFER, stream)).await);
+/// Serves the exchanges of a session until it ends. `began` is when its admission began.
+pub(in crate::net) async fn serve_session(listeners: &Listeners, stream: MemberStream, began: Instant) {
+    log_end(session(listeners, &mut BufReader::with_capacity(READ_BUFFER, stream), began).await);
 }
 
 /// Serves a stream that carries a single request.
@@ -51,12 +47,11 @@ fn log_end(result: io::Result<()>) {
     }
 }
 
-async fn session(listeners: &Listeners, stream: &mut Stream) -> io::Result<()> {
-    let (expiry, generation) = (Instant::now() + SESSION_LIFETIME, listeners.session_generation());
+async fn session(listeners: &Listeners, stream: &mut Stream, began: Instant) -> io::Result<()> {
     let last = loop {
-        let kind = match timeout_at(expiry, stream.read_u8()).await {
+        let kind = match timeout_at(began + SESSION_LIFETIME, stream.read_u8()).await {
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
-            Ok(kind) if Instant::now() < expiry && listeners.session_generation() == generation => kind?,
+            Ok(kind) if listeners.is_session_valid(began) => kind?,
             _ => break Status::Expired,
         };
         match exchange(listeners, Kind::decode(kind)?, stream).await? {
@@ -75,16 +70,16 @@ async fn exchange(listeners: &Listeners, kind: Kind, stream: &mut Stream) -> io:
     let Some(queue) = listeners.request_queue(&channel.ok_or_else(malformed)?) else {
         return Ok(Some(Status::NoListener));
     };
+    let from = stream.get_ref().member();
     if kind == Kind::Watch {
-        let _ = timeout(WATCH_MAX, queue.free_or_closed()).await;
+        let _ = timeout(WATCH_MAX, queue.watch(from, stream.get_ref().rtt())).await;
     }
     if matches!(kind, Kind::Probe | Kind::Watch) {
-        return Ok(Some(availability(&queue)));
+        return Ok(Some(availability(&queue, from)));
     }
     let Some((payload, _permit)) = receive(listeners, &queue, stream).await? else {
         return Ok(Some(Status::Overloaded));
     };
-    let from = stream.get_ref().member();
     let queued = match kind {
         Kind::Offer => queue.offer(from, payload),
         _ => Some((queue.push(from, payload), HEARTBEAT_INTERVAL)),
@@ -102,7 +97,7 @@ async fn exchange(listeners: &Listeners, kind: Kind, stream: &mut Stream) -> io:
             verdict = &mut pending.verdict => break verdict,
             () = &mut check => {}
         }
-        if kind == Kind::Offer && pending.withdraw() {
+        if kind == Kind::Offer && pending.lapse() {
             return decline();
         }
         send(stream, &[Status::Alive as u8]).await?;
@@ -119,8 +114,8 @@ async fn exchange(listeners: &Listeners, kind: Kind, stream: &mut Stream) -> io:
     }
 }
 
-fn availability(queue: &RequestQueue) -> Status {
-    match (queue.is_open(), queue.is_free()) {
+fn availability(queue: &RequestQueue, member: NodeId) -> Status {
+    match (queue.is_open(), queue.is_free_for(member)) {
         (false, _) => Status::NoListener,
         (true, true) => Status::Free,
         (true, false) => Status::Busy,
