@@ -14,6 +14,7 @@ pub(crate) mod log_target;
 mod message;
 mod network;
 mod refusal;
+mod request_error;
 mod status;
 mod store;
 
@@ -21,8 +22,8 @@ pub use self::config::Config;
 pub use self::diagnostics::DiagnosticsError;
 pub use self::error::{
     BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DirectError, Error,
-    HistoryError, InviteError, JoinError, Left, MetadataError, PublishError, ReloadError, ReplyError,
-    RequestError, Result, RevokeError, StartError, StreamError,
+    HistoryError, InviteError, JoinError, Left, MetadataError, PublishError, ReloadError, Result,
+    RevokeError, StartError, StreamError,
 };
 pub use self::events::{MeshEvent, neighbor_loss_text};
 pub use self::incomplete::Incomplete;
@@ -30,6 +31,7 @@ pub use self::leave::LeaveError;
 pub use self::message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Printable};
 pub use self::network::{NetworkReport, PathReport, RelayInfo};
 pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
+pub use self::request_error::{ReplyError, RequestError};
 pub use self::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, Status};
 pub use self::store::{StoreId, StoreOptions, StoreStats, StoreStatus, StoredError};
 
