@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use peerchannel::{Config, History, Incoming, Join, Limits, Mesh, SimulatedDisk, StoreOptions};
 use peerchannel_simnet::{Conditions, Network};
@@ -21,6 +21,7 @@ type Run = (&'static str, u32, u32);
 
 struct World {
     network: Network,
+    began: (Instant, SystemTime),
     hosts: u16,
     disk: SimulatedDisk,
     archive: Option<Mesh>,
@@ -50,8 +51,14 @@ impl World {
     /// Starts a mesh whose archive, on host 0, is told to keep only the channel `orders`.
     async fn new() -> Self {
         let network = Network::new(3, Conditions::default(), |_, _| Duration::from_millis(5));
-        let mut world =
-            Self { network, hosts: 0, disk: SimulatedDisk::default(), archive: None, runs: Arc::default() };
+        let mut world = Self {
+            network,
+            began: (Instant::now(), SystemTime::now()),
+            hosts: 0,
+            disk: SimulatedDisk::default(),
+            archive: None,
+            runs: Arc::default(),
+        };
         world.start_archive().await;
         world
     }
@@ -59,8 +66,7 @@ impl World {
     async fn start_archive(&mut self) {
         let store =
             StoreOptions::on_disk(self.disk.clone()).keep("orders".parse().unwrap(), Limits::default());
-        let join = Mesh::join("m").open().socket(self.network.socket(address(0)));
-        self.archive = Some(join.resolver("none").store_with(store).await.unwrap());
+        self.archive = Some(self.on_host(0).resolver("none").store_with(store).await.unwrap());
     }
 
     async fn stop_archive(&mut self) {
@@ -69,8 +75,14 @@ impl World {
 
     fn prepare(&mut self) -> Join {
         self.hosts += 1;
-        let join = Mesh::join("m").open().socket(self.network.socket(address(self.hosts)));
-        join.resolver(format!("static:{}", address(0)))
+        self.on_host(self.hosts).resolver(format!("static:{}", address(0)))
+    }
+
+    /// Prepares a node whose wall clock follows virtual time.
+    fn on_host(&self, host: u16) -> Join {
+        let (instant, wall) = self.began;
+        let join = Mesh::join("m").open().socket(self.network.socket(address(host)));
+        join.wall_clock(move || wall + instant.elapsed())
     }
 
     async fn join(&mut self) -> Mesh {
@@ -351,6 +363,23 @@ async fn new_group_gets_messages_published_before_its_election() {
     let mut consumer = billing(&mesh).start(Start::New).join().unwrap();
     mesh.channel("orders").publish("new").await.unwrap();
     assert_eq!(job(&mut consumer).await.text(), "new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_of_more_ids_than_a_cursor_holds_counts_once_across_restarts() {
+    let (mut world, mut runs) = (World::new().await, Vec::new());
+    for _ in 0..3 {
+        let (mesh, mut last) = (world.join().await, None);
+        mesh.wait_online().await.unwrap();
+        for number in 0..2500 {
+            last = Some(mesh.channel("orders").message("").id(number.to_string()).await.unwrap());
+        }
+        last.unwrap().stored(1).await.unwrap();
+        let mut consumer = billing(&world.join().await).concurrency(500).until_caught_up().join().unwrap();
+        consumer.run(|_| async { Ok::<(), String>(()) }).await.unwrap();
+        runs.push(consumer.stats().acknowledged);
+    }
+    assert_eq!(runs, [2500, 0, 0]);
 }
 
 #[tokio::test(start_paused = true)]

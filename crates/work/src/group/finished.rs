@@ -33,6 +33,14 @@ impl Finished {
         self.at_or_before(position).is_some_and(|(_, range)| position.sequence <= range.last)
     }
 
+    /// Counts the finished messages from `first` through the sequence number `last`.
+    pub(super) fn count(&self, first: Position, last: u64) -> u64 {
+        let ranges = self.ranges.range(..=Position { sequence: last, ..first }).rev();
+        let overlapping =
+            ranges.take_while(|(start, range)| start.stream == first.stream && range.last >= first.sequence);
+        overlapping.map(|(start, range)| range.last.min(last) - start.sequence.max(first.sequence) + 1).sum()
+    }
+
     /// Adds the messages from `first` through the sequence number `last`. `read` is the read index of the last
     /// one, if the reader has reached it.
     pub(super) fn insert(&mut self, mut first: Position, last: u64, read: Option<u64>) {
@@ -124,6 +132,7 @@ mod tests {
             for position in (0..2).flat_map(|stream| (0..70).map(move |sequence| at(stream, sequence))) {
                 assert_eq!(finished.contains(position), model.contains(&position), "seed {seed}");
             }
+            assert_eq!(finished.count(at(1, 9), 40), model.range(at(1, 9)..=at(1, 40)).count() as u64);
             let starts = model.iter().filter(|p| !model.contains(&at(p.stream.0, p.sequence - 1)));
             assert_eq!(finished.len(), starts.count(), "seed {seed}");
         }

@@ -5,7 +5,7 @@ use peerchannel::Message;
 use prost::{Enumeration, Oneof};
 
 use super::checkpoint::FinishedId;
-use super::position::{Position, id_hash, published_ms};
+use super::position::{Position, id_hash, unix_ms};
 
 /// Maximum length of a failure's reason in bytes. It leaves room in a dead letter's headers.
 const REASON_MAX: usize = 512;
@@ -113,11 +113,11 @@ impl JobFrame {
             from: Bytes::copy_from_slice(message.from.as_bytes()),
             name: message.name.as_str().to_owned(),
             epoch: message.epoch.get(),
-            published_ms: published_ms(&message),
+            published_ms: unix_ms(message.published),
             headers: message.headers.iter().map(header).collect(),
             id: message.id().map(str::to_owned),
             id_record: id_hash(&message)
-                .map(|hash| FinishedId { hash, published_ms: published_ms(&message) }),
+                .map(|hash| FinishedId { hash, published_ms: unix_ms(message.published) }),
             key: message.key,
             payload: message.payload,
         }

@@ -26,6 +26,7 @@ mod dispatcher;
 mod election;
 mod finished;
 mod frames;
+mod id_window;
 mod job;
 mod link;
 mod names;
@@ -157,7 +158,9 @@ pub enum GroupError {
     },
     /// The worker has stopped, but this many of its results are not known to be saved. Those jobs may run
     /// again.
-    #[error("the results of {0} jobs were not saved, so they may run again: is an archive running?")]
+    #[error(
+        "the results of {0} jobs were not saved, so they may run again: an archive must be running and have free disk space"
+    )]
     Unsaved(usize),
     /// A worker with [`Group::until_caught_up`] has stopped, but the group could not read all of the channel.
     /// Its progress is saved, and a later run gets the missing messages if they are reachable then.

@@ -1,8 +1,8 @@
 //! Compact identifiers of messages.
 
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use peerchannel::channel::ChannelName;
+use peerchannel::channel::{ChannelName, Sequence};
 use peerchannel::{Epoch, Message, NodeId};
 
 /// A 128-bit hash of a stream's publisher, epoch and channel. It consists of two halves, as on the wire.
@@ -21,15 +21,22 @@ pub(super) struct Positions(Option<(NodeId, Epoch, ChannelName, StreamHash)>);
 
 impl Positions {
     pub(super) fn of(&mut self, message: &Message) -> Position {
-        let Message { from, epoch, channel, .. } = message;
+        self.at((message.from, message.epoch, &message.channel), message.sequence)
+    }
+
+    pub(super) fn at(
+        &mut self,
+        (from, epoch, channel): (NodeId, Epoch, &ChannelName),
+        sequence: Sequence,
+    ) -> Position {
         let stream = match &self.0 {
-            Some(last) if (&last.0, &last.1, &last.2) == (from, epoch, channel) => last.3,
+            Some(last) if (last.0, last.1, &last.2) == (from, epoch, channel) => last.3,
             _ => {
                 let parts = [from.as_bytes(), &epoch.get().to_be_bytes()[..], channel.as_str().as_bytes()];
-                self.0.insert((*from, *epoch, channel.clone(), hash(&parts.concat()))).3
+                self.0.insert((from, epoch, channel.clone(), hash(&parts.concat()))).3
             }
         };
-        Position { stream, sequence: message.sequence.get() }
+        Position { stream, sequence: sequence.get() }
     }
 }
 
@@ -39,9 +46,9 @@ pub(super) fn id_hash(message: &Message) -> Option<u64> {
     Some(hash(&[message.channel.as_str().as_bytes(), &[0], id.as_bytes()].concat()).0)
 }
 
-/// Returns a message's publish time in ms since 1970.
-pub(super) fn published_ms(message: &Message) -> u64 {
-    let since = message.published.duration_since(UNIX_EPOCH).unwrap_or_default();
+/// Converts a time to ms since 1970.
+pub(super) fn unix_ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -4,13 +4,15 @@
 //! cursor as a *mark*. The group's cursor is the last mark before its oldest unfinished message.
 
 use std::collections::VecDeque;
+use std::time::SystemTime;
 
 use peerchannel::channel::Lane;
-use peerchannel::{Cursor, History, Incoming, Message, Subscription};
+use peerchannel::{Cursor, Gap, History, Incoming, Message, Subscription};
 
 use super::checkpoint::Place;
 use super::frames::JobFrame;
-use super::position::Positions;
+use super::id_window::IdWindow;
+use super::position::{Position, Positions, unix_ms};
 use super::schedule::Loaded;
 use super::{GroupError, Settings, Start};
 
@@ -36,6 +38,7 @@ pub(super) enum Read {
 pub(super) struct Reader {
     subscription: Subscription,
     positions: Positions,
+    ids: IdWindow,
     /// The read index of the next message.
     index: u64,
     /// Read indexes with their cursors, oldest first. Empty until the history of a new group has begun.
@@ -69,6 +72,7 @@ impl Reader {
         Ok(Self {
             subscription: subscription.history_with_echo(history).await.map_err(|_| GroupError::Left)?,
             positions: Positions::default(),
+            ids: mark.as_ref().map(|(index, cursor)| IdWindow::at(*index, cursor)).unwrap_or_default(),
             index: mark.as_ref().map_or(0, |(index, _)| *index),
             marks: mark.into_iter().collect(),
             start_ms: place.map(|place| place.start_ms).or((settings.start == Start::Oldest).then_some(0)),
@@ -128,14 +132,28 @@ impl Reader {
         self.marks.back().is_some_and(|(index, _)| self.index.saturating_sub(*index) >= MARK_INTERVAL)
     }
 
-    /// Makes a mark, and moves the group's cursor as far as its oldest unfinished message allows. Returns the
-    /// cursor's read index.
-    pub(super) fn advance(&mut self, oldest_unfinished: Option<u64>) -> u64 {
+    /// Makes a mark, and moves the group's cursor to the last mark at or before the read index `limit`. Returns
+    /// the cursor's read index.
+    pub(super) fn advance(&mut self, limit: Option<u64>) -> u64 {
         self.mark();
-        while self.marks.get(1).is_some_and(|(index, _)| *index <= oldest_unfinished.unwrap_or(u64::MAX)) {
+        while self.marks.get(1).is_some_and(|(index, _)| *index <= limit.unwrap_or(u64::MAX)) {
             self.marks.pop_front();
         }
         self.marks.front().map_or(0, |(index, _)| *index)
+    }
+
+    /// Returns the read index that the group's cursor should not pass, so that it loses no recent message id.
+    pub(super) fn id_limit(&mut self) -> Option<u64> {
+        // In a backlog, a retry may still be unread, however old it is.
+        if self.caught_up_at().is_some() {
+            self.ids.expire(unix_ms(SystemTime::now()));
+        }
+        self.ids.cursor_limit()
+    }
+
+    /// Returns the position of a gap's first message.
+    pub(super) fn start_of(&mut self, gap: &Gap) -> Position {
+        self.positions.at((gap.from, gap.epoch, &gap.channel), gap.first)
     }
 
     /// Returns the group's cursor, once it has one.
@@ -158,6 +176,7 @@ impl Reader {
                 let job = Box::new(JobFrame::new(self.positions.of(&message), message));
                 let index = self.index;
                 self.index = index.saturating_add(1);
+                self.ids.note_read(index, job.id_record.map(|id| id.published_ms));
                 Some(Read::Message(Loaded { index, job }))
             }
             Incoming::Message(_) => None,

@@ -226,8 +226,11 @@ impl Dispatcher {
             Read::Message(message) => self.schedule.add_message(message),
             Read::Loss(loss) => {
                 if let Incoming::Gap(gap) = &loss {
-                    self.schedule.note_lost(gap.count());
                     self.saver.note_change();
+                    // Finished messages after the cursor can expire before the next dispatcher reads them again.
+                    if self.schedule.note_gap(self.reader.start_of(gap), gap.count()) == 0 {
+                        return Ok(());
+                    }
                 }
                 self.worker.emit(ConsumerEvent::Loss(Box::new(loss)));
             }
@@ -330,7 +333,8 @@ impl Dispatcher {
         if let Some(index) = self.reader.caught_up_at() {
             self.schedule.note_caught_up(index);
         }
-        let cursor = self.reader.advance(self.schedule.oldest_unfinished());
+        let id_limit = self.reader.id_limit().filter(|_| self.schedule.can_hold_cursor());
+        let cursor = self.reader.advance(self.schedule.oldest_unfinished().into_iter().chain(id_limit).min());
         self.schedule.compact(cursor);
     }
 

@@ -158,10 +158,15 @@ impl Schedule {
         }
     }
 
-    /// Records that `count` messages were reported as a gap. They get no entry, so one that
-    /// turns up later still runs.
-    pub(super) const fn note_lost(&mut self, count: u64) {
-        self.totals.lost = self.totals.lost.saturating_add(count);
+    /// Records a gap of `count` messages from `first` on, and returns how many of them were not finished. They
+    /// get no entry, so one that turns up later still runs.
+    pub(super) fn note_gap(&mut self, first: Position, count: u64) -> u64 {
+        let Some(last) = count.checked_sub(1).map(|others| first.sequence.saturating_add(others)) else {
+            return 0;
+        };
+        let lost = count - self.finished.count(first, last);
+        self.totals.lost = self.totals.lost.saturating_add(lost);
+        lost
     }
 
     /// Records that the reader has read everything at `index`, and forgets the jobs that it did not yield.
@@ -185,6 +190,11 @@ impl Schedule {
     /// Returns the read index of the oldest unfinished message.
     pub(super) fn oldest_unfinished(&self) -> Option<u64> {
         self.loaded.first().copied()
+    }
+
+    /// Returns whether checkpoints stay small if the cursor remains behind finished messages.
+    pub(super) fn can_hold_cursor(&self) -> bool {
+        self.finished.len() < PASSED_MAX + self.jobs_max / 8
     }
 
     /// Drops records that the cursor at the read index `cursor` has made redundant.
