@@ -216,6 +216,16 @@ async fn timeout_names_what_the_request_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn request_assigned_just_before_its_timeout_fails_as_busy() {
+    let farm = Farm::working(1).await;
+    let running = farm.submit("60000", 3);
+    sleep(Duration::from_millis(1)).await;
+    // The first timeout frees the worker for this request, which then has no time to open a session.
+    assert_eq!(farm.ask("0", 3).await, Err(RequestError::Busy));
+    assert_eq!(running.await.unwrap(), Err(RequestError::TimedOut(3 * SECOND)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn request_moves_on_from_a_silent_worker() {
     let farm = Farm::working(2).await;
     let job = farm.submit("2000", 10);

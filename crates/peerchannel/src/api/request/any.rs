@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::{ChannelName, NodeId};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{Reply, RequestFuture, RequestSpec};
 use crate::driver::Workers;
@@ -42,8 +42,8 @@ pub struct Outcome<T = Bytes> {
 /// How far a request has got, which decides its error when the timeout expires.
 #[derive(Default)]
 struct Progress {
-    /// The worker that the request is waiting to be sent to.
-    connecting: Option<NodeId>,
+    /// When the request began to wait for a session to its worker, while it waits.
+    connecting: Option<Instant>,
     /// The worker that the request was sent to, until it responds.
     sent: Option<NodeId>,
     /// The last worker that was lost while it had the request, and how.
@@ -116,12 +116,16 @@ impl<T> RequestAny<T> {
         let ended = self.spec.until_timeout(self.dispatch(channel, &workers, &mut progress)).await;
         let Progress { connecting, sent, lost } = progress;
         let worker = sent.or(lost.as_ref().map(|(worker, _)| *worker));
+        // A request that gets a worker just before its timeout has failed for lack of one, not of a session.
+        let is_connection_slow = connecting.is_some_and(|since| since.elapsed() >= self.spec.within / 2);
         let result = ended.unwrap_or_else(|interruption| {
-            Err(match (sent, lost, connecting) {
-                (Some(_), ..) => interruption.after_sending(),
-                (None, Some((_, error)), _) => error,
-                (None, None, Some(_)) => interruption.before_sending(RequestError::no_connection()),
-                (None, None, None) => interruption.before_sending(workers.shortage()),
+            Err(match (sent, lost) {
+                (Some(_), _) => interruption.after_sending(),
+                (None, Some((_, error))) => error,
+                (None, None) if is_connection_slow => {
+                    interruption.before_sending(RequestError::no_connection())
+                }
+                (None, None) => interruption.before_sending(workers.shortage()),
             })
         });
         Outcome { worker, result }
@@ -167,7 +171,7 @@ impl<T> RequestAny<T> {
     ) -> Result<Bytes, Unserved> {
         let sessions = self.spec.channel.driver().requester().sessions();
         let turn = sessions.prompt_turn(worker, Lane::Offer).await.ok_or(Unserved::Declined)?;
-        progress.connecting = Some(worker);
+        progress.connecting = Some(Instant::now());
         let lease = timeout(CONNECT_TIMEOUT, sessions.lease(turn)).await;
         progress.connecting = None;
         let mut lease = lease.map_err(|_| RequestError::no_connection())??;
