@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::failure::INTERRUPTED;
+use crate::output::tell;
 
 /// How long the exit after a second signal waits for the futures in [`Stop::dropping_at_exit`] to be dropped.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,6 +57,15 @@ impl Stop {
             // The signal task never ends before a signal, so pending is the safe fallback.
             std::future::pending::<()>().await;
         }
+    }
+}
+
+/// Prints that the shutdown waits for `count` commands, if there are any. `noun` names one, such as `job`.
+pub(crate) fn note_running(count: usize, noun: &str) {
+    match count {
+        0 => {}
+        1 => tell(&format!("waiting for 1 running {noun}; a second signal kills it")),
+        _ => tell(&format!("waiting for {count} running {noun}s; a second signal kills them")),
     }
 }
 

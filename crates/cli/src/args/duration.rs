@@ -29,6 +29,12 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses the time limit of a shell command. Zero is an error, because it would kill every command.
+pub(super) fn parse_time_limit(text: &str) -> Result<Duration, String> {
+    let limit = parse_duration(text)?;
+    if limit.is_zero() { Err("expected a time above 0s".into()) } else { Ok(limit) }
+}
+
 /// Formats a duration with a single unit, so that [`parse_duration`] can read it back.
 pub(crate) fn duration_value(time: Duration) -> String {
     match (time.as_secs(), time.subsec_nanos()) {

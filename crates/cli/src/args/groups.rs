@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 use peerchannel::ChannelPattern;
 use serde::Deserialize;
 
+use super::duration::parse_time_limit;
 use super::{LookArgs, MeshOptions, parse_duration, parse_since};
 
 /// Default number of messages at which the count of a group's backlog stops. Counting reads the messages.
@@ -77,7 +78,7 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "WHEN", value_parser = parse_since, conflicts_with = "start")]
     pub(crate) since: Option<SystemTime>,
     /// Kill a command that runs longer than this, which fails the attempt; default: no limit
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_limit)]
     pub(crate) timeout: Option<Duration>,
     /// Exit once the group has finished every message; with status 1 if interrupted before, or if no member
     /// is found within 30 s

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::duration::parse_time_limit;
 use super::{MeshOptions, Operands, parse_duration};
 
 /// Arguments of `request`.
@@ -71,8 +72,10 @@ Each request runs COMMAND in the shell (sh, or cmd on Windows) with the payload 
 never part of the command line. The reply is its stdout, at most 1 MiB; its stderr stays on this machine.
 If it fails, times out or writes too much, the requester gets an error.
 
-COMMAND is killed when the requester gives up or `reply` exits; in the latter case the request may move to
-another worker. On Unix, no process of its process group outlives the request.
+The first Ctrl-C or SIGTERM stops taking requests, and lets the running ones finish and send their replies.
+A second one kills them, and they may move to another worker.
+
+COMMAND is killed when the requester gives up. On Unix, no process of its process group outlives the request.
 COMMAND inherits neither the mesh password nor any PEERCHANNEL_* variable;
 PEERCHANNEL_REQUEST_FROM is set to the requester's node id. Every member of the mesh can send requests.
 
@@ -93,7 +96,7 @@ pub(crate) struct ReplyArgs {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) concurrency: u8,
     /// Kill a command that runs longer than this
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_time_limit)]
     pub(crate) timeout: Duration,
     /// Exit after N requests; exit 1 if interrupted before
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

@@ -19,11 +19,14 @@ use crate::json::GroupLine;
 use crate::losses::Losses;
 use crate::output::{Lines, tell};
 use crate::session;
-use crate::signals::Stop;
+use crate::signals::{Stop, note_running};
 use crate::watch::{ALONE_TIME, no_member_text, still_alone, watch};
 
 /// How long `--until-caught-up` waits for a first neighbor, as in `subscribe`.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long the exit may be delayed by reading the group's status for a note (a guess).
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs jobs until the group has caught up, if that was requested, or until a signal.
 pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
@@ -65,7 +68,15 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
         never = advise(&mesh, &group.channels) => match never {},
     };
     let has_caught_up = group.until_caught_up && ended.is_ok();
+    let stats = worker.consumer.stats();
+    let has_run_jobs = stats.acknowledged > 0 || stats.failed > 0;
     let finished = worker.finish().await;
+    if has_caught_up && finished.is_ok() && !has_run_jobs {
+        tokio::select! {
+            _ = tokio::time::timeout(STATUS_TIMEOUT, note_if_no_messages(&mesh, &group)) => {}
+            () = stop.requested() => {}
+        }
+    }
     let is_consumed = |channel: &ChannelName| {
         channel.as_str().starts_with("$groups/") || (has_caught_up && group.channels.contains(channel))
     };
@@ -129,6 +140,27 @@ async fn advise(mesh: &Mesh, channels: &Channels) -> std::convert::Infallible {
     std::future::pending().await
 }
 
+/// Prints a note if a group that has caught up has never finished a message, as with a misspelled channel.
+async fn note_if_no_messages(mesh: &Mesh, group: &GroupOptions) {
+    let (selection, is_pattern) = match &group.channels {
+        Channels::One(name) => (name.as_str(), false),
+        Channels::Matching(pattern) => (pattern.as_str(), true),
+        Channels::All => ("#", true),
+    };
+    let Ok(groups) = peerchannel_work::groups(mesh, 0).await else { return };
+    let has_finished_any = groups.iter().any(|status| {
+        (status.name == group.name && status.channel == selection && status.is_pattern == is_pattern)
+            && (status.acknowledged > 0 || status.dead_letters > 0 || status.lost > 0)
+    });
+    if !has_finished_any {
+        let kind = if is_pattern { "pattern" } else { "channel" };
+        tell(&format!(
+            "note: {kind} {selection:?} has no messages for group {:?}, which has never received one",
+            group.name
+        ));
+    }
+}
+
 struct Worker {
     consumer: Consumer,
     runner: Arc<Runner>,
@@ -157,11 +189,7 @@ impl Worker {
     /// Waits for the running commands, and then until their results are saved.
     async fn finish(mut self) -> Result<(), Failure> {
         self.consumer.stop();
-        match self.consumer.stats().running {
-            0 => {}
-            1 => tell("waiting for 1 running job; a second signal kills it"),
-            jobs => tell(&format!("waiting for {jobs} running jobs; a second signal kills them")),
-        }
+        note_running(self.consumer.stats().running, "job");
         while self.running.join_next().await.is_some() {}
         let closed = self.consumer.close().await;
         // Only reports are left, such as dead letters of the last jobs.

@@ -2,10 +2,8 @@
 
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::Duration;
 
 use peerchannel::IncomingRequest;
-use tokio::sync::watch::{Receiver, channel as watch_channel};
 use tokio::task::JoinSet;
 
 use super::shell::ShellCommand;
@@ -14,14 +12,10 @@ use crate::failure::Failure;
 use crate::output::tell;
 use crate::printable::printable;
 use crate::session;
-use crate::signals::Stop;
+use crate::signals::{Stop, note_running};
 use crate::watch::watch;
 
-/// Time that running requests get at shutdown to kill their commands or finish their replies. It is short
-/// enough that the whole shutdown, including leaving the mesh, takes under two seconds.
-const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
-
-/// Answers requests until `--count` is reached or a signal arrives.
+/// Takes requests until `--count` is reached or a signal arrives, and then finishes the running ones.
 pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
@@ -35,44 +29,47 @@ pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) ->
     };
     let mut requests = mesh.channel(channel.as_str()).requests().concurrency(args.concurrency.into());
     tell(&format!("answering requests in channel {:?} as node {}", channel.as_str(), mesh.node_id()));
-    let (stopping, is_stopping) = watch_channel(false);
-    let (mut running, mut taken) = (JoinSet::new(), 0);
+    let mut running = JoinSet::new();
     let serve = async {
+        let mut taken = 0;
         while args.count.is_none_or(|count| taken < count) {
-            while running.try_join_next().is_some() {}
-            let request = requests.next().await.ok_or_else(|| Failure::runtime("left the mesh"))?;
+            let request = tokio::select! {
+                biased;
+                () = stop.requested() => break,
+                request = requests.next() => request.ok_or_else(|| Failure::runtime("left the mesh"))?,
+            };
             taken += 1;
-            running.spawn(answer(request, command.clone(), is_stopping.clone()));
+            while running.try_join_next().is_some() {}
+            running.spawn(answer(request, command.clone(), stop.clone()));
         }
+        // Further requests are refused, and go to another worker.
         drop(requests);
-        while running.join_next().await.is_some() {}
-        Ok(())
+        finish(&mut running, &mut stop).await;
+        if args.count == Some(taken) { Ok(()) } else { interrupted(taken) }
     };
     let result = tokio::select! {
-        result = serve => Some(result),
-        () = stop.requested() => None,
-        failure = watch(&mesh, mesh.events(), None) => Some(Err(failure)),
+        result = serve => result,
+        failure = watch(&mesh, mesh.events(), None) => Err(failure),
     };
-    stopping.send_replace(true);
-    let mut interrupted_requests = Vec::new();
-    let stop_all = async {
-        while let Some(ended) = running.join_next().await {
-            interrupted_requests.extend(ended.ok().flatten());
-        }
-    };
-    let _ = tokio::time::timeout(SHUTDOWN_GRACE, stop_all).await;
     session::leave(&mesh).await;
     // Dropping a request is an answer. After the leave, its requester sees a lost worker and may fail over.
-    drop(interrupted_requests);
-    result.unwrap_or_else(|| interrupted(taken))
+    running.shutdown().await;
+    result
 }
 
-/// Runs the command for a request and sends its result. Returns the request if `reply` is stopped first.
-async fn answer(
-    mut request: IncomingRequest,
-    command: Arc<ShellCommand>,
-    mut is_stopping: Receiver<bool>,
-) -> Option<IncomingRequest> {
+/// Waits until the running requests are answered. If a signal has arrived or arrives, prints how many remain.
+async fn finish(running: &mut JoinSet<()>, stop: &mut Stop) {
+    tokio::select! {
+        biased;
+        () = async { while running.join_next().await.is_some() {} } => return,
+        () = stop.requested() => {}
+    }
+    note_running(running.len(), "request");
+    while running.join_next().await.is_some() {}
+}
+
+/// Runs the command for a request and sends its result. A second signal kills the command.
+async fn answer(mut request: IncomingRequest, command: Arc<ShellCommand>, stop: Stop) {
     let (from, payload) = (request.from, request.payload.clone());
     let name = match request.name.as_str() {
         "" => from.short(),
@@ -83,15 +80,8 @@ async fn answer(
     let result = tokio::select! {
         // No command is started for a request that was cancelled while it waited.
         biased;
-        () = request.cancelled() => {
-            warn("cancelled by the requester");
-            return None;
-        }
-        _ = is_stopping.wait_for(|stopping| *stopping) => {
-            warn("`reply` was stopped");
-            return Some(request);
-        }
-        result = command.run(variables, &payload, Stdio::piped()) => result,
+        () = request.cancelled() => return warn("cancelled by the requester"),
+        result = stop.dropping_at_exit(command.run(variables, &payload, Stdio::piped())) => result,
     };
     let sent = match result {
         Ok(output) => request.reply(output).await,
@@ -104,5 +94,4 @@ async fn answer(
         // A requester may leave with the reply before its acknowledgement arrives.
         tracing::info!(%error, requester = name, "a reply was not acknowledged");
     }
-    None
 }

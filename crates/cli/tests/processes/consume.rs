@@ -245,6 +245,21 @@ fn worker_notes_that_no_archive_keeps_its_channel() {
 }
 
 #[test]
+fn worker_notes_a_channel_that_never_had_messages() {
+    let place = Place::open();
+    let (_archive, at) = archive(&place, NO_SEED, "archive");
+    store(&place, &at, [1]);
+    // The second run of each finds nothing new.
+    for options in ["--channel c", "--channel c", "--match +", "--match +"] {
+        let consumed = catch_up(&place, &at, options, "cat");
+        consumed.expect(0, &[]);
+        assert!(!consumed.stderr.contains("no messages"), "{options}: {}", consumed.stderr);
+    }
+    catch_up(&place, &at, "--channel typo", "cat").expect(0, &[r#"note: channel "typo" has no messages"#]);
+    catch_up(&place, &at, "--match typo/#", "cat").expect(0, &[r#"note: pattern "typo/#" has no messages"#]);
+}
+
+#[test]
 fn invalid_options_are_usage_errors() {
     let place = Place::open();
     let check = |options: &str, text| {
@@ -255,6 +270,7 @@ fn invalid_options_are_usage_errors() {
     check("--group a/b --channel c", "--group \"a/b\"");
     check("--group g --channel c --concurrency 0", "--concurrency");
     check("--group g --channel c --attempts 0", "--attempts");
+    check("--group g --channel c --timeout 0s", "above 0s");
     check("--group g --channel c --start new --since 1h", "cannot be used with");
     check("--group g --channel c --dead-letters=", "--dead-letters \"\"");
     check("--group g --match # --dead-letters failed", "would consume \"failed\"");

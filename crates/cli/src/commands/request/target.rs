@@ -88,8 +88,12 @@ pub(super) fn cause(error: &RequestError) -> String {
         RequestError::Nobody | RequestError::NotTaken => {
             "is the `reply` command running with the same --channel?".to_owned()
         }
-        RequestError::Busy => "all workers are busy; the request was not handled".to_owned(),
-        RequestError::TimedOut(_) => "no answer yet; it may have handled the request".to_owned(),
+        RequestError::Busy => {
+            "all workers are busy; the request was not handled; try a longer --timeout".to_owned()
+        }
+        RequestError::TimedOut(_) => {
+            "no answer yet; it may have handled the request; try a longer --timeout".to_owned()
+        }
         error => printable(&error.to_string()),
     }
 }

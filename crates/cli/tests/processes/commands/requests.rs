@@ -167,6 +167,56 @@ fn lines_run_concurrently_and_are_reported_in_input_order() {
     mesh.request(&["--json"]).expect(2, &["--lines"]);
 }
 
+#[test]
+fn timeout_errors_name_the_cause_and_the_option() {
+    let mesh = RequestMesh::new();
+    let _ann = mesh.reply("ann", "sleep 600", &["--concurrency", "1", "--timeout", "600s"]);
+    let reasons = [
+        "ann: no answer yet; it may have handled the request; try a longer --timeout",
+        "all workers are busy; the request was not handled; try a longer --timeout",
+    ];
+    run_to_timeout(|| mesh.command("request", &["--lines"]), &"job\n".repeat(8), &reasons);
+}
+
+#[test]
+fn reply_rejects_a_timeout_of_zero() {
+    let mesh = RequestMesh::new();
+    let reply = mesh.command("reply", &["--command", "cat", "--timeout", "0"]);
+    run(reply, "", ONLINE).expect(2, &["--timeout", "above 0s"]);
+}
+
+#[cfg(unix)]
+#[test]
+fn first_signal_finishes_running_requests_and_takes_no_more() {
+    let mesh = RequestMesh::new();
+    let script = "echo started >&2; until [ -e proceed ]; do sleep 0.05; done; echo ann";
+    let mut ann = mesh.reply("ann", script, &["--timeout", "600s"]);
+    std::thread::scope(|scope| {
+        let request = mesh.command("request", &["--no-failover", "--timeout", "300s"]);
+        let running = scope.spawn(|| run(request, "", ONLINE * 3));
+        ann.wait_stderr("started", ONLINE);
+        ann.terminate();
+        ann.wait_stderr("waiting for 1 running request", ONLINE);
+        run_to_timeout(|| mesh.command("request", &[]), "", &["`reply` command"]);
+        fs::write(mesh.place.path("proceed"), "").unwrap();
+        assert_eq!(replied(running.join().unwrap()), "ann\n");
+    });
+    assert_eq!(ann.wait_end(ONLINE).0.code(), Some(0));
+
+    let mut idle = mesh.reply("idle", "cat", &[]);
+    idle.terminate();
+    assert_eq!(idle.wait_end(ONLINE).0.code(), Some(0));
+    assert!(!idle.stderr().contains("waiting"), "{}", idle.stderr());
+}
+
+/// Sends the two signals that make `reply` kill its one running command.
+#[cfg(unix)]
+fn terminate_twice(replier: &Proc) {
+    replier.terminate();
+    replier.wait_stderr("waiting for 1 running request", ONLINE);
+    replier.terminate();
+}
+
 #[cfg(unix)]
 #[test]
 fn request_fails_over_from_a_lost_worker_unless_forbidden() {
@@ -179,7 +229,10 @@ fn request_fails_over_from_a_lost_worker_unless_forbidden() {
             Proc::start("request", mesh.command("request", &[&["x", "--timeout", "45s"], flags].concat()));
         eventually("the command runs", ONLINE, || mesh.read("runs") == "ann\n");
         let _bob = mesh.reply("bob", "echo bob >> runs", &[]);
-        ann.signal(signal);
+        match signal {
+            "TERM" => terminate_twice(&ann),
+            signal => ann.signal(signal),
+        }
         assert_eq!(requester.wait_end(ONLINE).0.code(), Some(status), "{}", requester.stderr());
         assert_eq!(mesh.read("runs"), if status == 0 { "ann\nbob\n" } else { "ann\n" });
         if signal == "STOP" {
@@ -203,6 +256,7 @@ fn child_processes_are_killed_with_their_request() {
         assert!(is_running());
         match end {
             "requester" => requester.terminate(),
+            "TERM" => terminate_twice(&replier),
             signal => replier.signal(signal),
         }
         eventually("the grandchild is killed", ONLINE, || !is_running());
