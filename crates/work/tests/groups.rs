@@ -383,6 +383,26 @@ async fn retry_of_more_ids_than_a_cursor_holds_counts_once_across_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn worker_that_is_the_only_archive_saves_progress_after_the_publisher_has_left() {
+    let mut world = World::new().await;
+    for round in 0..3 {
+        let mut consumer = billing(world.archive.as_ref().unwrap()).join().unwrap();
+        world.publish(round * 5..round * 5 + 5).await;
+        sleep(30 * SECOND).await;
+        assert!(!world.archive.as_ref().unwrap().is_online());
+        for number in round * 5..round * 5 + 5 {
+            let job = job(&mut consumer).await;
+            assert_eq!(job.text(), number.to_string());
+            job.ack();
+        }
+        consumer.close().await.unwrap();
+        drop(consumer);
+        world.stop_archive().await;
+        world.start_archive().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn burst_that_overflows_the_subscription_is_read_again_from_the_archive() {
     let mut world = World::new().await;
     let mut config = Config::default();

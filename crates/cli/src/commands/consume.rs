@@ -57,8 +57,7 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     };
     let mut worker =
         Worker { consumer, runner: Arc::new(runner), running: JoinSet::new(), losses: Losses::unthrottled() };
-    // A node with a store of its own can work without any other member.
-    let member_timeout = (group.until_caught_up && mesh.store_status().is_none()).then_some(MEMBER_TIMEOUT);
+    let member_timeout = group.until_caught_up.then_some(MEMBER_TIMEOUT);
     let ended = tokio::select! {
         () = worker.work() => Ok(()),
         () = stop.requested() => interrupted(),

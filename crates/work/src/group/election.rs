@@ -19,9 +19,6 @@ use crate::frames::{News, Notice, RestFrame};
 use crate::ledger::{Action, Ledger, STEP};
 use crate::task::TaskId;
 
-/// Time for which a node with a store looks for the mesh before it works alone (a guess).
-const ALONE_AFTER: Duration = Duration::from_secs(3);
-
 /// Timeout for publishing a notice, and for delivering a worker's first one to all members.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -91,8 +88,7 @@ impl Election {
 
     /// Waits for the mesh, and announces this worker to all members.
     async fn announce(&mut self) {
-        let patience = if self.mesh.store_status().is_some() { ALONE_AFTER } else { Duration::MAX };
-        let _ = timeout(patience, self.mesh.wait_members()).await;
+        let _ = self.mesh.wait_members().await;
         self.ledger.serve(self.began.elapsed(), 1);
         while let Some(Action::Publish(news)) = self.ledger.actions.pop_front() {
             if let Ok(Ok(published)) = timeout(NOTICE_TIMEOUT, self.channel.publish(encode(news))).await {

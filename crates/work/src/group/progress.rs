@@ -80,7 +80,7 @@ impl Progress {
     pub(super) async fn next(&mut self) -> Option<Checkpoint> {
         loop {
             if let Incoming::Message(message) = self.subscription.next().await?
-                && message.from != self.mesh.node_id()
+                && (message.from, message.epoch) != (self.mesh.node_id(), self.mesh.epoch())
                 && let Ok(checkpoint) = Checkpoint::parse(message.payload)
             {
                 // The lowest key survives, so two dispatchers never delete each other's.
