@@ -26,6 +26,10 @@ pub struct IncomingRequest {
     responder: Responder,
 }
 
+// The responder's shared state never runs a caller's code, so a caller's panic cannot leave it half updated.
+impl std::panic::UnwindSafe for IncomingRequest {}
+impl std::panic::RefUnwindSafe for IncomingRequest {}
+
 impl IncomingRequest {
     /// Sends a reply of at most 1 MiB ([`REQUEST_MAX`]), and returns once the requester's node has it.
     ///
