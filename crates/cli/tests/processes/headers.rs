@@ -1,13 +1,12 @@
 //! End-to-end tests of headers, message ids, and the options of `subscribe` that bound what a script reads.
 
-use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::common::{ONLINE, Place, Proc, peerchannel, run};
+use crate::common::{ONLINE, Place, peerchannel, run};
 use crate::durable::{NO_SEED, archive, ran, succeeds};
 
 fn objects(lines: &str) -> Vec<Value> {
@@ -67,19 +66,20 @@ fn id_cannot_look_like_that_of_a_line() {
 }
 
 #[test]
+#[cfg(unix)]
 fn last_subscriber_does_not_warn_of_a_skipped_duplicate() {
     let place = Place::open();
     let at = place.reserve_address();
     let mut subscribe = peerchannel(["subscribe", "m", "--channel", "c", "--raw", "--resolver", "none"]);
     subscribe.args(["--listen", &at]).arg(place.credential());
-    let mut subscriber = Proc::start_unread("subscriber", subscribe);
+    let mut subscriber = crate::common::Proc::start_unread("subscriber", subscribe);
     let stdout = subscriber.take_stdout();
     for text in ["original", "retry"] {
         succeeds(ran(&place, &at, &format!("publish m {text} --channel c --id i"), ""));
     }
     subscriber.terminate();
     assert!(subscriber.wait_end(ONLINE).0.success());
-    assert_eq!(io::read_to_string(stdout).unwrap(), "original\n");
+    assert_eq!(std::io::read_to_string(stdout).unwrap(), "original\n");
     assert!(!subscriber.stderr().contains("took over"), "{}", subscriber.stderr());
 }
 

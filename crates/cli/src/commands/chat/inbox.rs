@@ -10,7 +10,7 @@ pub(super) const HISTORY_ENDED: &str = "earlier messages end here";
 
 /// An item read from the inbox.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "the small variant occurs once")]
+#[allow(clippy::large_enum_variant, reason = "the small variant occurs once")]
 pub(super) enum InboxItem {
     /// A message or a loss report.
     Incoming(Incoming),
