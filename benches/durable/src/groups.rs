@@ -20,9 +20,6 @@ const WORKERS: usize = 3;
 /// Number of unacknowledged messages that each worker may hold.
 const IN_FLIGHT: usize = 1024;
 
-/// Factor by which a worker's peak memory may differ between two backlogs, as an allowance for the allocator.
-const MEMORY_NOISE: f64 = 1.1;
-
 /// Interval at which a NATS worker asks whether the backlog is done.
 const POLL: Duration = Duration::from_millis(20);
 
@@ -47,8 +44,8 @@ pub(crate) fn run(table: &mut Table, target: &Path, count: u64, runs: usize) -> 
     table.row([&name, &rate(theirs), &rate(ours), &format!("{:.2} (>= 1)", theirs / ours)], ours <= theirs);
     let [long, short] = [1, 2].map(|index| median(runs.iter().map(|run| run[index].1)));
     let name = format!("peak memory of a worker with {} and {count} waiting, MiB", count / 10);
-    let result = format!("{:.2} (<= {MEMORY_NOISE})", long / short);
-    table.row([&name, "", &format!("{short:.0}, {long:.0}"), &result], long <= MEMORY_NOISE * short);
+    let result = format!("{:.2} (<= 1)", long / short);
+    table.row([&name, "", &format!("{short:.0}, {long:.0}"), &result], long <= short);
     Ok(())
 }
 
