@@ -54,6 +54,8 @@ struct Totals {
     failed: u64,
     ignored: u64,
     names_of_failed: Vec<String>,
+    /// The start of each panic message. The summary repeats them, because a CI log may show only its end.
+    panics: Vec<String>,
     /// One line per test, in the form `outcome name`. The name excludes the module path.
     outcomes: String,
 }
@@ -129,7 +131,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         suites.push((name, result));
     }
 
-    let Totals { binaries, passed, failed, ignored, names_of_failed, outcomes } = totals;
+    let Totals { binaries, passed, failed, ignored, names_of_failed, panics, outcomes } = totals;
     let skips = read(&notes.skips) + &unavailable;
     if full && filters.is_empty() {
         save_report(began, &with_skips(&outcomes, &skips))?;
@@ -138,6 +140,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     for name in names_of_failed {
         println!("  FAILED {name}");
     }
+    panics.iter().for_each(|line| println!("    {line}"));
     for (name, result) in suites {
         println!("{name}: {}", if result.is_ok() { "passed" } else { "FAILED" });
         outcome = outcome.and(result);
@@ -261,7 +264,7 @@ fn run_and_count(mut command: Command, runner: Runner, totals: &mut Totals) -> R
     let mut child = command.spawn().map_err(|e| format!("cannot start `{name}`: {e}"))?;
     // The command holds a write end of the pipe, which would keep it open.
     drop(command);
-    let mut stdout = io::stdout().lock();
+    let (mut stdout, mut previous) = (io::stdout().lock(), String::new());
     for line in BufReader::new(report).split(b'\n') {
         let line = line.map_err(failed)?;
         let line = String::from_utf8_lossy(&line);
@@ -270,6 +273,8 @@ fn run_and_count(mut command: Command, runner: Runner, totals: &mut Totals) -> R
             Runner::Cargo => totals.add(line),
             Runner::Nextest => totals.add_nextest(line),
         }
+        totals.add_panic(&previous, line);
+        line.clone_into(&mut previous);
         writeln!(stdout, "{line}").map_err(failed)?;
     }
     let status = child.wait().map_err(failed)?;
@@ -282,6 +287,13 @@ impl Totals {
             self.names_of_failed.push(name.to_owned());
         }
         self.outcomes += &format!("{outcome} {}\n", name.rsplit("::").next().unwrap_or(name));
+    }
+
+    /// Records a panic's location and the first line of its message, which follows it.
+    fn add_panic(&mut self, previous: &str, line: &str) {
+        if let Some((_, location)) = previous.split_once(" panicked at ") {
+            self.panics.push(format!("{location} {:.300}", line.trim()));
+        }
     }
 
     fn add_listing(&mut self, listing: &nextest::Listing) {
@@ -392,8 +404,24 @@ mod tests {
         totals.add("test slow ... ignored, takes an hour");
         let names_of_failed = vec!["another::name".to_owned()];
         let outcomes = "ok a_name\nFAILED name\nignored slow\n".to_owned();
-        let expected = Totals { binaries: 2, passed: 14, failed: 1, ignored: 1, names_of_failed, outcomes };
+        let expected = Totals {
+            binaries: 2,
+            passed: 14,
+            failed: 1,
+            ignored: 1,
+            names_of_failed,
+            outcomes,
+            panics: Vec::new(),
+        };
         assert_eq!(totals, expected);
+    }
+
+    #[test]
+    fn panic_is_recorded_with_its_location_and_message() {
+        let mut totals = Totals::default();
+        totals.add_panic("running 1 test", "    thread 'a::b' (7) panicked at a.rs:1:2:");
+        totals.add_panic("    thread 'a::b' (7) panicked at a.rs:1:2:", "    no such key");
+        assert_eq!(totals.panics, ["a.rs:1:2: no such key"]);
     }
 
     #[test]
@@ -405,7 +433,15 @@ mod tests {
         totals.add_nextest("    test result: FAILED. 0 passed; 1 failed; 0 ignored; 0 measured");
         let names_of_failed = vec!["another::name".to_owned()];
         let outcomes = "ignored slow\nok a_name\nFAILED name\n".to_owned();
-        let expected = Totals { binaries: 2, passed: 1, failed: 1, ignored: 1, names_of_failed, outcomes };
+        let expected = Totals {
+            binaries: 2,
+            passed: 1,
+            failed: 1,
+            ignored: 1,
+            names_of_failed,
+            outcomes,
+            panics: Vec::new(),
+        };
         assert_eq!(totals, expected);
     }
 
