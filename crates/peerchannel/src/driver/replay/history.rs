@@ -57,6 +57,10 @@ const IDLE_PASSES_MAX: u32 = 3;
 /// After the last extra pass, the [`Follower`] continues the search.
 const LOOKUP_PASSES_MAX: u32 = 3;
 
+/// Maximum number of extra passes in which a replay reads values that were published while it fetched the
+/// latest ones. The first suffices unless a source fails.
+const VALUE_PASSES_MAX: u32 = 2;
+
 /// The parameters of a subscription at the time it began.
 #[derive(Debug)]
 pub(crate) struct ReplayStart {
@@ -86,6 +90,9 @@ pub(crate) struct Replay {
     /// The state for fetching the latest value of each key, or `None` if the subscription did not request
     /// latest values.
     latest: Option<Latest>,
+    /// Per stream, the last latest value that was too new to be listed, and has yet to be read as a message.
+    /// The history cannot end before it, because no source still has the value that it replaced.
+    deferred_values: Cut,
     started: bool,
     echo: bool,
     /// Whether the replay has stopped requesting further pages of the archives' stream listings. It stops if
@@ -120,6 +127,7 @@ impl Replay {
             latest: Latest::of(&channels, &mut history, resumes_latest),
             progress: Progress::new(name, history, wall_ms, silent),
             output: Output::new(host.clone(), turns, Target::Prelude(sender.clone())),
+            deferred_values: Cut::new(),
             started: false,
             echo,
             is_blocked: false,
@@ -157,7 +165,7 @@ impl Replay {
         }
         self.host.settled().await?;
         let (registry, mut idle_passes, mut is_stalled) = (self.host.registry.clone(), 0, false);
-        let mut lookups = 0..LOOKUP_PASSES_MAX;
+        let (mut lookups, mut value_passes) = (0..LOOKUP_PASSES_MAX, 0..VALUE_PASSES_MAX);
         loop {
             let (inlet, receiver) = registry.inlet(&self.channels, self.sender.largest());
             inlet.set_echo(self.echo);
@@ -189,6 +197,12 @@ impl Replay {
             let (is_done, awaits_archive) = (is_read && !looks_up, pass.awaits_archive());
             idle_passes = if self.output.steps() == steps { idle_passes + 1 } else { 0 };
             if is_done {
+                if self.lacks_deferred_values() {
+                    if value_passes.next().is_some() {
+                        continue;
+                    }
+                    self.output.report(&self.channels, IncompleteReason::HistoryUnanswered).await;
+                }
                 self.list_expired_values().await?;
             }
             if is_done && self.former.is_lossless() {
@@ -445,7 +459,19 @@ impl Replay {
             let position = self.progress.position(stream);
             position.map(|read| sequence > read).or_else(|| self.arrivals.has(stream).then_some(true))
         };
-        latest.list(&self.host, &mut self.output, sources, &comes_later).await
+        let last = latest.list(&self.host, &mut self.output, sources, &comes_later).await?;
+        self.deferred_values = latest.take_deferred();
+        Ok(last)
+    }
+
+    /// Returns whether a deferred value is still unread.
+    fn lacks_deferred_values(&mut self) -> bool {
+        let lacks_any =
+            self.deferred_values.iter().any(|(stream, last)| self.progress.position(stream) < Some(*last));
+        // A stream that has no position after a further pass has nothing to read.
+        self.deferred_values
+            .retain(|stream, last| self.progress.position(stream).is_some_and(|read| read < *last));
+        lacks_any
     }
 
     async fn list_expired_values(&mut self) -> Result<(), Left> {

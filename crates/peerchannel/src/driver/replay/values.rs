@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::inquiry::store_of;
 use super::output::Output;
+use super::plan::Cut;
 use super::session::SessionError;
 use super::source::{Reading, Source};
 use super::staleness::Staleness;
@@ -41,6 +42,8 @@ pub(super) struct Latest {
     /// The most recently fetched value. It is held back so that the last value of a fetch can be sent
     /// together with the subscription's starting cursor.
     last: Vec<Incoming>,
+    /// Per stream, the last value that the most recent fetch left to ordinary delivery.
+    deferred: Cut,
     resumed: Option<Resumed>,
 }
 
@@ -131,6 +134,7 @@ impl Latest {
             steps: 0,
             staleness: Staleness::default(),
             last: Vec::new(),
+            deferred: Cut::new(),
             resumed,
         })
     }
@@ -141,6 +145,11 @@ impl Latest {
 
     pub(super) const fn is_resumed(&self) -> bool {
         self.resumed.is_some()
+    }
+
+    /// Returns, per stream, the last value that the most recent fetch left to ordinary delivery.
+    pub(super) fn take_deferred(&mut self) -> Cut {
+        std::mem::take(&mut self.deferred)
     }
 
     /// Returns the sources to fetch values from: the archives that answered, this node's memory, and the
@@ -228,6 +237,7 @@ impl Latest {
         };
         let mut failures = HashMap::<Source, u32>::new();
         self.query.after = None;
+        self.deferred.clear();
         loop {
             output.room().await;
             let before = self.query.after.clone();
@@ -269,6 +279,10 @@ impl Latest {
         while let Some((Value { key, sequence, logged, .. }, checked)) = values.next().await? {
             let is_deletion = logged.batch.payload_of(sequence).is_some_and(|payload| payload.is_empty());
             let comes_later = comes_later(&logged.stream, sequence);
+            if comes_later == Some(true) {
+                let last = self.deferred.entry(logged.stream.clone()).or_default();
+                *last = sequence.max(*last);
+            }
             if let Some(resumed) = self.resumed.as_mut().filter(|resumed| !resumed.has_baseline) {
                 let baseline = Some(resumed.baseline(host, &key, &logged, comes_later));
                 if baseline == Some(Baseline::Unread)

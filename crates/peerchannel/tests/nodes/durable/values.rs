@@ -434,3 +434,47 @@ async fn resumed_reader_ignores_an_older_value_from_a_stale_archive() {
         }
     }
 }
+
+/// Asserts that the initial values always include a key that is overwritten while they are fetched.
+async fn expect_busy_key_in_history(writer: &Mesh, readers: &[&Mesh]) {
+    let channel = writer.channel("v");
+    channel.publish_keyed("key", "0").await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    let write = async {
+        for number in 1..10_000 {
+            channel.publish_keyed("key", number.to_string()).await.unwrap();
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let read = async {
+        // The reads begin at varying times between two writes.
+        for (index, reader) in (0..60).zip(readers.iter().cycle()) {
+            sleep(Duration::from_millis(index * 7)).await;
+            let (mut values, mut count) = (history(reader, "v", History::Latest).await, 0);
+            while let Some(item) = within(values.next_in_history()).await {
+                assert!(matches!(item, Incoming::Message(_)), "{item:?}");
+                count += 1;
+            }
+            assert!(count > 0, "the history ended without the key");
+        }
+    };
+    tokio::select! {
+        () = read => {}
+        () = write => panic!("the readers did not finish"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn archived_history_includes_a_key_that_changes_while_it_is_read() {
+    let mut world = World::new();
+    let (archive, ann) = archive_and_writer(&mut world, Time::new(), 0).await;
+    let bob = join_via(&archive, world.join("bob")).await;
+    expect_busy_key_in_history(&ann, &[&bob, &archive, &ann]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn retained_history_includes_a_key_that_changes_while_it_is_read() {
+    let mut world = World::new();
+    let (ann, bob) = world.pair().await;
+    expect_busy_key_in_history(&ann, &[&bob, &ann]).await;
+}
