@@ -232,6 +232,8 @@ pub(crate) enum Line {
         reason: &'static str,
         detail: String,
     },
+    /// A command was accepted, but probably does not do what was meant.
+    Warning { detail: String },
     /// Acknowledges a successful command that had a `ref` and has no other reply.
     Ok {
         #[serde(rename = "ref")]

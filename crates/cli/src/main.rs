@@ -78,6 +78,8 @@ fn start_log(filter: &str) -> Result<(), Failure> {
     // The DHT crate logs an error every second while there is no network; the resolver reports that once.
     let directives =
         if filter.contains("mainline") { filter.to_owned() } else { format!("mainline=off,{filter}") };
+    // The commands print these hints themselves, in terms of their options.
+    let directives = format!("{}=off,{directives}", peerchannel::channel::PatternHint::LOG_TARGET);
     let filter = EnvFilter::try_new(directives).map_err(|error| {
         Failure::usage(format!("--log {filter:?}: {error}; use a level as info, or module=level,..."))
     })?;

@@ -4,9 +4,10 @@ pub(crate) mod hint;
 
 use std::time::Duration;
 
+use peerchannel::channel::PatternHint;
 use peerchannel::{
-    ChannelName, ChannelPattern, Config, ConfigError, Join, MemberStatus, Mesh, MeshEvent, MeshName, Role,
-    StoreOptions, Ticket,
+    ChannelName, ChannelPattern, Channels, Config, ConfigError, Join, MemberStatus, Mesh, MeshEvent,
+    MeshName, Role, StoreOptions, Ticket,
 };
 use tokio::time::sleep;
 
@@ -23,16 +24,38 @@ use crate::tuning;
 /// half a second in a release build and many times that in a debug build.
 const SLOW_JOIN_NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
-/// Validates `--channel`. Call this before joining, so that a typo does not make a member join and leave.
-pub(crate) fn channel_name(text: &str) -> Result<ChannelName, Failure> {
-    ChannelName::new(text).map_err(|error| Failure::usage(format!("--channel {text:?}: {error}")))
+/// Validates `--channel`, and warns if it looks like a pattern. `advice` says where wildcards belong. Call this
+/// before joining, so that a typo does not make a member join and leave.
+fn channel_name_with(text: &str, advice: &str) -> Result<ChannelName, Failure> {
+    let name =
+        ChannelName::new(text).map_err(|error| Failure::usage(format!("--channel {text:?}: {error}")))?;
+    match PatternHint::of(&Channels::One(name.clone())) {
+        Some(hint) if hint.suggestion().is_some() => tell(&format!(
+            "warning: --channel {text:?} is one channel with exactly that name: {advice}; {}",
+            hint.advice()
+        )),
+        Some(hint) => tell(&format!("warning: --channel {hint}")),
+        None => {}
+    }
+    Ok(name)
 }
 
-/// Warns if `--channel` was given what looks like a pattern.
-pub(crate) fn warn_of_pattern(channel: &str, advice: &str) {
-    if ChannelPattern::new(channel).is_ok_and(|pattern| pattern.has_wildcards()) {
-        tell(&format!("warning: --channel {channel:?} is one channel with exactly that name: {advice}"));
+/// Validates `--channel` of a command that has no `--match`; see [`channel_name_with`].
+pub(crate) fn channel_name(text: &str) -> Result<ChannelName, Failure> {
+    channel_name_with(text, "wildcards are for `subscribe --match`")
+}
+
+/// Validates `--channel` of a command that also has `--match`; see [`channel_name_with`].
+pub(crate) fn selected_channel(text: &str) -> Result<ChannelName, Failure> {
+    channel_name_with(text, "use --match for wildcards")
+}
+
+/// Returns the pattern of `--match`, and warns if it is written in the syntax of another tool.
+pub(crate) fn selected_pattern(pattern: &ChannelPattern) -> ChannelPattern {
+    if let Some(hint) = PatternHint::of(&Channels::Matching(pattern.clone())) {
+        tell(&format!("warning: {hint}"));
     }
+    pattern.clone()
 }
 
 /// Joins a mesh as a long-running member; see [`join_as`].

@@ -5,7 +5,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use peerchannel::{ChannelName, History, HistoryError, Incoming, Mesh, Message, Printable};
+use peerchannel::channel::PatternHint;
+use peerchannel::{ChannelName, Channels, History, HistoryError, Incoming, Mesh, Message, Printable};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -86,6 +87,12 @@ impl Page {
             error => Failure::new(StatusCode::BAD_REQUEST, error),
         })?;
         let mut page = Self::default();
+        let written = channel
+            .parse()
+            .map(Channels::Matching)
+            .ok()
+            .or_else(|| ChannelName::new(&channel).ok().map(Channels::One));
+        page.warnings.extend(written.as_ref().and_then(PatternHint::of).map(|hint| hint.to_string()));
         let fill = async {
             while let Some(incoming) = subscription.next_in_history().await {
                 page.add(view, incoming);

@@ -127,7 +127,7 @@ pub mod channel {
 
     pub use crate::api::{Publish, Publisher, Sent};
     pub use crate::dispatch::MESSAGE_ID_WINDOW;
-    pub use crate::types::{Lane, Printable, Reached};
+    pub use crate::types::{Lane, PatternHint, Printable, Reached};
 }
 
 /// Channels that carry values of one type, and their codecs.

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
+use peerchannel::channel::PatternHint;
 use peerchannel::store::{self, StoredMessage};
 use peerchannel::{ChannelName, ChannelPattern, Channels, StoreError};
 use pyo3::prelude::*;
@@ -48,7 +49,7 @@ impl StoreFolder {
         pattern: Option<&str>,
         latest: bool,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let channels = selection(channel, pattern)?.unwrap_or(Channels::All);
+        let channels = selection(py, channel, pattern)?.unwrap_or(Channels::All);
         let (mut chunk, mut outcome) = (Chunk { callback, messages: Vec::new(), bytes: 0 }, Ok(()));
         let sink = |message, _| {
             outcome = chunk.push(message);
@@ -73,7 +74,7 @@ impl StoreFolder {
         pattern: Option<&str>,
         before: Option<Seconds>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let channels = selection(channel, pattern)?
+        let channels = selection(py, channel, pattern)?
             .ok_or_else(|| Failure::invalid("purge needs channel= or pattern="))?;
         let before = before.map(|Seconds(since_epoch)| UNIX_EPOCH + since_epoch);
         detached(py, || self.0.purge(&channels, before, |_| ()))?.to_python(py)
@@ -114,13 +115,19 @@ fn detached<T: Send>(py: Python<'_>, call: impl FnOnce() -> Result<T, StoreError
     py.detach(call).map_err(|error| Failure::from(error).into())
 }
 
-fn selection(channel: Option<&str>, pattern: Option<&str>) -> Result<Option<Channels>, Failure> {
-    Ok(match (channel, pattern) {
-        (None, None) => None,
-        (Some(name), None) => Some(Channels::named(ChannelName::new(name).map_err(Failure::invalid)?)),
-        (None, Some(pattern)) => {
-            Some(Channels::Matching(ChannelPattern::new(pattern).map_err(Failure::invalid)?))
+fn selection(py: Python<'_>, channel: Option<&str>, pattern: Option<&str>) -> PyResult<Option<Channels>> {
+    let written = match (channel, pattern) {
+        (None, None) => return Ok(None),
+        (Some(name), None) => Channels::One(ChannelName::new(name).map_err(Failure::invalid)?),
+        (None, Some(pattern)) => Channels::Matching(ChannelPattern::new(pattern).map_err(Failure::invalid)?),
+        (Some(_), Some(_)) => {
+            return Err(Failure::invalid("channel= cannot be combined with pattern=").into());
         }
-        (Some(_), Some(_)) => return Err(Failure::invalid("channel= cannot be combined with pattern=")),
-    })
+    };
+    if let Some(hint) = PatternHint::of(&written) {
+        // The library's log is forwarded only once a mesh was joined.
+        let logger = py.import("logging")?.call_method1("getLogger", ("peerchannel",))?;
+        logger.call_method1("warning", ("%s", hint.to_string()))?;
+    }
+    Ok(Some(if let Channels::One(name) = written { Channels::named(name) } else { written }))
 }

@@ -58,11 +58,11 @@ impl FromStr for Keep {
     type Err = String;
 
     /// Parses a `--keep` value. The `bytes` and `age` limits are split off from the right, because the
-    /// channel pattern may contain commas.
+    /// channel pattern may contain commas. A limit needs no name if its unit is unambiguous.
     fn from_str(text: &str) -> Result<Self, String> {
         let (mut rest, mut limits) = (text, Limits::default());
         while let Some((before, last)) = rest.rsplit_once(',')
-            && let Some((key, value)) = last.split_once('=')
+            && let Some((key, value)) = last.split_once('=').or_else(|| Some((limit_name(last)?, last)))
         {
             limits = match key.trim() {
                 "bytes" => limits.bytes(parse_size(value)?),
@@ -76,6 +76,15 @@ impl FromStr for Keep {
         }
         let pattern = rest.trim().parse().map_err(|error: peerchannel::PatternError| error.to_string())?;
         Ok(Self { pattern, limits, text: text.to_owned() })
+    }
+}
+
+/// Returns the name of the limit that a value's unit implies. `10` and `10m` can be either, and imply none.
+fn limit_name(value: &str) -> Option<&'static str> {
+    match (parse_size(value), parse_age(value)) {
+        (Ok(_), Err(_)) => Some("bytes"),
+        (Err(_), Ok(_)) if value.trim().parse::<f64>().is_err() => Some("age"),
+        _ => None,
     }
 }
 
@@ -115,6 +124,10 @@ mod tests {
         check("a/#", "a/#", none);
         check("a,b/+,age=30d", "a,b/+", none.age(month));
         check("#, age=720h, bytes=2GiB", "#", none.age(month).bytes(2 << 30));
+        check("orders,30d,2GiB", "orders", none.age(month).bytes(2 << 30));
+        for ambiguous in ["a,10m", "a,10", "a,1.5", "a,b"] {
+            check(ambiguous, ambiguous, none);
+        }
         check("a,age=1.5s", "a", none.age(Duration::from_millis(1500)));
     }
 

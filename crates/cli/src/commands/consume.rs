@@ -91,12 +91,9 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
 
 fn group_options(args: &ConsumeArgs) -> Result<GroupOptions, Failure> {
     let channels = match (&args.pattern, args.channel.as_deref().unwrap_or_default()) {
-        (Some(pattern), _) => Channels::Matching(pattern.clone()),
+        (Some(pattern), _) => Channels::Matching(session::selected_pattern(pattern)),
         (None, "*") => Channels::All,
-        (None, channel) => {
-            session::warn_of_pattern(channel, "use --match for wildcards");
-            Channels::One(session::channel_name(channel)?)
-        }
+        (None, channel) => Channels::One(session::selected_channel(channel)?),
     };
     Ok(GroupOptions {
         name: args.group.clone(),

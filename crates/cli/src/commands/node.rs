@@ -7,6 +7,7 @@
 
 mod command;
 mod filter;
+mod hints;
 mod inbox;
 mod publisher;
 mod requester;
@@ -27,6 +28,7 @@ use tokio::time::timeout;
 
 use self::command::{Command, Malformed, Request};
 use self::filter::{Rule, Rules};
+use self::hints::Hints;
 use self::inbox::Inbox;
 use self::publisher::PublishRequest;
 use self::responder::Responder;
@@ -80,6 +82,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         responder: Responder::new(lines.clone()),
         workers: Workers::new(lines.clone()),
         rules: Rules::default(),
+        hints: Hints::default(),
         leave_ref: None,
         losses: Losses::default(),
         unwritten: None,
@@ -121,6 +124,7 @@ struct Node {
     responder: Responder,
     workers: Workers,
     rules: Rules,
+    hints: Hints,
     // The `ref` of the `leave` command.
     leave_ref: Option<Value>,
     losses: Losses,
@@ -233,6 +237,9 @@ impl Node {
 
     /// Executes a valid command. Returns `true` for `leave`.
     async fn dispatch(&mut self, Request { reference, command }: Request) -> Result<bool, Closed> {
+        if let Some(detail) = self.hints.check(&command) {
+            self.say(Line::Warning { detail }).await?;
+        }
         match command {
             Command::Publish(message) => self.pending = Some(PublishRequest { message, reference }),
             Command::Subscribe(channels, history) => {

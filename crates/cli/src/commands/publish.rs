@@ -41,7 +41,6 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         ));
     }
     let channel = session::channel_name(&args.channel)?;
-    session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
     let template = Template::new(&args)?;
     let has_store = settings.complete(args.options.clone()).store.is_some();
     let limit = session::config(&settings.complete(args.options.clone())).mesh.max_message;

@@ -18,7 +18,6 @@ use crate::watch::watch;
 /// Takes requests until `--count` is reached or a signal arrives, and then finishes the running ones.
 pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
-    session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
     let command = Arc::new(ShellCommand::new(args.command, Some(args.timeout), settings, &args.options));
     let interrupted = |taken| match args.count {
         Some(count) => Err(Failure::runtime(format!("interrupted after {taken} of {count} requests"))),

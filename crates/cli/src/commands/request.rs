@@ -38,7 +38,6 @@ enum Input {
 /// Sends the requests, and waits for the required replies, the timeout or a signal.
 pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
-    session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
     let (name, source) = args.operands.resolve()?;
     let input = if args.lines { open_lines(source)? } else { read_payload(source, &mut stop).await? };
     let Some(mesh) = session::visit(name.as_deref(), args.options, settings, &mut stop).await? else {

@@ -178,10 +178,13 @@ impl Tool {
 
 fn channels(filter: ChannelFilter) -> Result<Channels, Failure> {
     let Some(channel) = filter.channel else {
-        return Ok(filter.pattern.map_or(Channels::All, Channels::Matching));
+        return Ok(filter
+            .pattern
+            .as_ref()
+            .map(session::selected_pattern)
+            .map_or(Channels::All, Channels::Matching));
     };
-    session::warn_of_pattern(&channel, "use --match for wildcards");
-    session::channel_name(&channel).map(Channels::named)
+    session::selected_channel(&channel).map(Channels::named)
 }
 
 fn check_complete(tally: &Tally) -> Result<(), Failure> {

@@ -175,6 +175,7 @@ fn lines() -> Vec<Line> {
         Line::Stored { reference: reference(), channel: text(), epoch: 1, seq: 1, copies: 1 },
         Line::DirectSent { reference: reference(), to: text() },
         Line::error(reference(), "x", &"x"),
+        Line::Warning { detail: text() },
         Line::Ok { reference: Value::from(1), cmd: "x" },
         Line::Members {
             reference: reference(),
@@ -240,9 +241,10 @@ fn kinds() -> usize {
         Line::IdentityConflict { .. } => 42,
         Line::Store { .. } => 43,
         Line::Stored { .. } => 44,
+        Line::Warning { .. } => 45,
     };
     let numbers: BTreeSet<i32> = lines().iter().map(number).collect();
-    assert!(numbers.iter().copied().eq(0..45), "a kind of line is missing in `lines`: {numbers:?}");
+    assert!(numbers.iter().copied().eq(0..46), "a kind of line is missing in `lines`: {numbers:?}");
     numbers.len()
 }
 

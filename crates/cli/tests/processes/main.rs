@@ -40,6 +40,7 @@ mod node;
 mod observability;
 mod passwords;
 #[cfg(unix)]
+mod patterns;
 mod pauses;
 #[path = "../../../transport/tests/transport/port.rs"]
 mod port;

@@ -19,7 +19,7 @@ use super::requester::Requester;
 use super::shared::SharedCore;
 use crate::dispatch::Registry;
 use crate::net::Listeners;
-use crate::types::{Left, PublishError};
+use crate::types::{HintLog, Left, PublishError};
 
 /// A counted reference to a driver, which stops when the last clone is dropped.
 #[derive(Clone)]
@@ -60,6 +60,7 @@ struct Inner {
     /// so that other publishes never queue behind them.
     background: Semaphore,
     requester: Requester,
+    hints: HintLog,
 }
 
 impl DriverHandle {
@@ -67,9 +68,13 @@ impl DriverHandle {
         let [publishers, background] = [PUBLISHERS_MAX; 2].map(Semaphore::new);
         let requester =
             Requester::new(shared.commands.downgrade(), shared.core.clone(), shared.listeners.clone());
-        let inner = Arc::new(Inner { shared, publishers, background, requester });
+        let inner = Arc::new(Inner { shared, publishers, background, requester, hints: HintLog::default() });
         inner.shared.durable.writes().attach(WeakHandle(Arc::downgrade(&inner)));
         Self { inner }
+    }
+
+    pub(crate) fn hints(&self) -> &HintLog {
+        &self.inner.hints
     }
 
     /// Queues a command. Cancel safe.

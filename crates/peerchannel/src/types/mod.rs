@@ -13,6 +13,7 @@ mod log;
 pub(crate) mod log_target;
 mod message;
 mod network;
+mod pattern_hint;
 mod refusal;
 mod request_error;
 mod status;
@@ -30,6 +31,7 @@ pub use self::incomplete::Incomplete;
 pub use self::leave::LeaveError;
 pub use self::message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Printable};
 pub use self::network::{NetworkReport, PathReport, RelayInfo};
+pub use self::pattern_hint::PatternHint;
 pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
 pub use self::request_error::{ReplyError, RequestError};
 pub use self::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, Status};
@@ -37,3 +39,4 @@ pub use self::store::{StoreId, StoreOptions, StoreStats, StoreStatus, StoredErro
 
 pub(crate) use self::message::Author;
 pub(crate) use self::message::Baseline;
+pub(crate) use self::pattern_hint::HintLog;

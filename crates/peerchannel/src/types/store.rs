@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_store::{Disk, Health, Limits, Rules, Store, StoreError};
-use peerchannel_wire::{ChannelPattern, MeshId};
+use peerchannel_wire::{ChannelPattern, Channels, MeshId};
 use thiserror::Error;
 
 use super::error::Left;
 use super::message::Printable;
+use super::pattern_hint;
 
 /// The location and limits of a node's message store; see [`Join::store_with`](crate::Join::store_with).
 ///
@@ -69,9 +70,20 @@ impl StoreOptions {
     /// repeatedly: the first matching pattern applies, and channels that match none are not archived.
     /// Default: every channel, with the default [`Limits`].
     ///
+    /// The wildcards `*`, `**` and `>` of other tools are accepted as whole levels. A rule that may match less
+    /// than was meant, or that an earlier rule covers, logs a warning.
+    ///
     /// Every archive also keeps the progress of consumer groups (`$groups/#`, up to 128 MiB) and their dead
     /// letters (`$dead/#`, up to 256 MiB). A rule for one of these patterns replaces its limits.
     pub fn keep(mut self, pattern: ChannelPattern, limits: Limits) -> Self {
+        let pattern = pattern_hint::for_rule(pattern);
+        let channels = Channels::Matching(pattern.clone());
+        if let Some(Channels::Matching(earlier)) = self.rules.channels().find(|kept| kept.covers(&channels)) {
+            let (pattern, earlier) = (pattern.as_str(), earlier.as_str());
+            tracing::warn!(
+                "the rule {pattern:?} has no effect, because the first match applies: put it before {earlier:?}"
+            );
+        }
         self.rules = self.rules.keep(pattern, limits);
         self
     }

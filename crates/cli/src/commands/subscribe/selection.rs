@@ -54,10 +54,10 @@ impl Selection {
     /// that both match. Those channels then get more history: each selection starts with its last N messages,
     /// and a narrow selection shares them among fewer channels.
     pub(super) fn list(channels: &[String], patterns: &[ChannelPattern]) -> Result<Vec<Self>, Failure> {
-        let mut selections: Vec<Self> = patterns.iter().cloned().map(Self::Pattern).collect();
+        let mut selections: Vec<Self> =
+            patterns.iter().map(session::selected_pattern).map(Self::Pattern).collect();
         for name in channels.iter().filter(|name| *name != "*") {
-            session::warn_of_pattern(name, "use --match for wildcards");
-            selections.push(Self::Channel(session::channel_name(name)?));
+            selections.push(Self::Channel(session::selected_channel(name)?));
         }
         if channels.iter().any(|name| name == "*") {
             return Ok(vec![Self::All]);

@@ -68,6 +68,7 @@ impl Channel {
     /// # Ok(()) }
     /// ```
     pub fn subscribe(&self) -> Subscription {
+        self.warn_of_pattern();
         let registry = self.driver.registry();
         let receiver = match &self.name {
             Ok(name) => registry.messages(&Channels::named(name.clone()), self.largest),

@@ -11,7 +11,7 @@ mod settings;
 
 use std::fmt;
 
-use peerchannel_wire::{ChannelName, NameError};
+use peerchannel_wire::{ChannelName, Channels, NameError};
 
 pub use self::message::Publish;
 use crate::driver::DriverHandle;
@@ -21,7 +21,8 @@ use crate::driver::DriverHandle;
 /// Channels need no setup: a channel exists as soon as it is published or subscribed to. Names are 1 to 127
 /// bytes of UTF-8, case-sensitive. If the name is invalid, every publish fails, and subscriptions yield the
 /// cause as [`Incomplete`](crate::Incomplete) and end. [`Mesh::try_channel`](crate::Mesh::try_channel) checks
-/// the name first.
+/// the name first. A name is always literal: reading one that looks like a pattern logs a
+/// [`PatternHint`](crate::channel::PatternHint).
 ///
 /// In the examples, `ann` and `bob` are the [`Mesh`](crate::Mesh) handles of two members.
 #[derive(Clone)]
@@ -39,6 +40,13 @@ impl Channel {
 
     pub(crate) const fn driver(&self) -> &DriverHandle {
         &self.driver
+    }
+
+    /// Logs a warning if the name looks like a pattern, because a reader would then wait in vain.
+    fn warn_of_pattern(&self) {
+        if let Ok(name) = &self.name {
+            self.driver.hints().check(&Channels::One(name.clone()));
+        }
     }
 }
 

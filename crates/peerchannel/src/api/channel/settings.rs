@@ -121,6 +121,7 @@ impl Channel {
     /// # Ok(()) }
     /// ```
     pub async fn set_filter(&self, filter: impl Filter + 'static) -> Result<(), Left> {
+        self.warn_of_pattern();
         self.replace_filter(Some(Box::new(filter))).await
     }
 

@@ -114,6 +114,7 @@ impl Channel {
     /// # Ok(()) }
     /// ```
     pub fn requests(&self) -> Requests {
+        self.warn_of_pattern();
         let queue = match &self.name {
             Ok(name) => self.driver.listeners().accept_requests(name),
             Err(_) => RequestQueue::closed(),
@@ -158,6 +159,7 @@ impl Channel {
     /// Accepts the streams that other members open to this node in this channel. Until this method is called,
     /// such streams are refused. If it is called again, only the newest listener receives streams.
     pub fn streams(&self) -> Streams {
+        self.warn_of_pattern();
         let opened = match &self.name {
             Ok(name) => self.driver.listeners().accept_streams(name),
             Err(_) => closed_receiver(),

@@ -114,6 +114,7 @@ impl Mesh {
     /// ```
     pub fn subscribe_matching(&self, pattern: impl AsRef<str>) -> Result<Subscription, PatternError> {
         let channels = Channels::Matching(ChannelPattern::new(pattern.as_ref())?);
+        self.driver.hints().check(&channels);
         let receiver = self.driver.registry().messages(&channels, usize::MAX);
         Ok(Subscription::new(receiver, self.driver.clone(), Ok(channels)))
     }

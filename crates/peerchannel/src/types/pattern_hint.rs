@@ -1,0 +1,279 @@
+//! Recognition of channel names and patterns that are written in the syntax of another tool.
+//!
+//! Any text is a valid channel name, so `sensors/*` or `orders,30d` is no error, but rarely matches anything.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::{Mutex, PoisonError};
+
+use peerchannel_wire::{ChannelPattern, Channels};
+
+/// Maximum number of texts that a node remembers having warned about (a guess). Further ones warn each time.
+const WARNED_MAX: usize = 256;
+
+/// A warning that a channel name or pattern probably does not select the channels that its author meant.
+///
+/// It recognizes wildcards in a channel name, the wildcards of shells, NATS, AMQP and SQL, lists, and leftover
+/// quotes. Subscriptions, listeners and filters take such a text literally, and log the hint as a warning under
+/// [`LOG_TARGET`](Self::LOG_TARGET). Use this type to check a user's input before that.
+///
+/// # Examples
+/// ```
+/// use peerchannel::channel::{Channels, PatternHint};
+///
+/// let hint = PatternHint::of(&Channels::Matching("sensors/*/temperature".parse()?));
+/// assert_eq!(hint.unwrap().suggestion().unwrap().as_str(), "sensors/+/temperature");
+/// # Ok::<(), peerchannel::error::PatternError>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PatternHint {
+    text: String,
+    is_name: bool,
+    mistake: Mistake,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Mistake {
+    /// Every wildcard has an exact equivalent, which this pattern uses.
+    Wildcards(ChannelPattern),
+    /// A final `*`, which is one level in some tools and any number in others. The pattern ends in `+`.
+    FinalStar(ChannelPattern),
+    /// Wildcards between dots, or in a part of a level. The pattern is the nearest valid one.
+    NotLevel(Option<ChannelPattern>),
+    /// A pattern that ends in `/`, as if it were a prefix.
+    Prefix,
+    /// A comma before a number or a `key=value`.
+    Limit,
+    List,
+    Quotes,
+}
+
+impl PatternHint {
+    /// The `tracing` target of the library's warnings about subscriptions, listeners and filters.
+    pub const LOG_TARGET: &str = "peerchannel::pattern";
+
+    /// Returns the hint for a selection, or `None` if it looks intended.
+    #[must_use]
+    pub fn of(channels: &Channels) -> Option<Self> {
+        let (text, is_name) = match channels {
+            Channels::All => return None,
+            Channels::One(name) => (name.as_str(), true),
+            Channels::Matching(pattern) => (pattern.as_str(), false),
+        };
+        Some(Self { mistake: Mistake::of(text, is_name)?, text: text.to_owned(), is_name })
+    }
+
+    /// Returns the narrowest pattern that was probably meant, or `None` if the mistake is not about wildcards.
+    #[must_use]
+    pub const fn suggestion(&self) -> Option<&ChannelPattern> {
+        match &self.mistake {
+            Mistake::Wildcards(pattern) | Mistake::FinalStar(pattern) => Some(pattern),
+            Mistake::NotLevel(pattern) => pattern.as_ref(),
+            Mistake::Prefix | Mistake::Limit | Mistake::List | Mistake::Quotes => None,
+        }
+    }
+
+    /// Returns the last part of the warning, which gives the right spelling.
+    #[must_use]
+    pub fn advice(&self) -> String {
+        match &self.mistake {
+            Mistake::Wildcards(pattern) => format!("write the pattern {:?}", pattern.as_str()),
+            Mistake::FinalStar(pattern) => {
+                let (one, any) = (pattern.as_str(), any_levels(pattern));
+                format!("write the pattern {one:?} for one level, or {any:?} for any number of levels")
+            }
+            Mistake::NotLevel(pattern) => {
+                let example = pattern.as_ref().map_or("sensors/+", ChannelPattern::as_str);
+                format!("a wildcard is a whole level between slashes, as in the pattern {example:?}")
+            }
+            Mistake::Prefix => format!("write {:?} for the channels below it", format!("{}#", self.text)),
+            Mistake::Limit => {
+                "a comma is part of the name, and a limit is set by name, such as age=30d in --keep or max_age \
+                 in Python"
+                    .to_owned()
+            }
+            Mistake::List => "a comma is part of the name, so give each channel separately".to_owned(),
+            Mistake::Quotes => "the quotes are part of the name, so remove them".to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for PatternHint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (text, advice) = (&self.text, self.advice());
+        if self.is_name {
+            write!(f, "{text:?} is one channel with exactly that name: {advice}")
+        } else {
+            write!(f, "the pattern {text:?} is literal except for the wildcards + and #: {advice}")
+        }
+    }
+}
+
+impl Mistake {
+    fn of(text: &str, is_name: bool) -> Option<Self> {
+        if ['\'', '"']
+            .iter()
+            .any(|quote| text.len() > 2 && text.starts_with(*quote) && text.ends_with(*quote))
+        {
+            return Some(Self::Quotes);
+        }
+        if let Some((_, last)) = text.rsplit_once(',') {
+            let is_limit = last.contains('=') || last.trim_start().starts_with(|c: char| c.is_ascii_digit());
+            return Some(if is_limit { Self::Limit } else { Self::List });
+        }
+        let levels: Vec<&str> = text.split('/').collect();
+        let is_dotted = |level: &&str| {
+            wildcard(level).is_none()
+                && level.contains('.')
+                && level.split('.').any(|part| wildcard(part).is_some())
+        };
+        let is_partial = |level: &&str| wildcard(level).is_none() && level.contains('*');
+        if levels.iter().any(is_dotted) {
+            return Some(Self::NotLevel(translate(text.split(['/', '.']))));
+        }
+        if levels.iter().any(is_partial) {
+            return Some(Self::NotLevel(translate(levels)));
+        }
+        let is_mistaken = |level: &&str| wildcard(level).is_some_and(|meant| is_name || meant != *level);
+        if !levels.iter().any(is_mistaken) {
+            return (!is_name && text.len() > 1 && text.ends_with('/')).then_some(Self::Prefix);
+        }
+        let ends_in_star = levels.last().is_some_and(|last| matches!(*last, "*" | ".*" | "%"));
+        Some(match translate(levels.iter().copied()) {
+            Some(_) if ends_in_star && levels.len() == 1 => Self::Wildcards(ChannelPattern::new("#").ok()?),
+            Some(pattern) if ends_in_star => Self::FinalStar(pattern),
+            Some(pattern) => Self::Wildcards(pattern),
+            None => Self::NotLevel(None),
+        })
+    }
+}
+
+/// Returns our wildcard for a level that is a wildcard in MQTT, a shell, NATS, AMQP, SQL or a regular expression.
+fn wildcard(level: &str) -> Option<&'static str> {
+    match level {
+        "+" | "*" | ".*" | "%" => Some("+"),
+        "#" | "**" | ">" => Some("#"),
+        _ => None,
+    }
+}
+
+/// Joins levels to a pattern with our wildcards. Returns `None` if the result is invalid.
+fn translate<'a>(levels: impl IntoIterator<Item = &'a str>) -> Option<ChannelPattern> {
+    let level = |level: &'a str| wildcard(level).unwrap_or(if level.contains('*') { "+" } else { level });
+    ChannelPattern::new(&levels.into_iter().map(level).collect::<Vec<_>>().join("/")).ok()
+}
+
+/// Returns a pattern that ends in `+` with `#` in its place.
+fn any_levels(pattern: &ChannelPattern) -> String {
+    format!("{}#", pattern.as_str().strip_suffix('+').unwrap_or_default())
+}
+
+/// Returns the pattern that a retention rule uses, and logs a warning unless its meaning is certain.
+///
+/// Unlike a subscription, a rule accepts the wildcards of other tools. It then stores more, which changes
+/// nothing that a program reads from its own channels.
+pub(super) fn for_rule(pattern: ChannelPattern) -> ChannelPattern {
+    let Some(hint) = PatternHint::of(&Channels::Matching(pattern.clone())) else { return pattern };
+    match hint.mistake {
+        Mistake::Wildcards(meant) => meant,
+        Mistake::FinalStar(meant) => {
+            let (text, one, any) = (pattern.as_str(), meant.as_str(), any_levels(&meant));
+            tracing::warn!(
+                "the rule {text:?} archives one level, like {one:?}: write {any:?} for any number of levels"
+            );
+            meant
+        }
+        _ => {
+            tracing::warn!("this rule may archive nothing, because {hint}");
+            pattern
+        }
+    }
+}
+
+/// Logs hints, each once. A program may subscribe to the same channel many times.
+#[derive(Debug, Default)]
+pub(crate) struct HintLog(Mutex<BTreeSet<Channels>>);
+
+impl HintLog {
+    /// Logs the hint for a selection, if it has one that was not logged before.
+    pub(crate) fn check(&self, channels: &Channels) {
+        if let Some(hint) = PatternHint::of(channels).filter(|_| self.is_new(channels)) {
+            tracing::warn!(target: PatternHint::LOG_TARGET, "{hint}");
+        }
+    }
+
+    fn is_new(&self, channels: &Channels) -> bool {
+        let mut warned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.len() < WARNED_MAX { warned.insert(channels.clone()) } else { !warned.contains(channels) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::ChannelName;
+
+    use super::*;
+
+    fn name(text: &str) -> Channels {
+        Channels::One(ChannelName::new(text).unwrap())
+    }
+
+    fn pattern(text: &str) -> Channels {
+        Channels::Matching(text.parse().unwrap())
+    }
+
+    #[test]
+    fn syntax_of_other_tools_gets_the_right_spelling() {
+        let check = |channels: Channels, advice: &str| {
+            let hint = PatternHint::of(&channels).unwrap_or_else(|| panic!("{channels:?}")).to_string();
+            assert!(hint.ends_with(advice), "{hint}");
+        };
+        for selection in [name, pattern] {
+            check(selection("*"), r##"write the pattern "#""##);
+            check(selection("s/*/t"), r#"write the pattern "s/+/t""#);
+            check(selection("s/>"), r##"write the pattern "s/#""##);
+            check(selection("s/**"), r##"write the pattern "s/#""##);
+            for text in ["s/*", "s/.*", "s/%"] {
+                check(selection(text), r##""s/+" for one level, or "s/#" for any number of levels"##);
+            }
+            check(selection("sensors.>"), r##"as in the pattern "sensors/#""##);
+            check(selection("s.*.t"), r#"as in the pattern "s/+/t""#);
+            check(selection("s/temp*"), r#"as in the pattern "s/+""#);
+            check(selection("s/**/t"), r#"as in the pattern "sensors/+""#);
+            check(selection("a,b"), "give each channel separately");
+            check(selection("orders,30d"), "max_age in Python");
+            check(selection("'a/+/b'"), "remove them");
+        }
+        check(name("s/#"), r##"write the pattern "s/#""##);
+        check(name("s.#"), r##"as in the pattern "s/#""##);
+        check(pattern("s/"), r##"write "s/#" for the channels below it"##);
+    }
+
+    #[test]
+    fn ordinary_names_and_patterns_get_no_hint() {
+        for text in ["orders", "a.b", "c++", "c#", "#general", "100%", "a->b", "$dead/g", "s/", "/", "it's"] {
+            assert_eq!(PatternHint::of(&name(text)), None, "{text}");
+        }
+        for text in ["#", "+", "a.b/+/c", "$dead/#", "orders", "/"] {
+            assert_eq!(PatternHint::of(&pattern(text)), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn rule_accepts_the_channels_that_every_reading_includes() {
+        let rules =
+            [("*", "#"), ("s/>", "s/#"), ("s/*/t", "s/+/t"), ("s/*", "s/+"), ("s.>", "s.>"), ("a*", "a*")];
+        for (written, used) in rules {
+            assert_eq!(for_rule(written.parse().unwrap()).as_str(), used);
+        }
+    }
+
+    #[test]
+    fn log_remembers_a_bounded_number_of_texts() {
+        let log = HintLog::default();
+        assert!((0..=WARNED_MAX).all(|number| log.is_new(&name(&format!("{number}/*")))));
+        assert!(!log.is_new(&name("0/*")));
+        assert!(log.is_new(&name(&format!("{WARNED_MAX}/*"))));
+    }
+}
