@@ -49,8 +49,10 @@ mod assets;
 mod connections;
 mod failure;
 mod guard;
+mod public_url;
 mod server;
 
 pub use archive::{Archive, ArchiveProblem, ArchiveReport, ArchiveRule};
+pub use public_url::{PublicUrl, PublicUrlError};
 pub use server::{Dashboard, DemoAction, DemoRequest};
 pub use topology::{Counters, Link, Member, MemberState, Rates, ReportState, Topology};

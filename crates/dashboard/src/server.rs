@@ -25,9 +25,10 @@ use crate::assets::ASSETS;
 use crate::connections;
 use crate::failure::Failure;
 use crate::groups::Groups;
-use crate::guard::{Token, guard};
+use crate::guard::{Access, guard};
 use crate::history::{Page, Query};
 use crate::monitor::{Seen, Update, monitor};
+use crate::public_url::PublicUrl;
 
 /// Maximum number of browser pages that receive updates concurrently. The server serializes one update per
 /// second for each page.
@@ -41,12 +42,10 @@ const READS_MAX: usize = 4;
 /// and then a member must acknowledge it.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A web server on loopback that shows one mesh. Anyone with its [URL](Self::url) can read every message and
-/// publish.
+/// A web server that shows one mesh. Anyone with its [URL](Self::url) can read every message and publish.
 pub struct Dashboard {
     listener: TcpListener,
-    address: SocketAddr,
-    token: Token,
+    access: Access,
     demo: Option<mpsc::Sender<DemoRequest>>,
 }
 
@@ -78,14 +77,62 @@ impl Dashboard {
     /// # Errors
     /// Fails if the port cannot be bound.
     pub async fn bind(port: u16) -> io::Result<Self> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
-        Ok(Self { address: listener.local_addr()?, listener, token: Token::generate(), demo: None })
+        Self::bind_address((Ipv4Addr::LOCALHOST, port).into()).await
     }
 
-    /// Returns the page's URL, which contains this server's secret token.
+    /// Creates a dashboard that listens on any TCP address, such as `0.0.0.0:8080` in a container. Cancel
+    /// safe.
+    ///
+    /// The server speaks plain HTTP. It answers requests for `localhost` and, beyond loopback, for any IP
+    /// address. Any other host name needs [`with_public_url`](Self::with_public_url).
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use peerchannel_dashboard::Dashboard;
+    ///
+    /// let dashboard = Dashboard::bind_address("127.0.0.1:0".parse()?).await?;
+    /// let dashboard = dashboard.with_public_url("https://ops.example.org/mesh".parse()?);
+    /// assert!(dashboard.url().starts_with("https://ops.example.org/mesh/"));
+    /// println!("the reverse proxy must forward to {}", dashboard.local_address());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the address cannot be bound.
+    pub async fn bind_address(address: SocketAddr) -> io::Result<Self> {
+        let listener = TcpListener::bind(address).await?;
+        Ok(Self { access: Access::new(listener.local_addr()?), listener, demo: None })
+    }
+
+    /// Sets the URL under which browsers reach this dashboard. The server then also accepts that host name,
+    /// origin and path prefix, and [`url`](Self::url) begins with it. A reverse proxy may forward the prefix
+    /// or strip it. Default: none.
+    #[must_use]
+    pub fn with_public_url(mut self, url: PublicUrl) -> Self {
+        self.access.public = Some(url);
+        self
+    }
+
+    /// Returns the page's URL, which contains this server's secret token. A server that listens on all
+    /// interfaces and has no public URL gives a loopback URL.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("http://{}/{}/", self.address, self.token.as_str())
+        self.access.url()
+    }
+
+    /// Returns the bound address, including the assigned port.
+    #[must_use]
+    pub const fn local_address(&self) -> SocketAddr {
+        self.access.address
+    }
+
+    /// Returns whether the token and the messages may cross a network unencrypted. That is so if the server
+    /// listens beyond loopback, or if its public URL is `http://` with a host other than loopback.
+    #[must_use]
+    pub fn is_plain_http_beyond_loopback(&self) -> bool {
+        self.access.is_plain_http_beyond_loopback()
     }
 
     /// Adds buttons for killing and adding nodes to the web page. Returns a receiver that yields a request
@@ -123,14 +170,14 @@ impl Dashboard {
         tokio::select! {
             _left = monitor(mesh.clone(), sender, dismissals) => {}
             never = groups.refresh(&mesh) => match never {},
-            never = connections::serve(self.listener, router(self.token, shared)) => match never {},
+            never = connections::serve(self.listener, router(self.access, shared)) => match never {},
         }
     }
 }
 
 impl fmt::Debug for Dashboard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Dashboard({})", self.address)
+        write!(f, "Dashboard({})", self.access.address)
     }
 }
 
@@ -144,11 +191,22 @@ struct Shared {
     demo: Option<mpsc::Sender<DemoRequest>>,
 }
 
-fn router(token: Token, shared: Arc<Shared>) -> Router {
-    let base = format!("/{}/", token.as_str());
-    let path = |rest: &str| format!("{base}{rest}");
+fn router(access: Access, shared: Arc<Shared>) -> Router {
+    let pages = access.prefixes().map(|prefix| routes(prefix, access.token()));
+    let router = pages.fold(Router::new(), Router::merge);
+    router
+        .fallback(async || Failure::new(StatusCode::NOT_FOUND, "there is no such page"))
+        .layer(middleware::from_fn_with_state(Arc::new(access), guard))
+        .with_state(shared)
+}
+
+/// Returns the routes of the page and its API under `PREFIX/TOKEN/`.
+fn routes(prefix: &str, token: &str) -> Router<Arc<Shared>> {
+    let base = format!("{prefix}/{token}");
+    let path = |rest: &str| format!("{base}/{rest}");
     let mut router = Router::new()
-        .route(base.trim_end_matches('/'), get(Redirect::temporary(&base)))
+        // A relative redirect retains a prefix that a reverse proxy has stripped.
+        .route(&base, get(Redirect::temporary(&format!("{token}/"))))
         .route(&path("api/updates"), get(updates))
         .route(&path("api/topology"), get(topology))
         .route(&path("api/publish"), post(publish))
@@ -161,9 +219,6 @@ fn router(token: Token, shared: Arc<Shared>) -> Router {
             .route(&path(asset.url_path()), get(([(header::CONTENT_TYPE, asset.media_type())], asset.body)));
     }
     router
-        .fallback(async || Failure::new(StatusCode::NOT_FOUND, "there is no such page"))
-        .layer(middleware::from_fn_with_state(token, guard))
-        .with_state(shared)
 }
 
 /// Streams updates to one browser page as server-sent events. A page that reads slowly misses some updates.

@@ -24,11 +24,10 @@ fn join() -> Join {
 impl Server {
     async fn start(dashboard: Dashboard) -> Self {
         let url = dashboard.url();
-        let (host, token) =
-            url.strip_prefix("http://").unwrap().trim_end_matches('/').split_once('/').unwrap();
+        let (host, token) = (dashboard.local_address().to_string(), url.rsplit('/').nth(1).unwrap());
         let mesh = join().resolver("none").role(Role::Transient).await.unwrap();
         tokio::spawn(dashboard.serve(mesh.clone()));
-        Self { host: host.to_owned(), token: token.to_owned(), mesh }
+        Self { host, token: token.to_owned(), mesh }
     }
 
     /// Sends a raw request, replacing `TOKEN` and `HOST` with the server's values.
@@ -80,6 +79,30 @@ async fn token_host_and_origin_are_checked_on_every_path() {
         assert_eq!(status, expected, "{request} with {headers}: {response}");
         assert!(response.contains("content-security-policy: default-src 'none'"), "{response}");
         assert!(status != 403 || !response.contains(&server.token), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn public_url_adds_only_its_host_origin_and_prefix() {
+    let public = "https://ops.example:8443/a/b".parse().unwrap();
+    let dashboard = Dashboard::bind(0).await.unwrap().with_public_url(public);
+    assert!(dashboard.url().starts_with("https://ops.example:8443/a/b/"));
+    assert!(!dashboard.is_plain_http_beyond_loopback());
+    let server = Server::start(dashboard).await;
+    for (path, headers, expected, text) in [
+        ("/a/b/TOKEN/", "Host: ops.example\r\nOrigin: https://ops.example:8443\r\n", 200, "main.js"),
+        ("/TOKEN/", "Host: HOST\r\nOrigin: https://ops.example:8443\r\n", 200, "x-accel-buffering: no"),
+        ("/TOKEN/", "Host: HOST\r\nOrigin: http://HOST\r\n", 200, "main.js"),
+        ("/TOKEN", "Host: OPS.example:8443\r\n", 307, &format!("location: {}/", server.token)),
+        ("/a/b/", "Host: ops.example\r\n", 403, "token"),
+        ("/a/TOKEN/", "Host: ops.example\r\n", 403, "token"),
+        ("/TOKEN/", "Host: 192.0.2.7\r\n", 403, "--public-url"),
+        ("/TOKEN/", "Host: other.example\r\nX-Forwarded-Host: ops.example\r\n", 403, "--public-url"),
+        ("/TOKEN/", "Host: ops.example\r\nOrigin: https://ops.example\r\n", 403, "--public-url"),
+        ("/TOKEN/", "Host: ops.example:8443\r\nOrigin: http://ops.example:8443\r\n", 403, "--public-url"),
+    ] {
+        let (status, response) = server.response(&format!("GET {path}"), headers, "").await;
+        assert!(status == expected && response.contains(text), "{path} with {headers}: {response}");
     }
 }
 

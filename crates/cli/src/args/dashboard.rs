@@ -1,9 +1,12 @@
 //! The options of `dashboard` and `topology`.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::Args;
+use peerchannel_dashboard::PublicUrl;
 
+use super::mesh::parse_address;
 use super::{MeshOptions, parse_duration};
 
 /// Arguments of `dashboard`.
@@ -12,8 +15,12 @@ use super::{MeshOptions, parse_duration};
 Joins the mesh and prints the URL of a page on 127.0.0.1. The URL contains a secret token: whoever has it can
 read all channels and publish. From another machine, forward the port: ssh -L 8080:127.0.0.1:8080 HOST
 
-Example:
-  peerchannel dashboard kitchen --password-file kitchen.pass")]
+Examples:
+  peerchannel dashboard kitchen --password-file kitchen.pass
+
+In a container, and behind a reverse proxy:
+  peerchannel dashboard kitchen --password-file kitchen.pass --http-listen 0.0.0.0:8080
+  peerchannel dashboard kitchen --password-file kitchen.pass --port 8080 --public-url https://ops.example.org/mesh")]
 pub(crate) struct DashboardArgs {
     /// Mesh name or ticket; optional with --ticket-file
     #[arg(required_unless_present = "ticket_file")]
@@ -21,6 +28,12 @@ pub(crate) struct DashboardArgs {
     /// TCP port of the page; default: any free port
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<u16>,
+    /// TCP address of the page, which is served as plain HTTP; default: 127.0.0.1 and --port
+    #[arg(long, value_name = "ADDR:PORT", value_parser = parse_address, conflicts_with = "port")]
+    pub(crate) http_listen: Option<SocketAddr>,
+    /// URL under which browsers reach the page through a host name or a reverse proxy; it may have a path
+    #[arg(long, value_name = "URL")]
+    pub(crate) public_url: Option<PublicUrl>,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
 }

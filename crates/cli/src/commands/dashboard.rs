@@ -21,7 +21,24 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until a signal, or until the mesh refuses the credential.
 pub(super) async fn run(args: DashboardArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let dashboard = bind(args.port).await?;
+    let mut dashboard = match args.http_listen {
+        Some(address) => Dashboard::bind_address(address).await.map_err(|error| {
+            Failure::runtime(format!(
+                "cannot listen on TCP address {address}: {error}; choose another --http-listen"
+            ))
+        })?,
+        None => bind(args.port).await?,
+    };
+    if let Some(url) = args.public_url {
+        tell(&format!("note: {url} must forward to http://{}", dashboard.local_address()));
+        dashboard = dashboard.with_public_url(url);
+    }
+    if dashboard.is_plain_http_beyond_loopback() {
+        tell(
+            "warning: the dashboard uses plain HTTP beyond loopback, so its token and all messages can be read \
+             on the network; let only a reverse proxy with TLS reach it",
+        );
+    }
     let options = MeshOptions { echo: Some(true), ..named(NAME, args.options, settings) };
     let Some(mesh) = session::visit(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());
