@@ -80,8 +80,8 @@ impl Dashboard {
         Self::bind_address((Ipv4Addr::LOCALHOST, port).into()).await
     }
 
-    /// Creates a dashboard that listens on any TCP address, such as `0.0.0.0:8080` in a container. Cancel
-    /// safe.
+    /// Creates a dashboard that listens on any TCP address, such as `0.0.0.0:8080` in a container.
+    /// Cancel safe.
     ///
     /// The server speaks plain HTTP. It answers requests for `localhost` and, beyond loopback, for any IP
     /// address. Any other host name needs [`with_public_url`](Self::with_public_url).
