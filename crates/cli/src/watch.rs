@@ -55,15 +55,19 @@ pub(crate) async fn still_alone(mesh: &Mesh) {
 /// Builds the failure for a command that found no member, including any known cause.
 pub(crate) async fn no_member_failure(mesh: &Mesh, waited: Duration, why: Option<&str>) -> Failure {
     let doctor = hint::command("doctor", mesh.mesh_name());
-    let why = why.map_or_else(
-        || {
+    let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
+    let why = match why {
+        Some(why) => format!("{why}."),
+        None if resolvers.iter().any(|resolver| resolver.proxy_failed) => {
+            "Check the proxy, and that the directory runs with --relay-listen.".to_owned()
+        }
+        None => {
             "Check that a node with the same credential is running where --resolver looks. (--open finds no \
              mesh that uses a password or certificates, and a ticket from --uses stops working once it is \
              used up.)"
                 .to_owned()
-        },
-        |why| format!("{why}."),
-    );
+        }
+    };
     Failure::runtime(format!("{}. {why} Run `{doctor}` to diagnose", no_member_text(mesh, waited).await))
 }
 

@@ -43,10 +43,22 @@ pub async fn prefer_udp<T, E>(
 pub struct WebSocketError {
     host: String,
     reason: String,
+    is_proxied: bool,
 }
 
 impl WebSocketError {
     pub(crate) fn new(host: &str, reason: String) -> Self {
-        Self { host: host.to_owned(), reason }
+        Self { host: host.to_owned(), reason, is_proxied: false }
+    }
+
+    pub(crate) fn of_proxy(host: &str, reason: String) -> Self {
+        Self { is_proxied: true, ..Self::new(host, reason) }
+    }
+
+    /// Returns a clause that names the [proxy](crate::Proxy) and its failure, or `None` if no proxy applies
+    /// to the host. The text has no credentials and no control characters.
+    #[must_use]
+    pub fn proxy_failure(&self) -> Option<&str> {
+        self.is_proxied.then_some(&self.reason)
     }
 }

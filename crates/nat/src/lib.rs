@@ -11,6 +11,7 @@
 //! | [`Traversal`] | one per endpoint: opens sessions, punches holes, chooses paths |
 //! | [`EchoService`] | reports and discovers public addresses |
 //! | [`WebSocketLink`], [`WebSocketListener`] | carry datagrams over TLS where UDP is blocked |
+//! | [`Proxy`], [`TrustedProxy`] | the forward proxy of a WebSocket's client, and the reverse proxies of its listener |
 //! | `PortMapper` (feature `port-mapping`) | requests a NAT port mapping by PCP, NAT-PMP or UPnP |
 //!
 //! The caller chooses the relays and authorizes their clients. The protocol is docs/protocol.md
@@ -64,9 +65,11 @@
 
 mod echo;
 mod fallback;
+mod forwarded;
 mod framed;
 #[cfg(feature = "port-mapping")]
 mod port_mapping;
+mod proxy;
 mod punch;
 mod relay;
 mod route;
@@ -75,16 +78,20 @@ mod tls_identity;
 mod traversal;
 #[cfg_attr(peerchannel_omit = "websocket", path = "websocket/omitted.rs")]
 mod websocket;
+mod websocket_config;
 
 pub use echo::{EchoService, NatKind, UdpReach};
 pub use fallback::{WebSocketError, prefer_udp};
+pub use forwarded::{TrustedProxy, TrustedProxyError};
 #[cfg(feature = "port-mapping")]
 pub use port_mapping::{Mapping, MappingProtocol, PortMapper};
+pub use proxy::{Proxy, ProxyUrlError};
 pub use relay::{Relay, RelayLimits, RelayMetrics};
 pub use session::{RelaySession, SessionError, WeakRelaySession};
 pub use tls_identity::TlsIdentity;
 pub use traversal::{PeerPath, ReachError, Traversal};
 pub use websocket::{WebSocketLink, WebSocketListener};
+pub use websocket_config::{WebSocketConfig, WebSocketMetrics};
 
 /// Locks a mutex and ignores poisoning. Use it only for data that a panic cannot leave inconsistent.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -4,8 +4,13 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use peerchannel_security::X509File;
-use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ServerConfig, SupportedProtocolVersion};
+
+/// The TLS versions around a WebSocket. Many reverse proxies default to TLS 1.2, toward both clients and
+/// servers. The QUIC connection inside always uses TLS 1.3.
+pub(crate) const OUTER_TLS_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 
 /// The TLS certificate and key of a [`WebSocketListener`](crate::WebSocketListener). Clients accept any
 /// certificate, but a proxy may verify it.
@@ -31,7 +36,7 @@ impl TlsIdentity {
         let chain = file.certificates().map(|der| der.to_vec().into()).collect();
         let key = file.require_private_key().map_err(invalid)?.clone_key();
         let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])
+            .with_protocol_versions(OUTER_TLS_VERSIONS)
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
         config.map(|config| Self(Arc::new(config))).map_err(invalid)
     }

@@ -7,6 +7,7 @@
 
 mod client;
 mod listener;
+mod tcp;
 
 use std::net::SocketAddr;
 use std::time::Duration;

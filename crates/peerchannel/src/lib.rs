@@ -204,7 +204,7 @@ pub mod options {
 /// Start with [`Mesh::status`], [`Mesh::stats`] or [`Mesh::inspect`].
 pub mod diagnostics {
     pub use peerchannel_mesh::{LinkLoss, NeighborLoss, Stats};
-    pub use peerchannel_nat::{NatKind, UdpReach};
+    pub use peerchannel_nat::{NatKind, Proxy, ProxyUrlError, UdpReach};
     pub use peerchannel_transport::Path;
     pub use peerchannel_wire::{Diagnostics, DisconnectReason, LinkDiagnostics, PathKind};
 
@@ -262,7 +262,7 @@ pub mod store {
 /// Resolvers, which find the first addresses of a mesh, and the trait for writing a custom one.
 pub mod resolver {
     pub use peerchannel_resolver::{
-        BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError, ResolverUri,
+        BoxFuture, Found, HostPort, Lease, MeshKey, Registration, Resolver, ResolverError, ResolverUri,
         parse_resolver_uri,
     };
 }

@@ -84,7 +84,9 @@ mod store;
 pub use allowed::mesh_keys;
 pub use durable::DurableStore;
 pub use metrics::Metrics;
-pub use peerchannel_nat::{RelayLimits, RelayMetrics, TlsIdentity};
+pub use peerchannel_nat::{
+    RelayLimits, RelayMetrics, TlsIdentity, TrustedProxy, TrustedProxyError, WebSocketMetrics,
+};
 #[cfg(feature = "postgres")]
 pub use postgres::PostgresStore;
 pub use rand::Rng;

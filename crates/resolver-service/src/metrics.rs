@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use peerchannel_nat::RelayMetrics;
+use peerchannel_nat::{RelayMetrics, WebSocketMetrics};
 use peerchannel_wire::ResolverRequest;
 
 /// A snapshot of a [`Server`](crate::Server)'s counters since it started.
@@ -48,6 +48,8 @@ pub struct Metrics {
     pub changes_committed: u64,
     /// Relay metrics. Relay clients are not counted as directory clients.
     pub relay: RelayMetrics,
+    /// The counters of all WebSocket listeners, summed.
+    pub websockets: WebSocketMetrics,
 }
 
 #[derive(Debug, Default)]
@@ -101,9 +103,16 @@ impl Counters {
         counter.add(1);
     }
 
-    pub(crate) fn read(&self, registrations: usize, meshes: usize, relay: RelayMetrics) -> Metrics {
+    pub(crate) fn read(
+        &self,
+        registrations: usize,
+        meshes: usize,
+        relay: RelayMetrics,
+        websockets: WebSocketMetrics,
+    ) -> Metrics {
         Metrics {
             relay,
+            websockets,
             clients: self.clients.read(),
             registrations: registrations as u64,
             meshes: meshes as u64,

@@ -6,7 +6,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use peerchannel_nat::{Relay, RelayLimits, TlsIdentity, WebSocketListener};
+use peerchannel_nat::{
+    Relay, RelayLimits, TlsIdentity, TrustedProxy, WebSocketConfig, WebSocketListener, WebSocketMetrics,
+};
 use peerchannel_security::{CertificateError, CertificateFault, CertificateHolder, Identity, TokenBucket};
 use peerchannel_transport::{BindError, CloseReason, Connection, Endpoint, EndpointConfig};
 use peerchannel_wire::{Epoch, MemberCertificate, MemberName, MeshKey, NodeId, RELAY_ALPN, RESOLVER_ALPN};
@@ -55,6 +57,11 @@ pub struct ServerConfig {
     /// The limits of the relay, which introduces nodes behind NATs and forwards their packets where
     /// hole punching fails. `None` turns it off. Default: [`RelayLimits::default`].
     pub relay: Option<RelayLimits>,
+    /// The reverse proxies in front of [`Server::listen_websocket`]. A client behind one of them is known by
+    /// the rightmost address in `X-Forwarded-For` that is not in this list. That address counts for the
+    /// directory's limits and for the members' throttling of password attempts. Default: none, which ignores
+    /// the header.
+    pub trusted_proxies: Vec<TrustedProxy>,
 }
 
 impl Default for ServerConfig {
@@ -70,6 +77,7 @@ impl Default for ServerConfig {
             idle_timeout: Duration::from_secs(60),
             drain_timeout: Duration::from_secs(5),
             relay: Some(RelayLimits::default()),
+            trusted_proxies: Vec::new(),
         }
     }
 }
@@ -222,9 +230,11 @@ impl Server {
         address: SocketAddr,
         tls: TlsIdentity,
     ) -> std::io::Result<SocketAddr> {
+        let mut config = WebSocketConfig::default();
         // A node has one socket for the directory and one for the relay.
-        let sockets_max = self.shared.config.clients_max.saturating_mul(2);
-        let listener = WebSocketListener::bind(address, tls, &self.endpoint, sockets_max).await?;
+        config.clients_max = self.shared.config.clients_max.saturating_mul(2);
+        config.trusted_proxies.clone_from(&self.shared.config.trusted_proxies);
+        let listener = WebSocketListener::bind_with(address, tls, &self.endpoint, config).await?;
         let address = listener.local_address();
         self.websockets.push(listener);
         Ok(address)
@@ -265,7 +275,12 @@ impl Server {
     pub fn metrics(&self) -> Metrics {
         let (registrations, meshes) = self.shared.directory.counts();
         let relay = self.relay.as_ref().map(Relay::metrics).unwrap_or_default();
-        self.shared.counters.read(registrations, meshes, relay)
+        let mut websockets = WebSocketMetrics::default();
+        for listener in self.websockets.iter().map(WebSocketListener::metrics) {
+            websockets.forwarded += listener.forwarded;
+            websockets.forwarded_ignored += listener.forwarded_ignored;
+        }
+        self.shared.counters.read(registrations, meshes, relay, websockets)
     }
 
     /// Stops accepting clients, finishes requests in progress (for at most

@@ -268,6 +268,15 @@ pub enum ResolverError {
         /// A description of the failure.
         reason: String,
     },
+    /// The directory could not be reached over UDP, and the WebSocket fallback failed at the proxy that the
+    /// environment names.
+    #[error("cannot reach {what} directly, and {reason}")]
+    Proxy {
+        /// The directory that was dialed.
+        what: String,
+        /// A clause that names the proxy, without its credentials, and gives its answer.
+        reason: String,
+    },
 }
 
 /// Returns a random sample of at most `max` entries.

@@ -73,6 +73,9 @@ struct Setup {
     /// Whether the directory's latest settings allow referrals.
     can_share_referrals: AtomicBool,
     proven_key: watch::Sender<Option<NodeId>>,
+    /// How the latest WebSocket dial failed at the proxy, until a dial gets further. A call reports this in
+    /// place of its timeout, which expires while the UDP dial is still waiting.
+    proxy_failure: Mutex<Option<ResolverError>>,
 }
 
 impl ServiceResolver {
@@ -94,6 +97,7 @@ impl ServiceResolver {
             certification: None,
             can_share_referrals,
             proven_key: watch::Sender::default(),
+            proxy_failure: Mutex::default(),
         };
         Self { setup: Arc::new(setup), jobs: Mutex::default(), registrations: Mutex::default() }
     }
@@ -122,12 +126,16 @@ impl ServiceResolver {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (reply, answer) = oneshot::channel();
         let jobs = self.jobs()?;
-        let timed_out = || ResolverError::TimedOut { what: self.describe(), after: REQUEST_TIMEOUT };
+        let timed_out = || {
+            let proxy_failure = lock(&self.setup.proxy_failure).clone();
+            proxy_failure
+                .unwrap_or_else(|| ResolverError::TimedOut { what: self.describe(), after: REQUEST_TIMEOUT })
+        };
         let asked = async {
             // The task has the same deadline, and may reach it first.
             let ended = || match Instant::now() < deadline {
                 true => ResolverError::Machine { reason: "the runtime is shutting down".to_owned() },
-                false => ResolverError::TimedOut { what: self.describe(), after: REQUEST_TIMEOUT },
+                false => timed_out(),
             };
             jobs.send(Job { request, deadline, reply }).await.map_err(|_| ended())?;
             match answer.await {

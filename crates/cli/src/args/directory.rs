@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use peerchannel::MeshName;
+use peerchannel_resolver_service::TrustedProxy;
 
 use super::duration::{parse_duration, parse_lease, parse_size};
 use super::mesh::parse_address;
@@ -93,6 +94,10 @@ pub(crate) struct ServeArgs {
     /// Private key for --relay-cert, unless that file contains it
     #[arg(long, value_name = "FILE", requires = "relay_cert")]
     pub(crate) relay_key: Option<PathBuf>,
+    /// Take a node's address from the X-Forwarded-For header of this reverse proxy in front of --relay-listen
+    /// (repeatable). Without it, all nodes behind the proxy share its limits and its password throttle
+    #[arg(long, value_name = "ADDR[/PREFIX]", requires = "relay_listen", value_delimiter = ',')]
+    pub(crate) trusted_proxy: Vec<TrustedProxy>,
     /// Bytes per second that one node may send through the relay; default: 12500kB
     #[arg(long, value_name = "SIZE", value_parser = parse_rate, conflicts_with = "no_relay")]
     pub(crate) relay_rate: Option<u64>,

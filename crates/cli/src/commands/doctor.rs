@@ -3,6 +3,7 @@
 mod checks;
 mod mesh;
 mod network;
+mod proxy;
 
 use crate::args::{DoctorArgs, Settings};
 use crate::failure::Failure;
@@ -52,6 +53,9 @@ pub(super) async fn run(args: DoctorArgs, settings: &Settings, mut stop: Stop) -
     }
     for uri in &options.resolver {
         tell("resolver", checks::resolver(uri).await)?;
+    }
+    for finding in proxy::examine(&options.resolver) {
+        tell("proxy", finding)?;
     }
     if args.mesh.is_none() && args.options.ticket_file.is_none() {
         tell("mesh", Finding::Ok("not checked: `peerchannel doctor MESH --ask-password` checks one".into()))?;

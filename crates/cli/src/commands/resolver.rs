@@ -53,6 +53,7 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
     let mut config = ServerConfig::default();
     config.listen = args.listen;
     config.registry = registry;
+    config.trusted_proxies.clone_from(&args.trusted_proxy);
     config.relay = config.relay.filter(|_| !args.no_relay);
     if let Some((limits, rate)) = config.relay.as_mut().zip(args.relay_rate) {
         limits.bytes_per_second = rate;

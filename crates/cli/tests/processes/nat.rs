@@ -1,6 +1,10 @@
 //! End-to-end tests of nodes behind NATs. They cover tickets, the paths shown by `status`, HTTP proxies,
 //! multiple directory instances, and the diagnostics printed by `doctor` and by stalled file transfers.
 
+mod daemon;
+mod nginx;
+mod proxies;
+
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -19,15 +23,24 @@ use crate::common::{ONLINE, Place, Proc, command_of, eventually, run, skip};
 /// and for replies to its network probes.
 const DOCTOR_LIMIT: Duration = Duration::from_secs(15);
 
+fn test_name() -> String {
+    thread::current().name().unwrap_or("nat").rsplit("::").next().unwrap().to_owned()
+}
+
 fn lab() -> Option<Lab> {
-    let name = thread::current().name().unwrap_or("nat").rsplit("::").next().unwrap().to_owned();
-    Lab::new().inspect_err(|error| skip(&name, &error.to_string().replace('\n', " "))).ok()
+    Lab::new().inspect_err(|error| skip(&test_name(), &error.to_string().replace('\n', " "))).ok()
 }
 
 /// Builds a command that runs on `host`. `args` is split at spaces.
 fn on(host: &Host, args: &str) -> Command {
-    let mut command = command_of(Path::new("ip"), ["netns", "exec", host.namespace()]);
+    let mut command = in_namespace(host);
     command.arg(env!("CARGO_BIN_EXE_peerchannel")).args(args.split_whitespace());
+    command
+}
+
+/// Builds the start of a command that runs on `host`, without inherited proxy variables.
+fn in_namespace(host: &Host) -> Command {
+    let mut command = command_of(Path::new("ip"), ["netns", "exec", host.namespace()]);
     for variable in ["HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"] {
         command.env_remove(variable).env_remove(variable.to_lowercase());
     }

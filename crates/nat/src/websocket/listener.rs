@@ -1,20 +1,22 @@
 //! The WebSocket server, which attaches each accepted socket to the endpoint as a tunnel.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use peerchannel_security::{NetworkRates, NetworkShares};
+use peerchannel_security::{NetworkRates, NetworkShare, NetworkShares};
 use peerchannel_transport::Endpoint;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_websockets::ServerBuilder;
+use tokio_websockets::{ServerBuilder, WebSocketStream};
 
 use super::{attach, limits, pump, tune};
-use crate::TlsIdentity;
+use crate::forwarded::{client_ip, is_trusted};
+use crate::{TlsIdentity, WebSocketConfig, WebSocketMetrics, lock};
 
 /// Timeout for an inbound WebSocket's TLS handshake and HTTP upgrade.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +37,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct WebSocketListener {
     local_address: SocketAddr,
+    clients: Arc<Clients>,
     _accepting: JoinSet<()>,
 }
 
@@ -52,10 +55,25 @@ impl WebSocketListener {
         endpoint: &Endpoint,
         clients_max: usize,
     ) -> io::Result<Self> {
+        Self::bind_with(address, tls, endpoint, WebSocketConfig { clients_max, ..WebSocketConfig::default() })
+            .await
+    }
+
+    /// Listens like [`bind`](Self::bind), with further settings. Cancel safe.
+    ///
+    /// # Errors
+    /// Fails if the address cannot be bound.
+    pub async fn bind_with(
+        address: SocketAddr,
+        tls: TlsIdentity,
+        endpoint: &Endpoint,
+        config: WebSocketConfig,
+    ) -> io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
         let (local_address, mut accepting) = (listener.local_addr()?, JoinSet::new());
-        accepting.spawn(accept(listener, TlsAcceptor::from(tls.0), endpoint.clone(), clients_max));
-        Ok(Self { local_address, _accepting: accepting })
+        let clients = Arc::new(Clients::new(config));
+        accepting.spawn(accept(listener, TlsAcceptor::from(tls.0), endpoint.clone(), clients.clone()));
+        Ok(Self { local_address, clients, _accepting: accepting })
     }
 
     /// Returns the bound address, including the assigned port.
@@ -63,11 +81,57 @@ impl WebSocketListener {
     pub const fn local_address(&self) -> SocketAddr {
         self.local_address
     }
+
+    /// Returns a snapshot of the counters.
+    #[must_use]
+    pub fn metrics(&self) -> WebSocketMetrics {
+        *lock(&self.clients.metrics)
+    }
 }
 
-async fn accept(listener: TcpListener, tls: TlsAcceptor, endpoint: Endpoint, clients_max: usize) {
-    let (mut clients, networks, started) = (JoinSet::new(), NetworkShares::default(), Instant::now());
-    let mut rates = NetworkRates::new(HANDSHAKES_MAX, HANDSHAKES_WINDOW);
+/// The addresses of a listener's clients, and the limits of their subnets.
+#[derive(Debug)]
+struct Clients {
+    config: WebSocketConfig,
+    networks: NetworkShares,
+    rates: Mutex<NetworkRates>,
+    started: Instant,
+    metrics: Mutex<WebSocketMetrics>,
+}
+
+impl Clients {
+    fn new(config: WebSocketConfig) -> Self {
+        let rates = Mutex::new(NetworkRates::new(HANDSHAKES_MAX, HANDSHAKES_WINDOW));
+        Self {
+            config,
+            networks: NetworkShares::default(),
+            rates,
+            started: Instant::now(),
+            metrics: Mutex::default(),
+        }
+    }
+
+    /// Counts a socket against the limits of its subnet. Returns `None` if one of them is reached.
+    fn admit(&self, ip: IpAddr) -> Option<NetworkShare> {
+        let share = self.networks.take(ip, self.config.clients_max)?;
+        lock(&self.rates).take(self.started.elapsed(), ip).then_some(share)
+    }
+
+    /// Returns the address of the client that `peer` connected for. The header has no port, so the peer's is
+    /// retained.
+    fn locate(&self, peer: SocketAddr, forwarded_for: Option<&[u8]>) -> SocketAddr {
+        let Some(header) = forwarded_for else { return peer };
+        let Some(ip) = client_ip(&self.config.trusted_proxies, peer.ip(), header) else {
+            lock(&self.metrics).forwarded_ignored += 1;
+            return peer;
+        };
+        lock(&self.metrics).forwarded += 1;
+        SocketAddr::new(ip, peer.port())
+    }
+}
+
+async fn accept(listener: TcpListener, tls: TlsAcceptor, endpoint: Endpoint, clients: Arc<Clients>) {
+    let mut sockets = JoinSet::new();
     loop {
         let (socket, peer) = match listener.accept().await {
             Ok((socket, peer)) => (socket, SocketAddr::new(peer.ip().to_canonical(), peer.port())),
@@ -77,40 +141,68 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, endpoint: Endpoint, cli
                 continue;
             }
         };
-        while clients.try_join_next().is_some() {}
-        let Some(share) =
-            networks.take(peer.ip(), clients_max).filter(|_| rates.take(started.elapsed(), peer.ip()))
-        else {
+        while sockets.try_join_next().is_some() {}
+        if sockets.len() >= clients.config.clients_max {
             continue;
+        }
+        // A trusted proxy's socket counts against its client's subnet, which only the request reveals.
+        let share = if is_trusted(&clients.config.trusted_proxies, peer.ip()) {
+            None
+        } else {
+            let Some(share) = clients.admit(peer.ip()) else { continue };
+            Some(share)
         };
-        let (tls, endpoint) = (tls.clone(), endpoint.clone());
-        clients.spawn(async move {
-            if let Err(error) = serve(socket, peer, &tls, &endpoint).await {
-                tracing::debug!(%peer, %error, "no WebSocket");
-            }
-            drop(share);
+        let (tls, endpoint, clients) = (tls.clone(), endpoint.clone(), clients.clone());
+        sockets.spawn(async move {
+            let (forwarded_for, socket) = match upgrade(socket, &tls).await {
+                Ok(upgraded) => upgraded,
+                Err(error) => return tracing::debug!(%peer, %error, "no WebSocket"),
+            };
+            let client = clients.locate(peer, forwarded_for.as_deref());
+            let Some(_share) = share.or_else(|| clients.admit(client.ip())) else { return };
+            let tunnel = endpoint.open_tunnel(client);
+            pump(socket, &tunnel, attach(&tunnel, client)).await;
         });
     }
 }
 
-async fn serve(
+/// Runs the TLS handshake and the HTTP upgrade. Also returns the request's last `X-Forwarded-For` line, which
+/// is the one that the nearest proxy wrote.
+async fn upgrade(
     socket: TcpStream,
-    peer: SocketAddr,
     tls: &TlsAcceptor,
-    endpoint: &Endpoint,
-) -> io::Result<()> {
+) -> io::Result<(Option<Vec<u8>>, WebSocketStream<impl AsyncRead + AsyncWrite + Unpin + use<>>)> {
     tune(&socket);
     let builder = ServerBuilder::new().limits(limits());
     let upgraded = timeout(HANDSHAKE_TIMEOUT, async {
         let (reading, writing) = tokio::io::split(tls.accept(socket).await?);
         // The library buffers a request of any length.
         let limited = tokio::io::join(reading.take(REQUEST_BYTES_MAX), writing);
-        let (_, mut socket) = builder.accept(limited).await.map_err(io::Error::other)?;
-        socket.get_mut().reader_mut().set_limit(u64::MAX);
-        io::Result::Ok(socket)
+        builder.accept(limited).await.map_err(io::Error::other)
     });
-    let socket = upgraded.await??;
-    let tunnel = endpoint.open_tunnel(peer);
-    pump(socket, &tunnel, attach(&tunnel, peer)).await;
-    Ok(())
+    let (request, mut socket) = upgraded.await??;
+    socket.get_mut().reader_mut().set_limit(u64::MAX);
+    let forwarded_for = request.headers().get_all("x-forwarded-for").iter().next_back();
+    Ok((forwarded_for.map(|line| line.as_bytes().to_vec()), socket))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn header_is_believed_only_from_a_trusted_proxy() {
+        let trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+        let clients = Clients::new(WebSocketConfig { trusted_proxies, ..WebSocketConfig::default() });
+        for (peer, header, expected) in [
+            ("127.0.0.1:9", Some("192.0.2.7"), "192.0.2.7:9"),
+            ("127.0.0.1:9", Some("unknown"), "127.0.0.1:9"),
+            ("127.0.0.1:9", None, "127.0.0.1:9"),
+            ("127.0.0.2:9", Some("192.0.2.7"), "127.0.0.2:9"),
+        ] {
+            let client = clients.locate(peer.parse().unwrap(), header.map(str::as_bytes));
+            assert_eq!(client.to_string(), expected);
+        }
+        assert_eq!(*lock(&clients.metrics), WebSocketMetrics { forwarded: 1, forwarded_ignored: 2 });
+    }
 }

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use peerchannel_transport::{Endpoint, Tunnel};
 
-use crate::{TlsIdentity, WebSocketError};
+use crate::{TlsIdentity, WebSocketConfig, WebSocketError, WebSocketMetrics};
 
 const REASON: &str = "this program was built with `--cfg peerchannel_omit=\"websocket\"`";
 
@@ -34,6 +34,20 @@ impl WebSocketListener {
     /// Always fails, because this build has no WebSocket support. Cancel safe.
     pub async fn bind(_: SocketAddr, _: TlsIdentity, _: &Endpoint, _: usize) -> io::Result<Self> {
         Err(io::Error::new(io::ErrorKind::Unsupported, REASON))
+    }
+
+    /// Always fails, because this build has no WebSocket support. Cancel safe.
+    pub async fn bind_with(
+        _: SocketAddr,
+        _: TlsIdentity,
+        _: &Endpoint,
+        _: WebSocketConfig,
+    ) -> io::Result<Self> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, REASON))
+    }
+
+    pub fn metrics(&self) -> WebSocketMetrics {
+        match self.0 {}
     }
 
     pub const fn local_address(&self) -> SocketAddr {

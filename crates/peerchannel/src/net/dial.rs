@@ -226,6 +226,9 @@ async fn connect(
     outcome.map_err(|mut failed| {
         if has_relays && let DialFailure::Unreachable(why) = &mut failed.failure {
             why.push_str(", nor through its relay");
+            if let Some(failure) = mesh.relays.proxy_failure() {
+                why.extend([": ", &failure]);
+            }
         }
         failed
     })

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use peerchannel_nat::{PeerPath, RelaySession, WebSocketLink, prefer_udp};
+use peerchannel_nat::{PeerPath, RelaySession, WebSocketError, WebSocketLink, prefer_udp};
 use peerchannel_transport::{ConnectError, Connection, Dial};
 use peerchannel_wire::{MEMBER_RELAY_ALPN, NodeId, RELAY_ALPN, RelayAddress};
 use tokio::task::JoinSet;
@@ -48,7 +48,8 @@ pub(crate) async fn relay_session(
         return Ok(session);
     }
     let nat = node.nat.as_ref().ok_or("this node uses no relays")?;
-    let (connection, websocket) = connect(node, target).await.map_err(|error| error.to_string())?;
+    let (connection, websocket) = connect(node, mesh, target).await.map_err(|error| error.to_string())?;
+    mesh.relays.set_proxy_failure(None);
     if connection.peer() == node.id {
         return Err("that is this node".to_owned());
     }
@@ -68,6 +69,7 @@ pub(crate) async fn relay_session(
 
 async fn connect(
     node: &NodeState,
+    mesh: &MeshEntry,
     target: &RelayTarget,
 ) -> Result<(Connection, Option<WebSocketLink>), ConnectError> {
     let dial = async |dial: Dial<'_>| {
@@ -77,6 +79,7 @@ async fn connect(
     let websocket = async {
         target.may_use_tcp.then_some(())?;
         let link = WebSocketLink::connect(&node.endpoint, &target.host, target.address.port()).await;
+        mesh.relays.set_proxy_failure(link.as_ref().err().and_then(WebSocketError::proxy_failure));
         let link = link.inspect_err(|error| tracing::debug!(%error, "no fallback for UDP")).ok()?;
         Some((dial(Dial::through(link.tunnel())).await.ok()?, Some(link)))
     };

@@ -36,6 +36,8 @@ pub(crate) struct Relays {
     slots: Mutex<HashMap<SocketAddr, Slot>>,
     homes: watch::Sender<Vec<Home>>,
     suggestions: mpsc::Sender<SocketAddr>,
+    /// How the proxy failed the latest attempt to reach a relay, until an attempt gets further.
+    proxy_failure: Mutex<Option<String>>,
 }
 
 /// A home relay: a relay that this node advertises and accepts connection offers from.
@@ -54,7 +56,8 @@ impl Relays {
         limits.total_bytes_per_second = TOTAL_BYTES_PER_SECOND;
         let (suggestions, suggested) = mpsc::channel(SUGGESTIONS_MAX);
         let (own, homes) = (Relay::new(limits), watch::Sender::default());
-        (Arc::new(Self { mesh, own, has_service, slots: Mutex::default(), homes, suggestions }), suggested)
+        let (slots, proxy_failure) = (Mutex::default(), Mutex::default());
+        (Arc::new(Self { mesh, own, has_service, slots, homes, suggestions, proxy_failure }), suggested)
     }
 
     pub(crate) fn homes(&self) -> watch::Receiver<Vec<Home>> {
@@ -111,6 +114,16 @@ impl Relays {
     /// address.
     pub(super) fn suggest(&self, address: SocketAddr) {
         let _ = self.suggestions.try_send(address);
+    }
+
+    pub(super) fn set_proxy_failure(&self, failure: Option<&str>) {
+        *self.proxy_failure.lock().unwrap_or_else(PoisonError::into_inner) = failure.map(str::to_owned);
+    }
+
+    /// Returns a clause that names the proxy and its failure, if that is why relays cannot be reached.
+    pub(super) fn proxy_failure(&self) -> Option<String> {
+        let failure = self.proxy_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        failure.filter(|_| !self.has_udp())
     }
 
     pub(super) fn slot(&self, address: SocketAddr) -> Slot {

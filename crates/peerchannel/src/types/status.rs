@@ -82,6 +82,8 @@ pub struct ResolverInfo {
     pub error: Option<String>,
     /// How many nodes its last lookup returned; `None` before its first answer.
     pub found: Option<usize>,
+    /// Whether `error` is a failure of the [proxy](crate::diagnostics::Proxy) on the way to a directory.
+    pub proxy_failed: bool,
 }
 
 /// A node's state in its mesh.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use crate::ended::without_result;
 use crate::host::HOST_ADDRESSES_MAX;
 use crate::resolver::ResolverError;
-use crate::service::Setup;
+use crate::service::{Setup, lock};
 use crate::uri::{DirectoryProof, ServiceAddress};
 
 /// Delay between dials to successive addresses of a directory.
@@ -125,14 +125,18 @@ impl Connector {
         }
         let (endpoint, setup) = (self.endpoint()?, self.setup.clone());
         let is_silence = |error: &ResolverError| matches!(error, ResolverError::Unreachable { .. });
-        match prefer_udp(self.race(&endpoint), race_websockets(&endpoint, &setup.addresses), is_silence).await
-        {
+        match prefer_udp(self.race(&endpoint), race_websockets(&endpoint, &setup), is_silence).await {
             Ok(directory) => {
                 (self.failures, self.pause) = (0, None);
+                *lock(&setup.proxy_failure) = None;
                 self.last_good = Some(directory.address);
                 Ok(directory)
             }
             Err(error) => {
+                // Any other error is an answer of the directory, which shows that the proxy is not needed.
+                let mut proxy_failure = lock(&setup.proxy_failure);
+                proxy_failure.take_if(|_| !is_silence(&error));
+                let error = proxy_failure.clone().unwrap_or(error);
                 let pause = BACKOFF.0.saturating_mul(1 << self.failures.min(16)).min(BACKOFF.1);
                 self.failures = self.failures.saturating_add(1);
                 self.pause = Some((Instant::now() + pause, error.clone()));
@@ -276,29 +280,46 @@ impl Connector {
 }
 
 /// Dials a directory's hosts over WebSockets. Host names are passed on unresolved, because on some networks
-/// only the proxy can resolve them.
-async fn race_websockets(endpoint: &Endpoint, services: &[ServiceAddress]) -> Option<Directory> {
+/// only the proxy can resolve them. Records a failure of the proxy in `setup` as soon as it is known.
+async fn race_websockets(endpoint: &Endpoint, setup: &Setup) -> Option<Directory> {
     let mut dials = JoinSet::new();
-    let remote = services.iter().filter(|service| !service.host.is_loopback());
-    for ServiceAddress { host, proof } in remote.take(WEBSOCKETS_MAX).cloned() {
-        let endpoint = endpoint.clone();
-        dials.spawn(async move {
-            let link = WebSocketLink::connect(&endpoint, &host.host(), host.port()).await;
-            let link = link.inspect_err(|error| tracing::debug!(%error, "no fallback for UDP")).ok()?;
-            let address = SocketAddr::from(([0, 0, 0, 0], host.port()));
-            let candidate = Candidate { address, proof, what: format!("directory at {host}") };
-            let connection =
-                endpoint.dial(Dial::through(link.tunnel()).expecting(candidate.node())).await.ok()?;
-            let address = connection.remote_address();
-            Some(Candidate { address, ..candidate }.into_directory(connection, Some(link)))
-        });
+    let remote = setup.addresses.iter().filter(|service| !service.host.is_loopback());
+    for service in remote.take(WEBSOCKETS_MAX) {
+        dials.spawn(dial_websocket(endpoint.clone(), service.clone()));
     }
+    let mut proxy_failure = None;
     while let Some(dialed) = dials.join_next().await {
-        if let Ok(Some(directory)) = dialed {
-            return Some(directory);
+        match dialed {
+            Ok(Ok(directory)) => return Some(directory),
+            Ok(Err(error @ ResolverError::Proxy { .. })) => proxy_failure = proxy_failure.or(Some(error)),
+            Ok(Err(error)) => tracing::debug!(%error, "no fallback for UDP"),
+            Err(_) => {}
         }
+        lock(&setup.proxy_failure).clone_from(&proxy_failure);
     }
     None
+}
+
+async fn dial_websocket(endpoint: Endpoint, service: ServiceAddress) -> Result<Directory, ResolverError> {
+    let ServiceAddress { host, proof } = service;
+    let what = format!("directory at {host}");
+    let link = match WebSocketLink::connect(&endpoint, &host.host(), host.port()).await {
+        Ok(link) => link,
+        Err(error) => {
+            return Err(match error.proxy_failure() {
+                Some(reason) => ResolverError::Proxy { what, reason: reason.to_owned() },
+                None => ResolverError::Unreachable { what, reason: error.to_string() },
+            });
+        }
+    };
+    let candidate = Candidate { address: SocketAddr::from(([0, 0, 0, 0], host.port())), proof, what };
+    match endpoint.dial(Dial::through(link.tunnel()).expecting(candidate.node())).await {
+        Ok(connection) => {
+            let address = connection.remote_address();
+            Ok(Candidate { address, ..candidate }.into_directory(connection, Some(link)))
+        }
+        Err(error) => Err(classify_error(error, candidate)),
+    }
 }
 
 fn classify_error(error: ConnectError, candidate: Candidate) -> ResolverError {
@@ -349,6 +370,7 @@ mod tests {
             certification: None,
             can_share_referrals: AtomicBool::new(true),
             proven_key: tokio::sync::watch::Sender::default(),
+            proxy_failure: std::sync::Mutex::default(),
         }))
     }
 

@@ -12,7 +12,7 @@ use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::Finding;
+use super::{Finding, proxy};
 use crate::loopback::{self, ECHO_TIMEOUT};
 use crate::printable::shell_word;
 
@@ -189,7 +189,15 @@ pub(super) async fn resolver(uri: &str) -> Finding {
                      its key"
                 ));
             }
-            addresses.iter().map(|address| address.host.to_string()).collect()
+            let local = addresses.iter().filter(|address| !proxy::resolves(&address.host));
+            let local: Vec<_> = local.map(|address| address.host.to_string()).collect();
+            if local.is_empty() {
+                return Finding::Ok(format!(
+                    "{} is well-formed; its hosts are left to the proxy to resolve",
+                    shortened(uri)
+                ));
+            }
+            local
         }
         Ok(_) => return Finding::Ok(format!("{} is well-formed", shortened(uri))),
     };

@@ -87,7 +87,13 @@ async fn check_join(mesh: &Mesh, time_limit: Duration) -> Vec<Finding> {
         findings.push(Finding::Warn(text));
     } else if !explained {
         let named = resolvers.iter().map(|resolver| resolver.found.filter(|_| resolver.error.is_none()));
-        let (time_limit, why) = (duration_text(time_limit), why_alone(named.max().flatten()));
+        let why = match named.max().flatten() {
+            None if resolvers.iter().any(|resolver| resolver.proxy_failed) => {
+                "the proxy did not connect this node to the directory, see above"
+            }
+            named => why_alone(named),
+        };
+        let time_limit = duration_text(time_limit);
         findings.push(Finding::Fail(format!("no member answered within {time_limit}: {why}")));
     }
     findings

@@ -40,7 +40,9 @@ fn udp(report: &NetworkReport, status: &Status) -> Option<Finding> {
     let directory = report.paths.iter().find(|path| path.is_directory)?.address;
     // A directory of an older release answers lookups, but not the test.
     let has_answered = status.resolvers.iter().any(|resolver| resolver.found.is_some());
-    (!has_answered).then(|| {
+    // The resolver's own finding names the proxy and its answer.
+    let proxy_failed = status.resolvers.iter().any(|resolver| resolver.proxy_failed);
+    (!has_answered && !proxy_failed).then(|| {
         Finding::Warn(format!(
             "{directory} does not answer: it is down, or UDP is blocked; allow UDP, or run it with --relay-listen ADDR:443"
         ))

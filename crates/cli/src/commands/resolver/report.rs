@@ -55,6 +55,8 @@ const NUMBERS: &[Number] = &[
     number("relay_bytes", "peerchannel_relay_bytes_total", |m| m.relay.bytes, "Bytes relayed"),
     number("relay_dropped", "peerchannel_relay_dropped_total", |m| m.relay.dropped, "Frames dropped: the receiver was slow or gone, or the sender made too many offers"),
     number("relay_throttled", "peerchannel_relay_throttled_total", |m| m.relay.throttled, "Times that a client was paused for exceeding its byte rate"),
+    number("websockets_forwarded", "peerchannel_directory_websockets_forwarded_total", |m| m.websockets.forwarded, "WebSockets whose client address came from a trusted proxy"),
+    number("websockets_forwarded_ignored", "peerchannel_directory_websockets_forwarded_ignored_total", |m| m.websockets.forwarded_ignored, "WebSockets whose X-Forwarded-For header was invalid or not from a trusted proxy"),
 ];
 
 /// Formats the metrics as one line. The text form omits zero values.

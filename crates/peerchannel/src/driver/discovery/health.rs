@@ -22,7 +22,12 @@ impl Health {
     /// Wraps a resolver so that its results are tracked.
     pub(super) fn watch(self: &Arc<Self>, resolver: Arc<dyn Resolver>) -> Arc<dyn Resolver> {
         let mut resolvers = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
-        resolvers.push(ResolverInfo { resolver: resolver.describe(), error: None, found: None });
+        resolvers.push(ResolverInfo {
+            resolver: resolver.describe(),
+            error: None,
+            found: None,
+            proxy_failed: false,
+        });
         Arc::new(Watched { resolver, index: resolvers.len() - 1, health: self.clone() })
     }
 
@@ -48,18 +53,18 @@ impl Health {
         };
         let mut resolvers = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(info) = resolvers.get_mut(index) else { return };
+        let proxy_failed = matches!(result, Err(ResolverError::Proxy { .. }));
+        let is_new_cause = (is_identity_error && info.error != error) || (proxy_failed && !info.proxy_failed);
         let event = match (&info.error, &error) {
             (Some(_), None) => Some(MeshEvent::ResolverRecovered { resolver: info.resolver.clone() }),
             // An outage yields varying errors (unreachable, timed out, refused), so only the first is
-            // reported, unless the directory's identity is in doubt.
-            (before, Some(error))
-                if before.is_none() || (is_identity_error && before.as_ref() != Some(error)) =>
-            {
+            // reported, unless the directory's identity is in doubt or the proxy has begun to fail.
+            (before, Some(error)) if before.is_none() || is_new_cause => {
                 Some(MeshEvent::ResolverFailed { resolver: info.resolver.clone(), error: error.clone() })
             }
             _ => None,
         };
-        info.error = error;
+        (info.error, info.proxy_failed) = (error, proxy_failed);
         drop(resolvers);
         if let Some(event) = event {
             self.registry.event(event);
