@@ -58,7 +58,7 @@ const IDLE_PASSES_MAX: u32 = 3;
 const LOOKUP_PASSES_MAX: u32 = 3;
 
 /// Maximum number of extra passes in which a replay reads values that were published while it fetched the
-/// latest ones. The first suffices unless a source fails.
+/// latest ones. The first suffices unless a source fails, so only the last waits.
 const VALUE_PASSES_MAX: u32 = 2;
 
 /// The parameters of a subscription at the time it began.
@@ -199,6 +199,7 @@ impl Replay {
             if is_done {
                 if self.lacks_deferred_values() {
                     if value_passes.next().is_some() {
+                        sleep(RETRY_DELAYS[0] * u32::from(value_passes.is_empty())).await;
                         continue;
                     }
                     self.output.report(&self.channels, IncompleteReason::HistoryUnanswered).await;
@@ -357,6 +358,7 @@ impl Replay {
             .in_backlog(overdue);
         pass.read(&sources, parts, missing).await?;
         let needs_lookup = pass.needs_lookup();
+        self.forget_read_values();
         if let Some((checkpoint, _)) =
             self.progress.checkpoint(self.host.now_ms(), |node| self.host.is_alive(node))
         {
@@ -464,14 +466,16 @@ impl Replay {
         Ok(last)
     }
 
-    /// Returns whether a deferred value is still unread.
+    /// Returns whether a deferred value is still unread. A stalled stream does not count, because catch-up
+    /// continues it and reports what is missing.
     fn lacks_deferred_values(&mut self) -> bool {
-        let lacks_any =
-            self.deferred_values.iter().any(|(stream, last)| self.progress.position(stream) < Some(*last));
-        // A stream that has no position after a further pass has nothing to read.
-        self.deferred_values
-            .retain(|stream, last| self.progress.position(stream).is_some_and(|read| read < *last));
-        lacks_any
+        self.forget_read_values();
+        self.deferred_values.keys().any(|stream| !self.progress.is_unfinished(stream))
+    }
+
+    /// Removes the deferred values that were read. Call this before a checkpoint, which drops positions.
+    fn forget_read_values(&mut self) {
+        self.deferred_values.retain(|stream, last| self.progress.position(stream) < Some(*last));
     }
 
     async fn list_expired_values(&mut self) -> Result<(), Left> {

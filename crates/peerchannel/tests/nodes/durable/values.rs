@@ -478,3 +478,27 @@ async fn retained_history_includes_a_key_that_changes_while_it_is_read() {
     let (ann, bob) = world.pair().await;
     expect_busy_key_in_history(&ann, &[&bob, &ann]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn resumed_history_includes_a_key_that_changes_while_it_is_read() {
+    let mut world = World::new();
+    let (archive, ann) = archive_and_writer(&mut world, Time::new(), 0).await;
+    let bob = join_via(&archive, world.join("bob")).await;
+    let mut values = history(&bob, "v", History::Latest).await;
+    assert_eq!(within(values.next_in_history()).await, None);
+    for delay in 0..40 {
+        let cursor = values.cursor().unwrap();
+        drop(values);
+        write(&ann, "1").await;
+        values = bob.channel("v").subscribe().resume_latest(cursor).await.unwrap();
+        let overwrite = async {
+            sleep(Duration::from_millis(delay * 3)).await;
+            write(&ann, "2").await;
+        };
+        let (first, ()) = tokio::join!(within(values.next_in_history()), overwrite);
+        let mut last = first.and_then(Incoming::message).expect("the history has the changed key");
+        while last.text() != "2" {
+            last = next_message(&mut values).await;
+        }
+    }
+}
