@@ -39,7 +39,7 @@ pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
 pub(crate) use operands::{Operands, Payload};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::parse_since;
-pub(crate) use store::ArchiveArgs;
+pub(crate) use store::{ArchiveArgs, Keep};
 pub(crate) use store_tools::{ChannelFilter, StoreCommand, StoreTarget};
 
 /// Maximum number of nodes in the `demo` command. Each node has its own port and keys, and briefly uses 64

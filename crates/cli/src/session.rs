@@ -11,7 +11,7 @@ use peerchannel::{
 };
 use tokio::time::sleep;
 
-use crate::args::{MeshOptions, Preset, Settings};
+use crate::args::{Keep, MeshOptions, Preset, Settings};
 use crate::credential::{self, Credential, Secret};
 use crate::failure::Failure;
 use crate::metrics;
@@ -204,6 +204,7 @@ async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Jo
         Some(folder) => {
             let forgotten = options.forget_archive.into_iter();
             let store = forgotten.fold(StoreOptions::new(folder), |store, id| store.forget_archive(id.0));
+            options.keep.iter().filter_map(Keep::note).for_each(|note| tell(&note));
             let rules = options.keep.into_iter();
             join = join.store_with(rules.fold(store, |store, rule| store.keep(rule.pattern, rule.limits)));
         }

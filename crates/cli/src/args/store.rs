@@ -54,15 +54,26 @@ pub(crate) struct Keep {
     text: String,
 }
 
+impl Keep {
+    /// Returns a note if a limit has no name, because the text could also be a channel name with a comma.
+    pub(crate) fn note(&self) -> Option<String> {
+        let named = with_limit_names(&self.text);
+        (named != self.text).then(|| {
+            format!("note: --keep {:?} means {named:?}; if the comma is part of the channel name, add bytes=10GiB", self.text)
+        })
+    }
+}
+
 impl FromStr for Keep {
     type Err = String;
 
     /// Parses a `--keep` value. The `bytes` and `age` limits are split off from the right, because the
     /// channel pattern may contain commas. A limit needs no name if its unit is unambiguous.
     fn from_str(text: &str) -> Result<Self, String> {
-        let (mut rest, mut limits) = (text, Limits::default());
+        let named = with_limit_names(text);
+        let (mut rest, mut limits) = (named.as_str(), Limits::default());
         while let Some((before, last)) = rest.rsplit_once(',')
-            && let Some((key, value)) = last.split_once('=').or_else(|| Some((limit_name(last)?, last)))
+            && let Some((key, value)) = last.split_once('=')
         {
             limits = match key.trim() {
                 "bytes" => limits.bytes(parse_size(value)?),
@@ -77,6 +88,17 @@ impl FromStr for Keep {
         let pattern = rest.trim().parse().map_err(|error: peerchannel::PatternError| error.to_string())?;
         Ok(Self { pattern, limits, text: text.to_owned() })
     }
+}
+
+/// Adds the names to the final limits of a rule that names none, as in `orders,30d`.
+fn with_limit_names(text: &str) -> String {
+    let (mut rest, mut limits) = (text, String::new());
+    while let Some((before, last)) = rest.rsplit_once(',').filter(|_| !text.contains('='))
+        && let Some(name) = limit_name(last).filter(|name| !limits.contains(name))
+    {
+        (rest, limits) = (before, format!(",{name}={}{limits}", last.trim()));
+    }
+    format!("{rest}{limits}")
 }
 
 /// Returns the name of the limit that a value's unit implies. `10` and `10m` can be either, and imply none.
@@ -125,6 +147,8 @@ mod tests {
         check("a,b/+,age=30d", "a,b/+", none.age(month));
         check("#, age=720h, bytes=2GiB", "#", none.age(month).bytes(2 << 30));
         check("orders,30d,2GiB", "orders", none.age(month).bytes(2 << 30));
+        check("candles,1h,age=30d", "candles,1h", none.age(month));
+        check("candles,1h,30d", "candles,1h", none.age(month));
         for ambiguous in ["a,10m", "a,10", "a,1.5", "a,b"] {
             check(ambiguous, ambiguous, none);
         }

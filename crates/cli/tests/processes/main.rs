@@ -39,8 +39,8 @@ mod nat;
 mod node;
 mod observability;
 mod passwords;
-#[cfg(unix)]
 mod patterns;
+#[cfg(unix)]
 mod pauses;
 #[path = "../../../transport/tests/transport/port.rs"]
 mod port;

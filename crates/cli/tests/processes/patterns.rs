@@ -18,7 +18,9 @@ fn archive_accepts_unambiguous_rules_and_warns_of_the_others() {
     for (rules, channel, warning) in [
         (&["*"][..], "s/a/t", ""),
         (&["s/*/t", "x/>"], "s/a/t", ""),
-        (&["orders,30d"], "orders", ""),
+        (&["orders,30d"], "orders", r#"means "orders,age=30d""#),
+        (&["orders,10m", "c"], "c", "set a limit by its name"),
+        (&["*,age=1d", "c"], "c", r##"write that one as "#" to keep its place"##),
         (&["s/*"], "s/a", r##"write "s/#" for any number of levels"##),
         (&["sensors.>", "c"], "c", r##"as in the pattern "sensors/#""##),
         (&["a,b", "c"], "c", "give each channel separately"),
@@ -32,7 +34,7 @@ fn archive_accepts_unambiguous_rules_and_warns_of_the_others() {
         visit(&place, &archive.addr(), &format!("publish m text --channel {channel} --stored 1"))
             .expect(0, &[]);
         archive.wait_stderr(warning, ONLINE);
-        assert_eq!(archive.stderr().contains("rule"), !warning.is_empty(), "{}", archive.stderr());
+        assert_eq!(archive.stderr().is_empty(), warning.is_empty(), "{}", archive.stderr());
     }
 }
 

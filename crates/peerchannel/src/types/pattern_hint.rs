@@ -1,6 +1,6 @@
 //! Recognition of channel names and patterns that are written in the syntax of another tool.
 //!
-//! Any text is a valid channel name, so `sensors/*` or `orders,30d` is no error, but rarely matches anything.
+//! Any text is a valid channel name, so `sensors/*` or `sensors.>` is no error, but rarely matches anything.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,7 +13,7 @@ const WARNED_MAX: usize = 256;
 
 /// A warning that a channel name or pattern probably does not select the channels that its author meant.
 ///
-/// It recognizes wildcards in a channel name, the wildcards of shells, NATS, AMQP and SQL, lists, and leftover
+/// It recognizes wildcards in a channel name, the wildcards of shells, NATS and AMQP, lists, and leftover
 /// quotes. Subscriptions, listeners and filters take such a text literally, and log the hint as a warning under
 /// [`LOG_TARGET`](Self::LOG_TARGET). Use this type to check a user's input before that.
 ///
@@ -43,8 +43,6 @@ enum Mistake {
     NotLevel(Option<ChannelPattern>),
     /// A pattern that ends in `/`, as if it were a prefix.
     Prefix,
-    /// A comma before a number or a `key=value`.
-    Limit,
     List,
     Quotes,
 }
@@ -70,7 +68,7 @@ impl PatternHint {
         match &self.mistake {
             Mistake::Wildcards(pattern) | Mistake::FinalStar(pattern) => Some(pattern),
             Mistake::NotLevel(pattern) => pattern.as_ref(),
-            Mistake::Prefix | Mistake::Limit | Mistake::List | Mistake::Quotes => None,
+            Mistake::Prefix | Mistake::List | Mistake::Quotes => None,
         }
     }
 
@@ -88,11 +86,6 @@ impl PatternHint {
                 format!("a wildcard is a whole level between slashes, as in the pattern {example:?}")
             }
             Mistake::Prefix => format!("write {:?} for the channels below it", format!("{}#", self.text)),
-            Mistake::Limit => {
-                "a comma is part of the name, and a limit is set by name, such as age=30d in --keep or max_age \
-                 in Python"
-                    .to_owned()
-            }
             Mistake::List => "a comma is part of the name, so give each channel separately".to_owned(),
             Mistake::Quotes => "the quotes are part of the name, so remove them".to_owned(),
         }
@@ -118,9 +111,10 @@ impl Mistake {
         {
             return Some(Self::Quotes);
         }
-        if let Some((_, last)) = text.rsplit_once(',') {
-            let is_limit = last.contains('=') || last.trim_start().starts_with(|c: char| c.is_ascii_digit());
-            return Some(if is_limit { Self::Limit } else { Self::List });
+        // Coordinates, intervals and tags are common parts of a name, as in `geo/48.1,11.5` or `cpu,host=a`.
+        let is_item = |part: &str| !part.contains('=') && part.trim_start().starts_with(char::is_alphabetic);
+        if text.split(',').skip(1).any(is_item) {
+            return Some(Self::List);
         }
         let levels: Vec<&str> = text.split('/').collect();
         let is_dotted = |level: &&str| {
@@ -139,7 +133,7 @@ impl Mistake {
         if !levels.iter().any(is_mistaken) {
             return (!is_name && text.len() > 1 && text.ends_with('/')).then_some(Self::Prefix);
         }
-        let ends_in_star = levels.last().is_some_and(|last| matches!(*last, "*" | ".*" | "%"));
+        let ends_in_star = levels.last().is_some_and(|last| matches!(*last, "*" | ".*"));
         Some(match translate(levels.iter().copied()) {
             Some(_) if ends_in_star && levels.len() == 1 => Self::Wildcards(ChannelPattern::new("#").ok()?),
             Some(pattern) if ends_in_star => Self::FinalStar(pattern),
@@ -149,10 +143,10 @@ impl Mistake {
     }
 }
 
-/// Returns our wildcard for a level that is a wildcard in MQTT, a shell, NATS, AMQP, SQL or a regular expression.
+/// Returns our wildcard for a level that is a wildcard in MQTT, a shell, NATS, AMQP or a regular expression.
 fn wildcard(level: &str) -> Option<&'static str> {
     match level {
-        "+" | "*" | ".*" | "%" => Some("+"),
+        "+" | "*" | ".*" => Some("+"),
         "#" | "**" | ">" => Some("#"),
         _ => None,
     }
@@ -169,26 +163,31 @@ fn any_levels(pattern: &ChannelPattern) -> String {
     format!("{}#", pattern.as_str().strip_suffix('+').unwrap_or_default())
 }
 
-/// Returns the pattern that a retention rule uses, and logs a warning unless its meaning is certain.
-///
-/// Unlike a subscription, a rule accepts the wildcards of other tools. It then stores more, which changes
-/// nothing that a program reads from its own channels.
-pub(super) fn for_rule(pattern: ChannelPattern) -> ChannelPattern {
-    let Some(hint) = PatternHint::of(&Channels::Matching(pattern.clone())) else { return pattern };
+/// Returns what a retention rule's pattern means if it has the wildcards of another tool. Logs a warning if the
+/// rule may match less than was meant.
+pub(super) fn translate_rule(pattern: &ChannelPattern) -> Option<ChannelPattern> {
+    let text = pattern.as_str();
+    let Some(hint) = PatternHint::of(&Channels::Matching(pattern.clone())) else {
+        if text.contains(',') {
+            tracing::warn!(
+                "the comma in the rule {text:?} is part of the channel name: set a limit by its name, such as \
+                 age=30d in --keep or max_age in Python"
+            );
+        }
+        return None;
+    };
     match hint.mistake {
-        Mistake::Wildcards(meant) => meant,
+        Mistake::Wildcards(meant) => return Some(meant),
         Mistake::FinalStar(meant) => {
-            let (text, one, any) = (pattern.as_str(), meant.as_str(), any_levels(&meant));
+            let (one, any) = (meant.as_str(), any_levels(&meant));
             tracing::warn!(
                 "the rule {text:?} archives one level, like {one:?}: write {any:?} for any number of levels"
             );
-            meant
+            return Some(meant);
         }
-        _ => {
-            tracing::warn!("this rule may archive nothing, because {hint}");
-            pattern
-        }
+        _ => tracing::warn!("this rule may archive nothing, because {hint}"),
     }
+    None
 }
 
 /// Logs hints, each once. A program may subscribe to the same channel many times.
@@ -234,7 +233,7 @@ mod tests {
             check(selection("s/*/t"), r#"write the pattern "s/+/t""#);
             check(selection("s/>"), r##"write the pattern "s/#""##);
             check(selection("s/**"), r##"write the pattern "s/#""##);
-            for text in ["s/*", "s/.*", "s/%"] {
+            for text in ["s/*", "s/.*"] {
                 check(selection(text), r##""s/+" for one level, or "s/#" for any number of levels"##);
             }
             check(selection("sensors.>"), r##"as in the pattern "sensors/#""##);
@@ -242,7 +241,6 @@ mod tests {
             check(selection("s/temp*"), r#"as in the pattern "s/+""#);
             check(selection("s/**/t"), r#"as in the pattern "sensors/+""#);
             check(selection("a,b"), "give each channel separately");
-            check(selection("orders,30d"), "max_age in Python");
             check(selection("'a/+/b'"), "remove them");
         }
         check(name("s/#"), r##"write the pattern "s/#""##);
@@ -252,7 +250,21 @@ mod tests {
 
     #[test]
     fn ordinary_names_and_patterns_get_no_hint() {
-        for text in ["orders", "a.b", "c++", "c#", "#general", "100%", "a->b", "$dead/g", "s/", "/", "it's"] {
+        for text in [
+            "orders",
+            "a.b",
+            "c++",
+            "c#",
+            "#general",
+            "cpu/%",
+            "geo/48.1,11.5",
+            "cpu,host=a",
+            "a->b",
+            "$dead/g",
+            "s/",
+            "/",
+            "it's",
+        ] {
             assert_eq!(PatternHint::of(&name(text)), None, "{text}");
         }
         for text in ["#", "+", "a.b/+/c", "$dead/#", "orders", "/"] {
@@ -262,10 +274,17 @@ mod tests {
 
     #[test]
     fn rule_accepts_the_channels_that_every_reading_includes() {
-        let rules =
-            [("*", "#"), ("s/>", "s/#"), ("s/*/t", "s/+/t"), ("s/*", "s/+"), ("s.>", "s.>"), ("a*", "a*")];
+        let rules = [
+            ("*", "#"),
+            ("s/>", "s/#"),
+            ("s/*/t", "s/+/t"),
+            ("s/*", "s/+"),
+            ("s.>", ""),
+            ("a*", ""),
+            ("s/#", ""),
+        ];
         for (written, used) in rules {
-            assert_eq!(for_rule(written.parse().unwrap()).as_str(), used);
+            assert_eq!(translate_rule(&written.parse().unwrap()), used.parse().ok(), "{written}");
         }
     }
 

@@ -33,6 +33,9 @@ use super::pattern_hint;
 pub struct StoreOptions {
     location: Location,
     rules: Rules,
+    /// The rules that were written with the wildcards of another tool. They apply after all others, because
+    /// releases up to 0.2.0 read them literally: their limits must not evict what another rule has kept.
+    translated: Vec<(ChannelPattern, Limits)>,
     archives: bool,
     pub(crate) outbox_bytes: u64,
     pub(crate) forgotten: Vec<StoreId>,
@@ -60,6 +63,7 @@ impl StoreOptions {
         Self {
             location,
             rules: Rules::default(),
+            translated: Vec::new(),
             archives: true,
             outbox_bytes: 1 << 30,
             forgotten: Vec::new(),
@@ -70,21 +74,18 @@ impl StoreOptions {
     /// repeatedly: the first matching pattern applies, and channels that match none are not archived.
     /// Default: every channel, with the default [`Limits`].
     ///
-    /// The wildcards `*`, `**` and `>` of other tools are accepted as whole levels. A rule that may match less
-    /// than was meant, or that an earlier rule covers, logs a warning.
+    /// The wildcards `*`, `**` and `>` of other tools are accepted as whole levels, and such rules apply after
+    /// all others. A rule that may match less than was meant, or that an earlier rule covers, logs a warning.
     ///
     /// Every archive also keeps the progress of consumer groups (`$groups/#`, up to 128 MiB) and their dead
     /// letters (`$dead/#`, up to 256 MiB). A rule for one of these patterns replaces its limits.
     pub fn keep(mut self, pattern: ChannelPattern, limits: Limits) -> Self {
-        let pattern = pattern_hint::for_rule(pattern);
-        let channels = Channels::Matching(pattern.clone());
-        if let Some(Channels::Matching(earlier)) = self.rules.channels().find(|kept| kept.covers(&channels)) {
-            let (pattern, earlier) = (pattern.as_str(), earlier.as_str());
-            tracing::warn!(
-                "the rule {pattern:?} has no effect, because the first match applies: put it before {earlier:?}"
-            );
+        let meant = pattern_hint::translate_rule(&pattern);
+        self.warn_of_precedence(meant.as_ref().unwrap_or(&pattern), meant.is_none());
+        match meant {
+            Some(meant) => self.translated.push((meant, limits)),
+            None => self.rules = self.rules.keep(pattern, limits),
         }
-        self.rules = self.rules.keep(pattern, limits);
         self
     }
 
@@ -120,9 +121,36 @@ impl StoreOptions {
         self
     }
 
+    /// Logs a warning if a new rule has no effect, or takes channels from an earlier translated rule.
+    fn warn_of_precedence(&self, pattern: &ChannelPattern, is_literal: bool) {
+        let (channels, text) = (Channels::Matching(pattern.clone()), pattern.as_str());
+        let translated = self.translated.iter().map(|(earlier, _)| Channels::Matching(earlier.clone()));
+        let (passed, ahead): (Vec<_>, Vec<_>) = translated.partition(|_| is_literal);
+        let covering = self.rules.channels().chain(&ahead).find(|earlier| earlier.covers(&channels));
+        if let Some(Channels::Matching(earlier)) = covering {
+            let earlier = earlier.as_str();
+            tracing::warn!(
+                "the rule {text:?} has no effect, because the first match applies: put it before {earlier:?}"
+            );
+        }
+        if let Some(Channels::Matching(earlier)) =
+            passed.iter().find(|earlier| earlier.may_overlap(&channels))
+        {
+            let earlier = earlier.as_str();
+            tracing::warn!(
+                "the rule {text:?} applies before an earlier one with the wildcards of another tool: write that \
+                 one as {earlier:?} to keep its place"
+            );
+        }
+    }
+
     /// Opens the store. This does blocking I/O.
     pub(crate) fn open(self, mesh: MeshId) -> Result<Store, StoreError> {
-        let rules = match self.rules {
+        let rules = self
+            .translated
+            .into_iter()
+            .fold(self.rules, |rules, (pattern, limits)| rules.keep(pattern, limits));
+        let rules = match rules {
             _ if !self.archives => Rules::default(),
             rules if rules.is_empty() => rules.keep_all(Limits::default()).with_built_in(),
             rules => rules.with_built_in(),

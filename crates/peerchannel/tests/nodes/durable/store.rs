@@ -67,6 +67,20 @@ async fn archive_batches_its_disk_syncs_unless_a_publisher_waits_for_a_receipt()
 }
 
 #[tokio::test(start_paused = true)]
+async fn star_rule_does_not_evict_the_channels_of_a_later_rule() {
+    let mut world = World::new();
+    let store = on(&SimulatedDisk::default())
+        .keep("*".parse().unwrap(), Limits::default().age(Duration::from_secs(2)))
+        .keep("orders".parse().unwrap(), Limits::default());
+    let archive = world.join("archive").store_with(store).await.unwrap();
+    let ann = join_via(&archive, world.join("ann")).await;
+    publish(&ann, "other", 0..2, 1).await;
+    publish(&ann, "orders", 0..1, 1).await;
+    sleep(Duration::from_secs(120)).await;
+    assert_eq!(archive.store_status().unwrap().health.messages, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn messages_expire_by_elapsed_time_despite_clock_steps() {
     let (mut world, time, days_ahead) = (World::new(), Time::new(), Arc::new(AtomicU64::new(0)));
     let (now, days) = (time.clock(0), days_ahead.clone());
