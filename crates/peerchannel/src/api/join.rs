@@ -66,6 +66,7 @@ pub struct Join {
     echo: Option<bool>,
     role: Role,
     store: Option<StoreOptions>,
+    outbox: Option<StoreOptions>,
 }
 
 impl Join {
@@ -92,6 +93,7 @@ impl Join {
             echo: None,
             role: Role::Auto,
             store: None,
+            outbox: None,
         }
     }
 
@@ -444,10 +446,8 @@ impl Join {
     /// Default: memory only.
     ///
     /// The node becomes an *archive*: it stores every channel (up to 10 GiB), fetches the messages it has
-    /// missed, and serves [history](crate::Subscription::history) to all members. It also gets an *outbox*:
-    /// while the node has no neighbor, `publish` syncs each message to disk before it returns. The node sends
-    /// the message once it has a neighbor, in this run of the program or a later one, and does not duplicate
-    /// it. A node with [`Role::Transient`] has only the outbox.
+    /// missed, and serves [history](crate::Subscription::history) to all members. It also gets an
+    /// [outbox](Self::outbox). A node with [`Role::Transient`] has only the outbox.
     ///
     /// # Examples
     /// ```
@@ -470,6 +470,18 @@ impl Join {
         self
     }
 
+    /// Stores only this node's unsent messages, in a folder that is created if it is missing and locked while
+    /// in use. It cannot be combined with a [`store`](Self::store), which includes an outbox. Default: none.
+    ///
+    /// While the node has no neighbor, `publish` syncs each message to disk before it returns. The node sends
+    /// the message once it has a neighbor, in this run of the program or a later one, and does not duplicate
+    /// it. For a limit other than 1 GiB, use [`StoreOptions::outbox_only`]. See [`Mesh::flush_outbox`] for an
+    /// example.
+    pub fn outbox(mut self, folder: impl AsRef<Path>) -> Self {
+        self.outbox = Some(StoreOptions::new(folder).outbox_only());
+        self
+    }
+
     fn mark_node_option(mut self, option: &'static str) -> Self {
         self.first_node_option.get_or_insert(option);
         self
@@ -482,6 +494,9 @@ impl Join {
             self.config.mesh.echo = echo;
         }
         self.config.validate()?;
+        if self.store.is_some() && self.outbox.is_some() {
+            return Err(JoinError::TwoStores);
+        }
         if self.resolvers.is_empty() {
             self.resolvers.push(ResolverChoice::Uri("lan".to_owned()));
         }
@@ -523,7 +538,7 @@ impl Join {
             config,
             private,
             role: self.role,
-            store: self.store,
+            store: self.store.or(self.outbox),
             dials_only: false,
         };
         if !self.literal_name {

@@ -207,6 +207,9 @@ pub enum JoinError {
     /// The message store cannot be opened.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// Both a store and an outbox were chosen.
+    #[error("a store includes an outbox: choose the store for an archive, or else only the outbox")]
+    TwoStores,
 }
 
 /// Why a node was not started. Nothing is left behind, so starting can be retried.

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use peerchannel::{History, Incoming, Printable, StoreOptions};
+use peerchannel::{History, Incoming, Printable};
 use scenarios::{Result, join, stdin_lines};
 
 #[tokio::main]
@@ -24,7 +24,7 @@ async fn main() -> Result {
         }
         mesh.leave().await;
     } else {
-        let mesh = join("plant").store_with(StoreOptions::new("plant-outbox").outbox_only()).await?;
+        let mesh = join("plant").outbox("plant-outbox").await?;
         let channel = mesh.channel(format!("sensors/{}", mesh.name()));
         while let Some(value) = lines.next_line().await? {
             // The reading carries its own timestamp, because the publish time is set when the message is

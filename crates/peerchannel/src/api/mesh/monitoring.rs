@@ -23,12 +23,10 @@ impl Mesh {
     #[doc = doctest_setup!(ann)]
     /// # use peerchannel::{Incoming, Mesh};
     /// # let folder = tempfile::tempdir()?;
-    /// use peerchannel::membership::Role;
-    ///
     /// let mut readings = ann.channel("readings").subscribe();
     /// let at_ann = format!("static:{}", ann.local_address());
     /// let join = Mesh::join("kitchen").open().listen(loopback).resolver(at_ann);
-    /// let sensor = join.role(Role::Transient).store(&folder).await?;
+    /// let sensor = join.outbox(&folder).await?;
     ///
     /// sensor.channel("readings").publish("21").await?;
     /// sensor.flush_outbox().await?;

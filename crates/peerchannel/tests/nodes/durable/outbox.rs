@@ -422,3 +422,21 @@ async fn outbox_does_not_wait_for_a_forgotten_archive_that_other_members_remembe
         run.leave().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outbox_option_stores_only_own_messages() {
+    let (join, folder) = (|| crate::common::join("outbox option"), tempfile::tempdir().unwrap());
+    for both in [join().outbox(&folder).store(&folder), join().store(&folder).outbox(&folder)] {
+        assert!(matches!(both.await, Err(peerchannel::JoinError::TwoStores)));
+    }
+    let offline = join().outbox(&folder).await.unwrap();
+    offline.channel("c").publish("0").await.unwrap();
+    offline.leave().await;
+
+    let reader = join().await.unwrap();
+    let mut live = reader.channel("c").subscribe();
+    let sensor = join().outbox(&folder).resolver(at(&reader)).await.unwrap();
+    expect(&mut live, 0..1).await;
+    within(sensor.flush_outbox()).await.unwrap();
+    assert!(reader.members().await.unwrap().iter().all(|member| !member.archive));
+}
