@@ -167,6 +167,11 @@ impl DriverHandle {
         }
     }
 
+    /// Returns whether the caller runs under the core's lock, as a filter does.
+    pub(crate) fn is_reentered(&self) -> bool {
+        self.shared().core.upgrade().is_some_and(|core| core.is_locked_by_caller())
+    }
+
     fn is_background(&self, channel: &ChannelName) -> bool {
         self.shared().core.upgrade().is_some_and(|core| core.is_background(channel))
     }

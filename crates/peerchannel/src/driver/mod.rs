@@ -29,6 +29,7 @@ mod archives;
 mod catch_up;
 mod certificate_files;
 mod certificates;
+mod checked_mutex;
 mod command;
 mod context;
 mod credentials;

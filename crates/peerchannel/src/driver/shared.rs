@@ -5,7 +5,7 @@
 //! costs no task switch, and messages published while the driver is busy are batched.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use peerchannel_mesh::{Input, Node, Priority, PublishError as Rejection, Published, Time, Unsent};
 use peerchannel_store::{OutboxEntry, OutboxMessage};
@@ -15,6 +15,7 @@ use peerchannel_wire::{
 };
 use tokio::sync::{Notify, watch};
 
+use super::checked_mutex::{CheckedMutex, Guard};
 use super::command::{Accepted, Commitment};
 use super::durable::Outbox;
 use super::offers::Offers;
@@ -22,7 +23,7 @@ use crate::platform::Clock;
 
 /// The core and the publishing state that shares its lock.
 pub(super) struct SharedCore {
-    state: Mutex<State>,
+    state: CheckedMutex<State>,
     clock: Clock,
     // Notified when a handle has published, so that the driver executes the resulting outputs.
     published: Notify,
@@ -52,7 +53,7 @@ impl SharedCore {
         }
         let state =
             State { core, now: clock.now(), channels: BTreeMap::new(), outbox, offers: Offers::default() };
-        Self { state: Mutex::new(state), clock, published: Notify::new() }
+        Self { state: CheckedMutex::new(state), clock, published: Notify::new() }
     }
 
     pub(super) const fn clock(&self) -> &Clock {
@@ -212,7 +213,12 @@ impl SharedCore {
         self.published.notified().await;
     }
 
-    fn lock_now(&self) -> MutexGuard<'_, State> {
+    /// Returns whether the calling thread holds the core's lock.
+    pub(super) fn is_locked_by_caller(&self) -> bool {
+        self.state.is_locked_by_caller()
+    }
+
+    fn lock_now(&self) -> Guard<'_, State> {
         let mut state = self.lock();
         state.now = state.now.max(self.clock.now());
         state
@@ -220,8 +226,8 @@ impl SharedCore {
 
     /// Locks the state, ignoring poisoning. A panic of the propagation filter can poison the lock, but the
     /// core restores its invariants when it handles the next input.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> Guard<'_, State> {
+        self.state.lock()
     }
 }
 

@@ -268,6 +268,10 @@ pub enum PublishError {
     /// A header or the message id is invalid.
     #[error(transparent)]
     Header(#[from] peerchannel_wire::HeaderError),
+    /// The call came from a [`Filter`](crate::Filter) of the same mesh, or from other code that runs under
+    /// the mesh's lock.
+    #[error("a filter cannot publish in its own mesh: pass the message to a task that publishes it")]
+    Reentrant,
 }
 
 /// Why a message is not known to be committed.

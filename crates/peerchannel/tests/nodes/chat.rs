@@ -247,6 +247,32 @@ async fn filter_drops_messages_and_its_panic_is_contained() {
 
 /// The test runs on a single thread, so that the driver runs only while the test awaits a call.
 #[tokio::test]
+async fn filter_can_publish_only_in_another_mesh() {
+    let (ann, bob) = pair("reentrant").await;
+    let other = join("bridged").await.unwrap();
+    let (own, bridged) = (bob.channel("copies"), other.channel("copies"));
+    let (results, mut reported) = tokio::sync::mpsc::unbounded_channel();
+    let filter = move |message: &peerchannel::FilterView<'_>| {
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        let polled = std::pin::pin!(own.publish("copy")).poll(&mut context);
+        let _ = results.send([
+            own.publish_now(&Bytes::new(), message.payload).err(),
+            own.publish_now(&"key".into(), message.payload).err(),
+            if let Poll::Ready(result) = polled { result.err() } else { None },
+            bridged.publish_now(&Bytes::new(), message.payload).err(),
+        ]);
+        Verdict::LocalAndRemote
+    };
+    bob.set_filter(filter).await.unwrap();
+    let refused = || Some(PublishError::Reentrant);
+    for publisher in [&ann, &bob] {
+        publisher.channel("c").publish("hello").await.unwrap();
+        assert_eq!(within(reported.recv()).await, Some([refused(), refused(), refused(), None]));
+    }
+    bob.leave().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn new_filter_applies_to_later_publishes() {
     let ann = join("new filter").await.unwrap();
     let chat = ann.channel("c");

@@ -161,14 +161,15 @@ impl Channel {
                 self.submit(payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait).await?;
             return Ok(Published::new((accepted, None), &self.driver));
         }
-        let key = (self.checked_name(&payload)?.clone(), key);
+        let key = (self.check_publish(&payload)?.clone(), key);
         let written = self.driver.durable().writes().publish(&self.driver, key, attributes, payload).await?;
         Ok(Published::new(written, &self.driver))
     }
 
     /// Publishes like [`publish_keyed`](Self::publish_keyed), but from synchronous code such as a language
     /// binding. It needs no runtime context, and briefly takes the mesh's lock. A [`Filter`](crate::Filter)
-    /// runs under that lock, so calling this method from a filter deadlocks.
+    /// runs under that lock, so it cannot publish in its own mesh. It may publish in another mesh, unless a
+    /// filter of that mesh publishes in this one: the two could then wait for each other's lock.
     ///
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
     /// while other publishers wait, and always with an outbox. Fall back to `publish_keyed` in that case.
@@ -178,9 +179,9 @@ impl Channel {
     /// the new value.
     ///
     /// # Errors
-    /// The same errors as [`publish`](Self::publish).
+    /// The same errors as [`publish`](Self::publish), and [`PublishError::Reentrant`] inside a filter.
     pub fn publish_now(&self, key: &Bytes, payload: &Bytes) -> Result<Option<Published>, PublishError> {
-        let channel = self.checked_name(payload)?;
+        let channel = self.check_publish(payload)?;
         if self.driver.durable().outbox().is_some() {
             return Ok(None);
         }
@@ -296,15 +297,19 @@ impl Channel {
         lane: PublishLane,
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
-        let channel = self.checked_name(&payload)?.clone();
+        let channel = self.check_publish(&payload)?.clone();
         self.driver.publish(channel, payload, lane, when_busy).await
     }
 
-    /// Returns the channel's name, if it is valid and `payload` is within the handle's size limit.
-    fn checked_name(&self, payload: &Bytes) -> Result<&ChannelName, PublishError> {
+    /// Returns the channel's name, if it is valid, `payload` is within the handle's size limit, and the
+    /// caller is not a filter.
+    fn check_publish(&self, payload: &Bytes) -> Result<&ChannelName, PublishError> {
         let channel = self.name.as_ref().map_err(Clone::clone)?;
         if payload.len() > self.largest {
             return Err(Rejection::TooLarge { size: payload.len(), limit: self.largest }.into());
+        }
+        if self.driver.is_reentered() {
+            return Err(PublishError::Reentrant);
         }
         Ok(channel)
     }
