@@ -29,7 +29,8 @@ pub(crate) fn join(py: Python<'_>, options: Bound<'_, PyDict>) -> PyResult<Pendi
     // Checks every argument before a file is read or a task starts.
     let configure = configuration(&options)?;
     options.get::<Seconds>("leave_timeout")?;
-    let has_store = options.fields("store", "Store")?.is_some();
+    let has_store =
+        options.fields("store", "Store")?.is_some() || options.get::<PathBuf>("outbox")?.is_some();
     let start = move || {
         tickets.extend(ticket_file.as_deref().map(secrets::ticket).transpose()?);
         let join = match mesh {
@@ -90,6 +91,7 @@ fn configuration(options: &Options<'_>) -> PyResult<Steps> {
     steps.add(Join::echo, options.get("echo")?);
     steps.add(Join::role, options.get::<String>("role")?.as_deref().map(role).transpose()?);
     steps.add(Join::store_with, options.fields("store", "Store")?.as_ref().map(store).transpose()?);
+    steps.add(Join::outbox, options.get::<PathBuf>("outbox")?);
     steps.add(Join::config, options.get("config")?.as_ref().map(config).transpose()?);
     Ok(steps)
 }

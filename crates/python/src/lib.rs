@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //! * No thread of the Rust runtime takes the GIL. A busy or exiting interpreter cannot stall the mesh.
-//! * An item leaves its subscription only in the poll that returns it, so cancellation loses nothing.
+//! * No wait takes an item from its subscription, so a cancellation or a signal loses nothing.
 //! * No lock is held while Python code runs, because that code may switch threads.
 
 mod failure;
@@ -53,9 +53,9 @@ mod _native {
         mesh::Mesh,
         message::Message,
         pending::Pending,
-        receiver::Receiver,
+        receiver::{Reading, Receiver},
         request::Request,
-        runtime::after_fork,
+        runtime::{after_fork, runtime_marker},
         store_folder::StoreFolder,
         wakeups::Wakeups,
         work::{Claim, WorkQueue},

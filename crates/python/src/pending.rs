@@ -105,11 +105,16 @@ pub(crate) async fn within<T, E: Into<Failure>>(
     what: &str,
     future: impl Future<Output = Result<T, E>>,
 ) -> Result<T, Failure> {
-    let Some(Seconds(limit)) = limit else { return future.await.map_err(Into::into) };
-    match tokio::time::timeout(limit, future).await {
+    let Some(limit) = limit else { return future.await.map_err(Into::into) };
+    match tokio::time::timeout(limit.0, future).await {
         Ok(result) => result.map_err(Into::into),
-        Err(_) => Err(Failure::new("TimedOut", format!("{what} within {} s", limit.as_secs_f64()))),
+        Err(_) => Err(timed_out(what, limit)),
     }
+}
+
+/// Returns a `TimedOut` with the message "`what` within N s".
+pub(crate) fn timed_out(what: &str, Seconds(limit): Seconds) -> Failure {
+    Failure::new("TimedOut", format!("{what} within {} s", limit.as_secs_f64()))
 }
 
 struct Unpark(Thread);

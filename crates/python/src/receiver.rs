@@ -1,6 +1,11 @@
 //! The Python class for a stream of messages, events, requests or other items. Any number of readers can share
 //! one stream.
+//!
+//! Python runs signal handlers, which may raise, at the start of a Python function, after a call of a native
+//! one, and at a backward jump. It does not run them after a `for` statement has fetched a value. Items
+//! therefore reach Python only through the iterator [`Reading`], and never as the result of a call or a wait.
 
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
@@ -9,6 +14,7 @@ use peerchannel::{Cursor, Directs, Events, Incoming, IncomingDirect, MeshEvent, 
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
 
 use crate::answers::Answers;
 use crate::arguments::{Options, Seconds};
@@ -16,7 +22,8 @@ use crate::failure::{Failure, is_exiting_elsewhere};
 use crate::files::Download;
 use crate::group::{Job, Jobs};
 use crate::lock;
-use crate::pending::{Pending, within};
+use crate::message::Message;
+use crate::pending::{Pending, timed_out};
 use crate::request::Request;
 use crate::runtime::{Local, Runtime};
 use crate::subscription::{Subscription, Wanted};
@@ -30,6 +37,9 @@ pub(crate) struct Receiver(Local<Arc<Shared>>);
 struct Shared {
     runtime: &'static Runtime,
     source: Mutex<Source>,
+    /// Items that left `source` but did not reach the application, at most one per reader. Locked after
+    /// `source`. It never holds an item that a cursor counts.
+    returned: Mutex<VecDeque<Item>>,
     readers: Arc<Readers>,
     /// A waker that wakes every task in `readers`. It is needed because the underlying stream stores only one
     /// waker.
@@ -55,13 +65,20 @@ enum Item {
     Download(Box<Download>),
     Claim(Box<Claim>),
     Job(Box<Job>),
+    Converted(Py<PyAny>),
     End,
 }
 
 impl Receiver {
     pub(crate) fn new(runtime: &'static Runtime, source: Source) -> Self {
-        let readers = Arc::new(Readers(Notify::new()));
-        let shared = Shared { runtime, source: Mutex::new(source), waker: readers.clone().into(), readers };
+        let readers = Arc::new(Readers(Arc::default()));
+        let shared = Shared {
+            runtime,
+            source: Mutex::new(source),
+            returned: Mutex::default(),
+            waker: readers.clone().into(),
+            readers,
+        };
         Self(Local::new(runtime, Arc::new(shared)))
     }
 
@@ -87,15 +104,17 @@ impl Receiver {
 
 #[pymethods]
 impl Receiver {
-    /// Returns the next item, or `None` at the end of the stream. If neither is ready yet, returns a
-    /// `Pending` that resolves to one of them.
-    fn next<'py>(&self, py: Python<'py>, timeout: Option<Seconds>) -> PyResult<Bound<'py, PyAny>> {
-        let shared = self.0.get()?;
-        if let Poll::Ready(item) = shared.poll() {
-            return item.to_python(py);
-        }
-        let next = within(timeout, "nothing was received", shared.clone().next());
-        Pending::inline(self.0.runtime(), next).into_bound_py_any(py)
+    /// Begins to read one item. With `only_messages`, a loss report is raised as `MessagesLost`.
+    fn read(&self, timeout: Option<Seconds>, only_messages: bool) -> PyResult<Reading> {
+        let shared = Local::new(self.0.runtime(), self.0.get()?.clone());
+        let deadline = timeout.and_then(|limit| Some((Instant::now().checked_add(limit.0)?, limit)));
+        Ok(Reading { shared, deadline, only_messages })
+    }
+
+    /// Makes `item`, which was just read, the next item again.
+    fn put_back(&self, item: Py<PyAny>) -> PyResult<()> {
+        self.0.get()?.put_back(Item::Converted(item));
+        Ok(())
     }
 
     fn cursor(&self) -> PyResult<Option<String>> {
@@ -108,23 +127,85 @@ impl Receiver {
         let _context = shared.runtime.enter();
         let mut source = lock(&shared.source);
         *source = Source::Closed(source.cursor());
+        drop(source);
+        let _discarded = std::mem::take(&mut *lock(&shared.returned));
         shared.waker.wake_by_ref();
     }
 }
 
-impl Shared {
-    async fn next(self: Arc<Self>) -> Result<Item, Failure> {
-        loop {
-            // Made before the poll, so that no wakeup is missed.
-            let woken = self.readers.0.notified();
-            if let Poll::Ready(item) = self.poll() {
-                return Ok(item);
+/// An iterator that yields the next item, or a `Pending` to wait for before trying again. It ends with the
+/// stream.
+#[pyclass(frozen, generic, module = "peerchannel._native")]
+pub(crate) struct Reading {
+    shared: Local<Arc<Shared>>,
+    /// When the waits time out, and the timeout that this time results from.
+    deadline: Option<(Instant, Seconds)>,
+    only_messages: bool,
+}
+
+#[pymethods]
+impl Reading {
+    const fn __iter__(slf: Bound<'_, Self>) -> Bound<'_, Self> {
+        slf
+    }
+
+    fn __next__<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let shared = self.shared.get()?;
+        // Made before the poll, so that no wakeup is missed.
+        let woken = shared.readers.0.clone().notified_owned();
+        let Poll::Ready(item) = shared.poll() else {
+            return self.wait(woken).into_bound_py_any(py).map(Some);
+        };
+        let spare = item.spare();
+        match item.to_python(py) {
+            Ok(end) if end.is_none() => Ok(None),
+            Ok(report) if self.only_messages && !report.is_instance_of::<Message>() => {
+                Err(messages_lost(&report)?)
             }
-            woken.await;
+            Ok(item) => Ok(Some(item)),
+            Err(error) => {
+                if let Some(spare) = spare {
+                    shared.put_back(spare);
+                }
+                Err(error)
+            }
+        }
+    }
+}
+
+impl Reading {
+    fn wait(&self, woken: impl Future<Output = ()> + Send + 'static) -> Pending {
+        let deadline = self.deadline;
+        Pending::inline(self.shared.runtime(), async move {
+            let Some((at, limit)) = deadline else {
+                woken.await;
+                return Ok(());
+            };
+            tokio::time::timeout_at(at, woken).await.map_err(|_| timed_out("nothing was received", limit))
+        })
+    }
+}
+
+fn messages_lost(report: &Bound<'_, PyAny>) -> PyResult<PyErr> {
+    let description: String = report.getattr("description")?.extract()?;
+    let error = PyErr::from(Failure::new("MessagesLost", description.trim_matches(['[', ']'])));
+    error.value(report.py()).setattr("report", report)?;
+    Ok(error)
+}
+
+impl Shared {
+    fn put_back(&self, item: Item) {
+        let source = lock(&self.source);
+        if !matches!(*source, Source::Closed(_)) {
+            lock(&self.returned).push_front(item);
+            self.waker.wake_by_ref();
         }
     }
 
     fn poll(&self) -> Poll<Item> {
+        if let Some(item) = lock(&self.returned).pop_front() {
+            return Poll::Ready(item);
+        }
         let _context = self.runtime.enter();
         let context = &mut Context::from_waker(&self.waker);
         match &mut *lock(&self.source) {
@@ -168,6 +249,23 @@ impl Source {
     }
 }
 
+impl Item {
+    /// Returns a copy of an item whose conversion runs Python code, and so can be interrupted.
+    fn spare(&self) -> Option<Self> {
+        Some(match self {
+            Self::Event(event) => Self::Event(event.clone()),
+            Self::Direct(direct) => Self::Direct(direct.clone()),
+            Self::Download(download) => Self::Download(Box::new(match &**download {
+                Download::Received { info, path } => {
+                    Download::Received { info: info.clone(), path: path.clone() }
+                }
+                Download::Failed { info, why } => Download::Failed { info: info.clone(), why: why.clone() },
+            })),
+            _ => return None,
+        })
+    }
+}
+
 impl ToPython for Item {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
         match self {
@@ -178,13 +276,14 @@ impl ToPython for Item {
             Self::Download(download) => download.to_python(py),
             Self::Claim(claim) => claim.to_python(py),
             Self::Job(job) => job.to_python(py),
+            Self::Converted(object) => Ok(object.into_bound(py)),
             Self::End if is_exiting_elsewhere() => Err(Failure::Left.into()),
             Self::End => ().to_python(py),
         }
     }
 }
 
-struct Readers(Notify);
+struct Readers(Arc<Notify>);
 
 impl Wake for Readers {
     fn wake(self: Arc<Self>) {

@@ -6,7 +6,7 @@
 use std::num::NonZeroUsize;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::{mem, thread};
+use std::{io, mem, thread};
 
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, EnterGuard};
@@ -26,6 +26,9 @@ static CURRENT: Mutex<Option<&'static Runtime>> = Mutex::new(None);
 pub(crate) struct Runtime {
     tokio: tokio::runtime::Runtime,
     inherited: AtomicBool,
+    /// An unused socket that is registered with the runtime; see [`runtime_marker`].
+    #[cfg(target_os = "linux")]
+    marker: tokio::net::UnixDatagram,
 }
 
 impl Runtime {
@@ -35,15 +38,28 @@ impl Runtime {
         if let Some(runtime) = *current {
             return Ok(runtime);
         }
+        let runtime = Self::start()
+            .map_err(|error| Failure::new("Error", format!("cannot start the network threads: {error}")))?;
+        Ok(current.insert(Box::leak(Box::new(runtime))))
+    }
+
+    fn start() -> io::Result<Self> {
         // One core is left to Python. On two cores a second worker costs 15 % more CPU per message.
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let tokio = Builder::new_multi_thread()
             .worker_threads((cores - 1).clamp(1, WORKERS_MAX))
             .thread_name("peerchannel")
             .enable_all()
-            .build()
-            .map_err(|error| Failure::new("Error", format!("cannot start the network threads: {error}")))?;
-        Ok(current.insert(Box::leak(Box::new(Self { tokio, inherited: AtomicBool::new(false) }))))
+            .build()?;
+        Ok(Self {
+            #[cfg(target_os = "linux")]
+            marker: {
+                let _context = tokio.enter();
+                tokio::net::UnixDatagram::unbound()?
+            },
+            tokio,
+            inherited: AtomicBool::new(false),
+        })
     }
 
     pub(crate) fn enter(&self) -> EnterGuard<'_> {
@@ -60,6 +76,11 @@ impl Runtime {
         async move { task.join().await }
     }
 
+    #[cfg(target_os = "linux")]
+    fn marker(&self) -> i32 {
+        std::os::fd::AsRawFd::as_raw_fd(&self.marker)
+    }
+
     fn is_inherited(&self) -> bool {
         self.inherited.load(Ordering::Relaxed)
     }
@@ -71,6 +92,16 @@ pub(crate) fn after_fork() {
     if let Some(runtime) = lock(&CURRENT).take() {
         runtime.inherited.store(true, Ordering::Relaxed);
     }
+}
+
+/// Returns a file descriptor by which `_descriptors.py` recognizes the runtime's epoll instance: no other
+/// instance watches it. Returns `None` if the runtime has not started, and on systems other than Linux.
+#[pyfunction]
+pub(crate) fn runtime_marker() -> Option<i32> {
+    #[cfg(target_os = "linux")]
+    return lock(&CURRENT).map(Runtime::marker);
+    #[cfg(not(target_os = "linux"))]
+    None
 }
 
 /// A value that only the process that created it may use or drop. A forked child leaks it instead.

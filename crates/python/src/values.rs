@@ -39,6 +39,20 @@ macro_rules! value {
 
 pub(crate) use {dict, value};
 
+/// Like `value!`, but sets the fields directly, because the dataclass's `__init__` is Python code.
+macro_rules! report {
+    ($py:expr, $class:ident { $($fields:tt)* }) => {
+        without_init(stringify!($class), &dict!($py, $($fields)*))
+    };
+}
+
+fn without_init<'py>(class: &str, fields: &Bound<'py, PyDict>) -> PyResult<Bound<'py, PyAny>> {
+    let class = fields.py().import("peerchannel._values")?.getattr(class)?;
+    let instance = class.call_method1("__new__", (&class,))?;
+    instance.getattr("__dict__")?.call_method1("update", (fields,))?;
+    Ok(instance)
+}
+
 /// Implements [`ToPython`] for types that PyO3 converts.
 macro_rules! converted_by_pyo3 {
     ($($type:ty),*) => {$(
@@ -78,11 +92,12 @@ impl<T: ToPython> ToPython for Vec<T> {
     }
 }
 
+/// Runs no Python code, so no signal handler can interrupt it once the cursor has passed the item.
 impl ToPython for Incoming {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
         match self {
             Self::Message(message) => Message::from(message).into_bound_py_any(py),
-            Self::Gap(gap) => value!(
+            Self::Gap(gap) => report!(
                 py,
                 Gap {
                     description: gap.to_string(),
@@ -103,8 +118,8 @@ impl ToPython for Incoming {
                     },
                 }
             ),
-            Self::Lagged(count) => value!(py, Lagged { description: self.to_string(), count: count }),
-            Self::Incomplete(report) => value!(
+            Self::Lagged(count) => report!(py, Lagged { description: self.to_string(), count: count }),
+            Self::Incomplete(report) => report!(
                 py,
                 Incomplete {
                     description: report.to_string(),
@@ -114,7 +129,7 @@ impl ToPython for Incoming {
             ),
             // A kind of report that is newer than this match must not be dropped.
             _ => {
-                value!(py, Incomplete { description: self.to_string(), channel: py.None(), reason: "other" })
+                report!(py, Incomplete { description: self.to_string(), channel: py.None(), reason: "other" })
             }
         }
     }

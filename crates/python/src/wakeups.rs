@@ -1,4 +1,5 @@
-//! A mechanism by which the tokio runtime's threads wake an asyncio event loop without taking the GIL.
+//! A mechanism by which the tokio runtime's threads wake an event loop, of asyncio or gevent, without
+//! taking the GIL.
 
 #[cfg(unix)]
 use std::io::{Read as _, Write as _};
@@ -13,7 +14,7 @@ use pyo3::prelude::*;
 use crate::arguments::Seconds;
 use crate::lock;
 
-/// A queue of tokens that identify the operations which one asyncio event loop should poll again.
+/// A queue of tokens that identify the operations which one event loop should poll again.
 #[pyclass(frozen, module = "peerchannel._native")]
 pub(crate) struct Wakeups(Arc<Queue>);
 

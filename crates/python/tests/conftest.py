@@ -100,8 +100,9 @@ def script(start):
         signal.signal(signal.SIGINT, signal.default_int_handler)
     """)
 
-    def script(source, *arguments, flags=("-u",)):
-        return start(sys.executable, *flags, "-c", prelude + textwrap.dedent(source), *arguments)
+    def script(source, *arguments, flags=("-u",), before_imports=""):
+        program = before_imports + prelude + textwrap.dedent(source)
+        return start(sys.executable, *flags, "-c", program, *arguments)
 
     return script
 

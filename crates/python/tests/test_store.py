@@ -27,15 +27,29 @@ def test_an_archive_keeps_only_matching_channels(join, tmp_path):
 
 
 def test_the_next_run_sends_the_outbox(join, ann, tmp_path):
-    store = Store(tmp_path, outbox_only=True)
-    with join(store=store) as offline:
+    with join(outbox=tmp_path) as offline:
         offline.channel("c").publish("sent later")
         assert offline.store_usage().outbox_messages == 1
         with pytest.raises(TimedOut):
             offline.flush_outbox(timeout=0.01)
     inbox = ann.channel("c").subscribe()
-    join(ann, store=store, leave_timeout=PATIENCE).leave()
+    join(ann, outbox=tmp_path, leave_timeout=PATIENCE).leave()
     assert texts(inbox, 1) == ["sent later"]
+
+
+def test_a_node_with_an_outbox_is_no_archive(join, ann, tmp_path):
+    sensor = join(ann, name="sensor", outbox=tmp_path)
+    inbox = sensor.channel("c").subscribe()
+    assert not ann.member("sensor", timeout=PATIENCE).archive
+    ann.channel("c").publish("not stored")
+    assert texts(inbox, 1) == ["not stored"]
+    assert sensor.store_usage().streams == 0
+
+
+def test_an_outbox_cannot_be_combined_with_a_store(join, tmp_path):
+    with pytest.raises(ValueError, match="only one of store and outbox"):
+        join(store=tmp_path / "store", outbox=tmp_path / "outbox")
+    assert not list(tmp_path.iterdir())
 
 
 def test_a_full_outbox_rejects_messages_while_offline(join, tmp_path):

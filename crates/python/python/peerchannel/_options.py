@@ -56,7 +56,7 @@ class Store:
     keep: Keep | Sequence[Keep] = ()
     """What to archive; the first match applies. The default is every channel."""
     outbox_only: bool = False
-    """Archive nothing."""
+    """Archive nothing, like `join(outbox=path)`."""
     outbox_bytes: int | None = None
     """The outbox's limit. The default is 1 GiB."""
     forget_archives: str | Sequence[str] = ()

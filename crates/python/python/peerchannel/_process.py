@@ -7,14 +7,21 @@ import sys
 import threading
 from contextlib import suppress
 
-from . import _native
+from . import _gevent, _native
+from ._descriptors import Descriptors
 from ._errors import LeaveError
 from ._options import Seconds
+from ._threads import finish
 
 logger = logging.getLogger("peerchannel")
 
+_LOG_THREAD = "peerchannel-log"
+
 # Seconds that interpreter exit waits for the log thread's handlers.
 _LOG_WAIT = 1
+
+# Seconds between checks for log records under gevent, where the native wait would block the hub.
+_LOG_INTERVAL = 0.1
 
 
 class _Process:
@@ -23,22 +30,27 @@ class _Process:
     def __init__(self) -> None:
         # With their leave timeouts. Holding them keeps garbage collection from losing messages.
         self.meshes: dict[_native.Mesh, Seconds | None] = {}
+        self.descriptors = Descriptors()
         self._log = _native.Log()
         self._starting = threading.RLock()
         # Held by the log thread while it runs handlers, which may themselves join or leave a mesh.
         self._forwarding = threading.Lock()
-        self._log_thread: threading.Thread | None = None
+        self._is_log_started = False
 
     def start_log(self) -> None:
         self._log.set_level(logger.getEffectiveLevel())
         with self._starting:
-            if self._log_thread is None:
-                self._log_thread = threading.Thread(
-                    target=self._forward_log, name="peerchannel-log", daemon=True
-                )
-                # From Python 3.12 no thread starts at exit. `left` flushes the log anyway.
-                with suppress(RuntimeError):
-                    self._log_thread.start()
+            if self._is_log_started:
+                return
+            self._is_log_started = True
+            if _gevent.is_patched("threading"):
+                # The first lock may predate the patch.
+                self._forwarding = threading.Lock()
+                _gevent.spawn(self._poll_log, _LOG_THREAD)
+                return
+            # From Python 3.12 no thread starts at exit. `left` flushes the log anyway.
+            with suppress(RuntimeError):
+                threading.Thread(target=self._forward_log, name=_LOG_THREAD, daemon=True).start()
 
     def flush_log(self) -> None:
         for level, message in self._log.take():
@@ -55,8 +67,20 @@ class _Process:
             with self._forwarding:
                 self.flush_log()
 
+    def _poll_log(self) -> None:
+        # A greenlet survives a fork.
+        while self is _current:
+            with self._forwarding:
+                self.flush_log()
+            _gevent.sleep(_LOG_INTERVAL)
+
 
 _current = _Process()
+
+
+def descriptors() -> Descriptors:
+    """Returns the record of what a forked child must release."""
+    return _current.descriptors
 
 
 def joining() -> None:
@@ -90,13 +114,15 @@ def left(mesh: _native.Mesh, uncommitted: int) -> LeaveError | None:
 
 def _leave_all() -> None:
     _native.begin_exit()
+    _gevent.abandon_waiters()
     meshes = dict(_current.meshes)
     if not isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
         with suppress(KeyboardInterrupt):
             # All are started first, so that their timeouts overlap.
             for flush in [mesh.flush(timeout) for mesh, timeout in meshes.items()]:
-                flush.wait()
+                finish(flush)
     with suppress(KeyboardInterrupt):
+        # These waits do not yield, because a greenlet that still uses a mesh would raise `Closed`.
         for mesh, leave in [(mesh, mesh.leave()) for mesh in meshes]:
             if error := left(mesh, leave.wait()):
                 logger.warning("%s", error)
@@ -105,10 +131,16 @@ def _leave_all() -> None:
 
 def _after_fork() -> None:
     global _current
+    inherited, _current = _current, _Process()
     _native.after_fork()
-    _current = _Process()
+    _gevent.abandon_waiters()
+    inherited.descriptors.after_fork_in_child()
 
 
 atexit.register(_leave_all)
 if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_after_fork)
+    os.register_at_fork(
+        before=lambda: descriptors().before_fork(),
+        after_in_parent=lambda: descriptors().after_fork_in_parent(),
+        after_in_child=_after_fork,
+    )

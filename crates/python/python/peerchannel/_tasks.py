@@ -2,11 +2,11 @@
 
 import asyncio
 import inspect
-from asyncio import CancelledError, Lock
+from asyncio import CancelledError
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeAlias, TypeVar
 
-__all__ = ["INTERRUPTIONS", "Callback", "Lock", "Workers", "call", "check_callback"]
+__all__ = ["Callback", "Workers", "call", "check_callback", "interruptions", "new_lock"]
 
 _T = TypeVar("_T")
 _R = TypeVar("_R")
@@ -14,11 +14,18 @@ _R = TypeVar("_R")
 Callback: TypeAlias = Callable[[_T], Awaitable[_R] | _R]
 """A function or a coroutine function."""
 
-INTERRUPTIONS = (KeyboardInterrupt, CancelledError)
-"""The exceptions after which a `with` block does not wait for unfinished work."""
-
 # An event loop holds its tasks only weakly.
 _running: set[asyncio.Task[None]] = set()
+
+
+def interruptions() -> tuple[type[BaseException], ...]:
+    """Returns the exceptions after which a `with` block does not wait for unfinished work."""
+    return (KeyboardInterrupt, CancelledError)
+
+
+def new_lock() -> asyncio.Lock:
+    """Returns a lock for workers."""
+    return asyncio.Lock()
 
 
 def check_callback(callback: object) -> None:

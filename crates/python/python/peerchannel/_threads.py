@@ -1,30 +1,61 @@
-"""What the blocking interface uses in place of `_loop` and `_tasks`: callbacks run in threads."""
+"""What the blocking interface uses in place of `_loop` and `_tasks`: callbacks run in threads.
+
+Under gevent, they run in greenlets, and waits yield to other greenlets.
+"""
 
 import inspect
 import threading
 from collections.abc import Callable
-from threading import Lock
+from contextlib import AbstractContextManager
+from functools import partial
 from time import monotonic
 from typing import TypeAlias, TypeVar
 
+from . import _gevent
 from ._native import Pending
 
-__all__ = ["INTERRUPTIONS", "Callback", "Lock", "Workers", "call", "check_callback", "finish"]
+__all__ = [
+    "Callback",
+    "Workers",
+    "call",
+    "check_callback",
+    "finish",
+    "interruptions",
+    "new_lock",
+    "next_slice",
+]
 
 _T = TypeVar("_T")
 _R = TypeVar("_R")
 
 Callback: TypeAlias = Callable[[_T], _R]
 
-INTERRUPTIONS = (KeyboardInterrupt,)
-"""The exceptions after which a `with` block does not wait for unfinished work."""
+# Seconds that a greenlet may publish or receive without yielding.
+_TIME_SLICE = 0.001
 
 _NO_COROUTINES = "peerchannel.blocking cannot run a coroutine: use a plain function"
 
 
 def finish(operation: Pending[_T]) -> _T:
     """Blocks until an operation ends."""
-    return operation.wait()
+    return _gevent.finish(operation) if _gevent.can_switch() else operation.wait()
+
+
+def next_slice() -> float:
+    """Lets other greenlets run, and returns the `monotonic` time at which to do so again."""
+    if _gevent.can_switch():
+        _gevent.sleep(0)
+    return monotonic() + _TIME_SLICE
+
+
+def interruptions() -> tuple[type[BaseException], ...]:
+    """Returns the exceptions after which a `with` block does not wait for unfinished work."""
+    return (KeyboardInterrupt, *_gevent.interruptions())
+
+
+def new_lock() -> AbstractContextManager[object, None]:
+    """Returns a lock for workers. The class is looked up now, because gevent may replace it."""
+    return threading.Lock()
 
 
 def check_callback(callback: object) -> None:
@@ -37,7 +68,10 @@ def check_callback(callback: object) -> None:
 
 def call(callback: Callback[_T, _R], item: _T) -> _R:
     """Calls a callback. A coroutine as its result is an error, because nothing would run it."""
-    result = callback(item)
+    try:
+        result = callback(item)
+    except _gevent.timeouts() as error:
+        raise TimeoutError(f"the callback timed out: {error}") from error
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError(_NO_COROUTINES)
@@ -45,7 +79,7 @@ def call(callback: Callback[_T, _R], item: _T) -> _R:
 
 
 class Workers:
-    """Daemon threads that each run `work` once."""
+    """Daemon threads or greenlets that each run `work` once."""
 
     def __init__(self, work: Callable[[], None], count: int, name: str) -> None:
         self._work = work
@@ -53,7 +87,10 @@ class Workers:
         # Before Python 3.13, Ctrl-C during `Thread.join` makes a running thread count as ended.
         self._ended = [threading.Event() for _ in range(count)]
         for ended in self._ended:
-            threading.Thread(target=self._run, args=(ended,), name=name, daemon=True).start()
+            if _gevent.is_patched("threading"):
+                _gevent.spawn(partial(self._run, ended), name)
+            else:
+                threading.Thread(target=self._run, args=(ended,), name=name, daemon=True).start()
 
     def is_current(self) -> bool:
         """Whether the caller is one of the workers."""

@@ -1,20 +1,17 @@
 """A channel, and the receipt for a message that was published in it."""
 
 from datetime import datetime
-from time import monotonic  # asyncio
+from time import monotonic
 
 from .. import _native
-from .._loop import (
-    finish,
-    next_slice,  # asyncio
-)
+from .._loop import finish, next_slice
 from .._native import Pending
 from .._options import Headers, Payload, Seconds
 from .._tasks import Callback
 from .._values import Member, Reached, Replies, Reply
 from ._listener import Listener, check_listener
 from ._receiver import Receiver, Subscription
-from ._requests import Request, Requests
+from ._requests import Request
 
 
 class Channel:
@@ -23,7 +20,7 @@ class Channel:
     def __init__(self, native: _native.Channel, name: str) -> None:
         self._native = native
         self._name = name
-        self._slice_ends = 0.0  # asyncio
+        self._slice_ends = 0.0
 
     @property
     def name(self) -> str:
@@ -63,9 +60,9 @@ class Channel:
         published = self._native.publish(payload, key, id, headers, timeout)
         if isinstance(published, Pending):
             published = await finish(published)
-        # Yielding afterwards keeps concurrent tasks in the order of their calls.  # asyncio
-        if monotonic() >= self._slice_ends:  # asyncio
-            self._slice_ends = await next_slice()  # asyncio
+        # Yielding afterwards keeps concurrent publishers in the order of their calls.
+        if monotonic() >= self._slice_ends:
+            self._slice_ends = await next_slice()
         return Published(published)
 
     async def publish_volatile(self, payload: Payload, *, key: Payload | None = None) -> None:
@@ -156,7 +153,7 @@ class Channel:
         `concurrency` unanswered ones. At other times, requests go to other members or wait.
         Set `concurrency` if the program passes requests to tasks or threads.
         """
-        return Requests(self._native.requests(concurrency), f"requests in {self._name!r}")
+        return Receiver(self._native.requests(concurrency), f"requests in {self._name!r}", Request)
 
     def serve(
         self, handler: Callback[Request, Payload | None], *, concurrency: int = 1

@@ -1,6 +1,7 @@
 """Consumer groups, in which each message goes to one worker that acknowledges it."""
 
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import Self
 
@@ -9,7 +10,7 @@ from .._errors import Closed, Error
 from .._loop import finish
 from .._options import Seconds
 from .._process import logger
-from .._tasks import INTERRUPTIONS, Callback, call
+from .._tasks import Callback, call, interruptions
 from ._listener import Listener, check_listener, describe
 from ._receiver import Receiver
 
@@ -153,18 +154,18 @@ class Consumer:
     def __init__(self, native: _native.Consumer, group: str, concurrency: int) -> None:
         self._native = native
         self._subject = f"jobs of group {group!r}"
-        self._jobs: Receiver[_native.Job] = Receiver(native.jobs(), self._subject)
+        self._jobs = Receiver(native.jobs(), self._subject, partial(Job, consumer=native))
         self._concurrency = concurrency
         self._listener: Listener | None = None
 
     async def receive(self, *, timeout: Seconds | None = None) -> Job:
-        """Waits for the next job. A wait that times out or that asyncio cancels takes no job.
+        """Waits for the next job. A wait that times out or is interrupted takes no job.
 
         Raises:
             TimedOut: No job arrived in time.
             Closed: There will be no more jobs.
         """
-        return Job(await self._jobs.receive(timeout=timeout), self._native)
+        return await self._jobs.receive(timeout=timeout)
 
     def serve(self, handler: Callback[Job, object]) -> Listener:
         """Calls `handler` with each job in the background, up to `concurrency` at a time.
@@ -209,7 +210,8 @@ class Consumer:
         return self
 
     async def __anext__(self) -> Job:
-        return Job(await anext(self._jobs), self._native)
+        # After a built-in function, Python could run a signal handler with the job in hand.
+        return await self._jobs.__anext__()
 
     async def __aenter__(self) -> Self:
         return self
@@ -230,7 +232,7 @@ class Consumer:
         await self._save(after=exception)
 
     async def _save(self, *, after: BaseException | None) -> None:
-        timeout = _INTERRUPTED_TIMEOUT if isinstance(after, INTERRUPTIONS) else None
+        timeout = _INTERRUPTED_TIMEOUT if isinstance(after, interruptions()) else None
         try:
             await finish(self._native.close(timeout))
         except Error as error:

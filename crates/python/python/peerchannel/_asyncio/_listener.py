@@ -1,14 +1,15 @@
 """Callbacks: the workers that run one for each item, and the handle that stops them."""
 
+import os
 from collections.abc import AsyncIterator, Callable
 from datetime import timedelta
 from types import TracebackType
 from typing import Any, Self
 
-from .._errors import MessagesLost, TimedOut
+from .._errors import ForkError, MessagesLost, TimedOut
 from .._options import Seconds
 from .._process import logger
-from .._tasks import INTERRUPTIONS, Callback, Lock, Workers, call, check_callback
+from .._tasks import Callback, Workers, call, check_callback, interruptions, new_lock
 
 # The extension module has the same limit.
 _CONCURRENCY_MAX = 65535
@@ -18,7 +19,8 @@ class Listener:
     """Runs a callback for each item, until it is stopped or the mesh is left.
 
     With asyncio, a callback runs in a task of the event loop that started the listener. It may be a
-    coroutine function, and must not block. In `peerchannel.blocking`, it runs in a daemon thread.
+    coroutine function, and must not block. In `peerchannel.blocking`, it runs in a daemon thread,
+    or under gevent in a greenlet.
     An exception in a callback is logged to the "peerchannel" logger, and the listener continues.
 
     The end of an `async with` block stops the listener and waits for the running callbacks.
@@ -37,11 +39,12 @@ class Listener:
         self._items = items
         self._callback = callback
         self._subject = subject
+        self._process_id = os.getpid()
         # A list, so that exactly one of several threads can take the function.
         self._stop = [stop]
         self._fatal: BaseException | None = None
         # Held by the one worker that waits for an item, so that an item wakes no other worker.
-        self._receiving = Lock()
+        self._receiving = new_lock()
         try:
             self._workers = Workers(self._work, concurrency, f"peerchannel: {subject}")
         except BaseException:
@@ -67,6 +70,8 @@ class Listener:
         seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
         if seconds is not None and not seconds >= 0:
             raise ValueError(f"a duration must be 0 s or more, not {seconds}")
+        if self._process_id != os.getpid():
+            raise ForkError(f"{self!r} belongs to the parent process: join again after the fork")
         if self._workers.is_current():
             raise RuntimeError("a callback cannot wait for its own listener")
         if not await self._workers.join(seconds):
@@ -86,7 +91,7 @@ class Listener:
     ) -> None:
         self.stop()
         try:
-            if not isinstance(exception, INTERRUPTIONS):
+            if self._process_id == os.getpid() and not isinstance(exception, interruptions()):
                 await self.wait()
         finally:
             self._workers.cancel()
@@ -100,8 +105,10 @@ class Listener:
                     logger.exception("the callback for %s failed", self._subject)
                 # An idle worker must not keep an unanswered item alive.
                 del item
-        except INTERRUPTIONS:
+        except interruptions():
             raise
+        except ForkError:
+            pass  # Unlike a thread, a greenlet survives a fork.
         except BaseException as fatal:
             self._fatal = self._fatal or fatal
             if not isinstance(fatal, SystemExit):

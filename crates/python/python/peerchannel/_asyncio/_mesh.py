@@ -11,7 +11,7 @@ from .._loop import (
     opening,  # asyncio
 )
 from .._options import Certificate, Config, Path, Payload, Seconds, Store
-from .._tasks import INTERRUPTIONS
+from .._tasks import interruptions
 from .._values import Direct, Event, GroupStatus, Loss, Member, Status, StoreStatus, StoreUsage
 from ._channel import Channel
 from ._files import Files
@@ -40,6 +40,7 @@ async def join(
     identity: Path | None = None,
     state_folder: Path | None = None,
     store: Store | Path | None = None,
+    outbox: Path | None = None,
     role: Literal["auto", "custodian", "transient"] = "auto",
     echo: bool = False,
     literal_name: bool = False,
@@ -71,7 +72,10 @@ async def join(
         relay_for_others: Relay traffic for members behind NATs.
         identity: The file of this node's key, created if missing. The default is a new key.
         state_folder: Where a node with an `identity` keeps its state. The default is beside it.
-        store: A folder or a `Store`. It makes this node an archive and gives it an outbox.
+        store: A folder or a `Store`. It makes this node an archive of the mesh's messages, and
+            includes an outbox.
+        outbox: Instead of `store`, a folder for only this node's unsent messages. They are sent
+            when there is a neighbor, in this run or a later one.
         role: Whether others may rely on this node to keep their messages. A short-lived program
             that subscribes should choose "transient".
         echo: Deliver this node's own messages to its subscriptions.
@@ -82,11 +86,21 @@ async def join(
     Raises:
         JoinError: A credential, resolver, file, address or setting is unusable.
     """
+    if store is not None and outbox is not None:
+        raise ValueError("give only one of store and outbox: a store includes an outbox")
     if store is not None and not isinstance(store, Store):
         store = Store(store)
     options = dict(locals())
     _process.joining()
-    native = await finish(_native.join(options))
+    joining = _native.join(options)
+    descriptors = _process.descriptors()
+    if (folder := store.path if store else outbox) is not None:
+        descriptors.add_store(folder)
+    if identity is not None:
+        descriptors.add_identity(identity)
+    if state_folder is not None:
+        descriptors.add_state_folder(state_folder)
+    native = await finish(joining)
     _process.joined(native, leave_timeout)
     return Mesh(native, leave_timeout)
 
@@ -225,6 +239,8 @@ class Mesh:
             ValueError: This node already exchanges files in the channel.
         """
         native = self._native.files(channel, folder, max_size)
+        if folder is not None:
+            _process.descriptors().add_download_folder(folder)
         return Files(native, channel, has_folder=folder is not None)
 
     def work_queue(self, channel: str) -> WorkQueue:
@@ -317,7 +333,7 @@ class Mesh:
         return await finish(self._native.store_status())
 
     async def flush_outbox(self, *, timeout: Seconds | None = None) -> None:
-        """Waits until other members have every message in the outbox of this node's store."""
+        """Waits until other members have every message in this node's outbox."""
         await finish(self._native.flush_outbox(timeout))
 
     async def leave(self) -> None:
@@ -344,7 +360,7 @@ class Mesh:
         exception: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        timeout = 0 if isinstance(exception, INTERRUPTIONS) else self._leave_timeout
+        timeout = 0 if isinstance(exception, interruptions()) else self._leave_timeout
         is_success = isinstance(exception, SystemExit) and not exception.code
         await self._leave(timeout, raises=exception is None or is_success)
 
@@ -353,7 +369,7 @@ class Mesh:
             return
         try:
             await finish(self._native.flush(timeout))
-        except INTERRUPTIONS:
+        except interruptions():
             await self._depart(raises=False)
             raise
         await self._depart(raises=raises)

@@ -1,12 +1,9 @@
 """Requests from other members."""
 
-from typing import Any
-
 from .. import _native
-from .._options import Payload, Seconds
+from .._options import Payload
 from .._tasks import Callback, call
 from ._listener import describe
-from ._receiver import Receiver
 
 
 class Request:
@@ -67,8 +64,3 @@ class Request:
     def __repr__(self) -> str:
         sender = self.sender_name or self.sender[:10]
         return f"<Request from {sender!r}, {len(self.payload)} bytes>"
-
-
-class Requests(Receiver[Any]):
-    async def __anext__(self, timeout: Seconds | None = None) -> Request:
-        return Request(await super().__anext__(timeout))

@@ -3,18 +3,17 @@
 """A channel, and the receipt for a message that was published in it."""
 
 from datetime import datetime
+from time import monotonic
 
 from .. import _native
-from .._threads import (
-    finish,
-)
+from .._threads import finish, next_slice
 from .._native import Pending
 from .._options import Headers, Payload, Seconds
 from .._threads import Callback
 from .._values import Member, Reached, Replies, Reply
 from ._listener import Listener, check_listener
 from ._receiver import Receiver, Subscription
-from ._requests import Request, Requests
+from ._requests import Request
 
 
 class Channel:
@@ -23,6 +22,7 @@ class Channel:
     def __init__(self, native: _native.Channel, name: str) -> None:
         self._native = native
         self._name = name
+        self._slice_ends = 0.0
 
     @property
     def name(self) -> str:
@@ -62,6 +62,9 @@ class Channel:
         published = self._native.publish(payload, key, id, headers, timeout)
         if isinstance(published, Pending):
             published = finish(published)
+        # Yielding afterwards keeps concurrent publishers in the order of their calls.
+        if monotonic() >= self._slice_ends:
+            self._slice_ends = next_slice()
         return Published(published)
 
     def publish_volatile(self, payload: Payload, *, key: Payload | None = None) -> None:
@@ -152,7 +155,7 @@ class Channel:
         `concurrency` unanswered ones. At other times, requests go to other members or wait.
         Set `concurrency` if the program passes requests to tasks or threads.
         """
-        return Requests(self._native.requests(concurrency), f"requests in {self._name!r}")
+        return Receiver(self._native.requests(concurrency), f"requests in {self._name!r}", Request)
 
     def serve(
         self, handler: Callback[Request, Payload | None], *, concurrency: int = 1

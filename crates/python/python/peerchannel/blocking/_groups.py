@@ -3,6 +3,7 @@
 """Consumer groups, in which each message goes to one worker that acknowledges it."""
 
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import Self
 
@@ -11,7 +12,7 @@ from .._errors import Closed, Error
 from .._threads import finish
 from .._options import Seconds
 from .._process import logger
-from .._threads import INTERRUPTIONS, Callback, call
+from .._threads import Callback, call, interruptions
 from ._listener import Listener, check_listener, describe
 from ._receiver import Receiver
 
@@ -155,18 +156,18 @@ class Consumer:
     def __init__(self, native: _native.Consumer, group: str, concurrency: int) -> None:
         self._native = native
         self._subject = f"jobs of group {group!r}"
-        self._jobs: Receiver[_native.Job] = Receiver(native.jobs(), self._subject)
+        self._jobs = Receiver(native.jobs(), self._subject, partial(Job, consumer=native))
         self._concurrency = concurrency
         self._listener: Listener | None = None
 
     def receive(self, *, timeout: Seconds | None = None) -> Job:
-        """Waits for the next job. A wait that times out or that asyncio cancels takes no job.
+        """Waits for the next job. A wait that times out or is interrupted takes no job.
 
         Raises:
             TimedOut: No job arrived in time.
             Closed: There will be no more jobs.
         """
-        return Job(self._jobs.receive(timeout=timeout), self._native)
+        return self._jobs.receive(timeout=timeout)
 
     def serve(self, handler: Callback[Job, object]) -> Listener:
         """Calls `handler` with each job in the background, up to `concurrency` at a time.
@@ -211,7 +212,8 @@ class Consumer:
         return self
 
     def __next__(self) -> Job:
-        return Job(next(self._jobs), self._native)
+        # After a built-in function, Python could run a signal handler with the job in hand.
+        return self._jobs.__next__()
 
     def __enter__(self) -> Self:
         return self
@@ -232,7 +234,7 @@ class Consumer:
         self._save(after=exception)
 
     def _save(self, *, after: BaseException | None) -> None:
-        timeout = _INTERRUPTED_TIMEOUT if isinstance(after, INTERRUPTIONS) else None
+        timeout = _INTERRUPTED_TIMEOUT if isinstance(after, interruptions()) else None
         try:
             finish(self._native.close(timeout))
         except Error as error:

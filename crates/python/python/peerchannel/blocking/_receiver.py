@@ -2,13 +2,13 @@
 # fmt: off
 """The iterators over messages, events and everything else that arrives."""
 
+from collections.abc import Callable
+from time import monotonic
 from typing import Any, Generic, Self, TypeVar
 
 from .. import _native
-from .._errors import Closed, MessagesLost
-from .._threads import (
-    finish,
-)
+from .._errors import Closed
+from .._threads import finish, next_slice
 from .._native import Message, Pending
 from .._options import Seconds
 from .._threads import Callback
@@ -22,13 +22,19 @@ class Receiver(Generic[_T]):
     """An iterator that ends when it is closed or the mesh is left. A `with` block closes it.
 
     With several readers, each item goes to one of them.
-    A wait that times out or that asyncio cancels takes no item. A `KeyboardInterrupt` can lose one,
-    because Python may raise it between a call's return and the assignment of its result.
+    A `receive` or a step of a loop that is interrupted takes no item, whether by a timeout, a
+    cancellation, Ctrl-C or another exception from a signal handler.
     """
 
-    def __init__(self, native: _native.Receiver[Any], subject: str) -> None:
-        self._native: _native.Receiver[_T] = native
+    _only_messages = False
+
+    def __init__(
+        self, native: _native.Receiver[Any], subject: str, wrap: Callable[[Any], _T] | None = None
+    ) -> None:
+        self._native = native
         self._subject = subject
+        self._wrap = wrap
+        self._slice_ends = 0.0
 
     def receive(self, *, timeout: Seconds | None = None) -> _T:
         """Waits for the next item.
@@ -61,12 +67,23 @@ class Receiver(Generic[_T]):
         return self
 
     def __next__(self, timeout: Seconds | None = None) -> _T:
-        item = self._native.next(timeout)
-        if isinstance(item, Pending):
-            item = finish(item)
-        if item is None:
-            raise StopIteration
-        return item
+        # Yielding first means that a cancellation finds no item in hand.
+        if monotonic() >= self._slice_ends:
+            self._slice_ends = next_slice()
+        # Any call lets Python run a signal handler. Between taking an item and returning it, this
+        # method and its callers therefore make no call, except one that is undone if it raises.
+        for item in self._native.read(timeout, self._only_messages):
+            if item.__class__ is Pending:
+                finish(item)
+            elif self._wrap is None:
+                return item  # type: ignore[return-value]
+            else:
+                try:
+                    return self._wrap(item)
+                except BaseException:
+                    self._native.put_back(item)
+                    raise
+        raise StopIteration
 
     def __enter__(self) -> Self:
         return self
@@ -87,7 +104,7 @@ class Subscription(Receiver[Message | Loss]):
 
         Only a subscription with history has one, and `last=0` suffices. It is `None` until the
         history begins to arrive, and with `latest` until all latest values are read.
-        Save it after handling each message: after Ctrl-C it may be past one that was not handled.
+        Save it after handling each message, because it is past the message that is being handled.
         Store it in one transaction with a message's effects to get them exactly once.
         """
         return self._native.cursor()
@@ -103,11 +120,5 @@ class Subscription(Receiver[Message | Loss]):
         return f"<Subscription to {self._subject}>"
 
 
-class _Messages(Receiver[Any]):
-    def __next__(self, timeout: Seconds | None = None) -> Message:
-        item = super().__next__(timeout)
-        if isinstance(item, Message):
-            return item
-        error = MessagesLost(item.description.strip("[]"))
-        error.report = item
-        raise error
+class _Messages(Receiver[Message]):
+    _only_messages = True

@@ -2,13 +2,10 @@
 # fmt: off
 """Requests from other members."""
 
-from typing import Any
-
 from .. import _native
-from .._options import Payload, Seconds
+from .._options import Payload
 from .._threads import Callback, call
 from ._listener import describe
-from ._receiver import Receiver
 
 
 class Request:
@@ -69,8 +66,3 @@ class Request:
     def __repr__(self) -> str:
         sender = self.sender_name or self.sender[:10]
         return f"<Request from {sender!r}, {len(self.payload)} bytes>"
-
-
-class Requests(Receiver[Any]):
-    def __next__(self, timeout: Seconds | None = None) -> Request:
-        return Request(super().__next__(timeout))

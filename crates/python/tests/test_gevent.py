@@ -1,0 +1,185 @@
+"""The blocking interface in a program that gevent has monkey-patched."""
+
+import signal
+import sys
+import textwrap
+
+import pytest
+from support import outcome, texts
+
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs signals and fork")
+
+PATCH = "import gevent, gevent.monkey; gevent.monkey.patch_all()\n"
+
+PAIR = """
+ann = blocking.join(**local(name="ann", role="custodian"))
+bob = blocking.join(**local(ann, name="bob", role="custodian"))
+ann.wait_members(timeout=PATIENCE), bob.wait_members(timeout=PATIENCE)
+"""
+
+
+@pytest.fixture(params=["patch-first", "import-first"])
+def patched(request, script):
+    def patched(source, *arguments, setup=PAIR):
+        source = setup + textwrap.dedent(source)
+        if request.param == "patch-first":
+            return script(source, *arguments, before_imports=PATCH)
+        # gevent warns because asyncio has imported `ssl`.
+        return script(PATCH + source, *arguments, flags=("-u", "-Wignore:Monkey-patching"))
+
+    return patched
+
+
+def test_many_greenlets_wait_at_once_for_handlers_that_yield(patched):
+    source = """
+        def shout(request):
+            time.sleep(0.01)
+            return request.text.upper()
+
+        with ann.channel("c").serve(shout, concurrency=8):
+            ask = lambda number: bob.channel("c").request(f"a{number}", timeout=PATIENCE).text
+            asking = [gevent.spawn(ask, number) for number in range(50)]
+            assert [each.get() for each in asking] == [f"A{number}" for number in range(50)]
+        with ann.work_queue("w").serve(shout):
+            print(bob.work_queue("w").submit("task", timeout=PATIENCE))
+        bob.channel("jobs").publish("job").committed()
+        with ann.consume("group", channel="jobs", until_caught_up=True) as consumer:
+            consumer.serve(lambda job: print(shout(job))).wait(timeout=PATIENCE)
+        ann.leave(), bob.leave()
+        assert gevent.wait(timeout=PATIENCE)
+    """
+    status, stdout, stderr = outcome(patched(source))
+    assert (status, stdout) == (0, "b'TASK'\nJOB\n"), stderr
+
+
+def test_a_timeout_or_kill_ends_a_wait_and_takes_no_message(patched):
+    source = """
+        inbox = bob.channel("c").subscribe()
+        with gevent.Timeout(0.05, False):
+            print(inbox.receive())
+        waiting = gevent.spawn(inbox.receive)
+        gevent.sleep(0.05)
+        ann.channel("c").publish("kept")
+        gevent.monkey.get_original("time", "sleep")(0.2)
+        waiting.kill()
+        print(waiting.value.text if hasattr(waiting.value, "text") else texts(inbox, 1)[0])
+
+        # The block must not wait for a neighbor.
+        with gevent.Timeout(0.5, False), blocking.join(**local(leave_timeout=None)) as alone:
+            alone.channel("c").publish("unheard")
+            alone.wait_online()
+    """
+    assert outcome(patched(source))[:2] == (0, "kept\n")
+
+
+def test_loops_that_never_wait_let_other_greenlets_run(patched):
+    source = """
+        mesh = blocking.join(**local(echo=True, leave_timeout=0))
+        inbox, channel = mesh.channel("c").subscribe(), mesh.channel("c")
+        for step in [lambda: channel.publish("x"), inbox.receive]:
+            other = gevent.spawn(int)
+            for _ in range(5000):
+                step()
+            assert other.ready()
+    """
+    status, _, stderr = outcome(patched(source, setup=""))
+    assert status == 0, stderr
+
+
+def test_a_timeout_in_a_handler_fails_only_its_request(patched):
+    source = """
+        def answer(request):
+            with gevent.Timeout(0.5):
+                time.sleep(PATIENCE if request.text == "slow" else 0)
+            return "done"
+
+        ann.channel("c").serve(answer)
+        try:
+            bob.channel("c").request("slow", timeout=PATIENCE)
+        except peerchannel.RequestError as error:
+            print(error.reason, bob.channel("c").request(timeout=PATIENCE).text)
+    """
+    assert outcome(patched(source))[:2] == (0, "failed done\n")
+
+
+@pytest.mark.parametrize(
+    "wait",
+    ["inbox.receive()", "inbox.listen(spin); ann.channel('c').publish('x'); time.sleep(PATIENCE)"],
+    ids=["receive", "callback"],
+)
+def test_ctrl_c_reaches_the_main_greenlet(patched, wait):
+    source = f"""
+        def spin(message):
+            os.kill(os.getpid(), signal.SIGINT)
+
+        inbox = bob.channel("c").subscribe()
+        if "spin" not in {wait!r}:
+            gevent.spawn_later(0.1, spin, None)
+        {wait}
+    """
+    status, _, stderr = outcome(patched(source))
+    assert status == -signal.SIGINT, stderr
+
+
+def test_exit_yields_delivers_messages_and_is_silent(patched, ann):
+    source = """
+        mesh = blocking.join(**local(sys.argv[1], leave_timeout=PATIENCE))
+        mesh.events().listen(lambda event: None)
+        gevent.spawn(mesh.channel("other").subscribe().receive)
+        gevent.sleep(0.01)
+        mesh.channel("c").publish("last words")
+        gevent.spawn(print, "ran at exit")
+    """
+    inbox = ann.channel("c").subscribe()
+    assert outcome(patched(source, ann.local_address, setup="")) == (0, "ran at exit\n", "")
+    assert texts(inbox, 1) == ["last words"]
+
+
+def test_the_log_is_forwarded_while_the_program_waits(patched):
+    source = """
+        import logging
+        records, handler = [], logging.Handler()
+        handler.emit = records.append
+        logging.basicConfig(level=logging.DEBUG, handlers=[handler])
+        blocking.join(**local(ann))
+        eventually(lambda: records)
+    """
+    assert outcome(patched(source)) == (0, "", "")
+
+
+def test_store_tools_yield_and_call_back_in_the_calling_greenlet(patched):
+    source = """
+        mesh = blocking.join(**local(store="store"))
+        for number in range(200):
+            mesh.channel("c").publish(str(number))
+        blocking.join(**local(mesh, role="custodian"))
+        mesh.flush_outbox(timeout=PATIENCE)
+        folder, main, seen = peerchannel.StoreFolder("store"), gevent.getcurrent(), []
+        other = gevent.spawn(int)
+        assert folder.verify().intact and other.ready()
+        folder.export(lambda message: seen.append((gevent.getcurrent(), message.text)), channel="c")
+        assert seen == [(main, str(number)) for number in range(200)]
+        for call in [lambda: folder.export(lambda message: 1 / 0), folder.purge]:
+            try:
+                call()
+            except Exception as error:
+                print(type(error).__name__)
+    """
+    assert outcome(patched(source, setup="")) == (0, "ZeroDivisionError\nValueError\n", "")
+
+
+def test_the_parents_greenlets_stay_dormant_in_a_child(patched):
+    source = """
+        import warnings
+        warnings.simplefilter("ignore", DeprecationWarning)  # fork with threads
+        with ann.channel("c").serve(lambda request: "parent"):
+            gevent.spawn(bob.channel("other").subscribe().receive)
+            gevent.sleep(0.01)
+            if (child := os.fork()) == 0:
+                with blocking.join(**local(ann)) as own:
+                    time.sleep(0.5)
+                    print(own.channel("c").request(timeout=PATIENCE).text)
+                sys.exit()
+            print(os.waitpid(child, 0)[1])
+    """
+    assert outcome(patched(source)) == (0, "parent\n0\n", "")

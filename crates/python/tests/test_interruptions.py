@@ -1,0 +1,168 @@
+"""An exception from a signal handler never takes an item from a receiver."""
+
+import signal
+import sys
+from contextlib import contextmanager, suppress
+from itertools import count
+
+import pytest
+from support import PATIENCE, eventually, take
+
+import peerchannel
+from peerchannel import Gap, MessagesLost, TimedOut
+
+PACKAGE = peerchannel.__path__[0]
+
+
+class Interrupt(BaseException):
+    pass
+
+
+@contextmanager
+def interrupt_at(position):
+    """Raises at one of the points where Python runs signal handlers, counted from 0.
+
+    These are the start of a Python function and the return from a native one.
+    """
+    points = count()
+
+    def profile(frame, event, _):
+        caller = frame.f_back if event == "call" else frame
+        is_point = event in ("call", "c_return") and caller.f_code.co_filename != __file__
+        if is_point and next(points) == position:
+            raise Interrupt
+
+    sys.setprofile(profile)
+    try:
+        yield
+    finally:
+        sys.setprofile(None)
+
+
+def read_at_every_point(receiver, send, check=lambda: None):
+    """Interrupts a receive ever later. Yields each result, until one is not interrupted."""
+    for position in range(100):
+        send(position)
+        item, before = None, check()
+        with suppress(Interrupt), interrupt_at(position):
+            item = receiver.receive(timeout=PATIENCE)
+        if item is not None:
+            assert position > 0
+            yield position, item
+            return
+        assert check() == before
+        yield position, receiver.receive(timeout=5)
+    pytest.fail("every receive was interrupted")
+
+
+def publisher(mesh, padding=""):
+    return lambda number: mesh.channel("c").publish(f"{number}{padding}").delivered()
+
+
+@pytest.mark.parametrize("only_messages", [False, True])
+def test_messages_and_the_cursor(ann, bob, only_messages):
+    inbox = bob.channel("c").subscribe(last=0)
+    publisher(ann)("first")
+    take(inbox, 1)
+    receiver = inbox.messages() if only_messages else inbox
+    for number, message in read_at_every_point(receiver, publisher(ann), lambda: inbox.cursor):
+        assert message.text == str(number)
+
+
+def test_loss_reports_and_the_cursor(ann, bob):
+    inbox = bob.channel("c", max_message=8).subscribe(last=0)
+    publisher(ann)("first")
+    take(inbox, 1)
+    too_large = publisher(ann, " " * 8)
+    for number, gap in read_at_every_point(inbox, too_large, lambda: inbox.cursor):
+        assert (type(gap), gap.first, gap.count) == (Gap, number + 2, 1)
+    too_large(0)
+    with pytest.raises(MessagesLost) as raised:
+        take(inbox.messages(), 1)
+    assert raised.value.report.reason == "too_large"
+
+
+def test_direct_messages(ann, bob):
+    def send(number):
+        ann.send_direct(str(number), to="bob")
+
+    for number, direct in read_at_every_point(bob.directs(), send):
+        assert direct.text == str(number)
+
+
+def test_events(ann, bob):
+    def send(number):
+        ann.set_metadata(str(number))
+        eventually(lambda: bob.member("ann").metadata == str(number).encode())
+
+    bob.events()
+    for number, event in read_at_every_point(bob.events(), send):
+        assert event.details["metadata"] == str(number).encode()
+
+
+def test_requests(ann, bob, pool):
+    replies = []
+
+    def send(number):
+        channel = ann.channel("c")
+        replies.append(pool.submit(channel.request, str(number), to="bob", timeout=PATIENCE))
+
+    for number, request in read_at_every_point(bob.channel("c").requests(), send):
+        request.reply(request.payload)
+        assert replies[number].result(PATIENCE).text == str(number)
+
+
+def test_jobs(ann, bob):
+    with bob.consume("group", channel="c") as consumer:
+        for number, job in read_at_every_point(consumer, publisher(ann)):
+            assert (job.text, job.attempt) == (str(number), 1)
+            job.ack()
+
+
+def test_files(ann, bob, tmp_path):
+    def send(number):
+        (path := tmp_path / str(number)).write_text(path.name)
+        outgoing.send(path, to="bob", timeout=PATIENCE)
+
+    with ann.files() as outgoing, bob.files(folder=tmp_path / "inbox") as incoming:
+        for number, file in read_at_every_point(incoming, send):
+            assert file.name == str(number)
+
+
+def test_a_timeout_after_an_interruption_still_applies(ann):
+    inbox = ann.channel("c").subscribe()
+    with pytest.raises(Interrupt), interrupt_at(3):
+        inbox.receive()
+    with pytest.raises(TimedOut, match=r"nothing was received within 0\.01 s"):
+        inbox.receive(timeout=0.01)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs an interval timer")
+@pytest.mark.timeout(method="thread")
+def test_real_signals_in_a_loop(join):
+    mesh, total = join(echo=True), 20_000
+    inbox = mesh.channel("c").subscribe().messages()
+    for number in range(total):
+        mesh.channel("c").publish(str(number))
+    received, interruptions = [], 0
+
+    def interrupt(_, frame):
+        if frame.f_code.co_filename.startswith(PACKAGE):
+            raise Interrupt
+
+    previous = signal.signal(signal.SIGALRM, interrupt)
+    signal.setitimer(signal.ITIMER_REAL, 0.0002, 0.0002)
+    try:
+        while not received or received[-1] < total - 1:
+            try:
+                for message in inbox:
+                    received.append(int(message.text))
+                    if received[-1] == total - 1:
+                        break
+            except Interrupt:
+                interruptions += 1
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, previous)
+    assert received == list(range(total))
+    assert interruptions > 0
