@@ -207,6 +207,9 @@ pub enum JoinError {
     /// The message store cannot be opened.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// Both a store and an outbox were chosen.
+    #[error("a store includes an outbox: choose the store for an archive, or else only the outbox")]
+    TwoStores,
 }
 
 /// Why a node was not started. Nothing is left behind, so starting can be retried.
@@ -265,6 +268,10 @@ pub enum PublishError {
     /// A header or the message id is invalid.
     #[error(transparent)]
     Header(#[from] peerchannel_wire::HeaderError),
+    /// The call came from a [`Filter`](crate::Filter) of the same mesh, or from other code that runs under
+    /// the mesh's lock.
+    #[error("a filter cannot publish in its own mesh: pass the message to a task that publishes it")]
+    Reentrant,
 }
 
 /// Why a message is not known to be committed.
