@@ -23,6 +23,7 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::missing_errors_doc, reason = "every error is a sentence about a failed scenario")]
 
+mod discipline;
 mod lab;
 mod line;
 mod machine;
@@ -33,6 +34,7 @@ pub mod port_mapping;
 mod service;
 pub mod wan;
 
+pub use discipline::Discipline;
 pub use lab::{Access, Host, Lab};
 pub use line::Shape;
 

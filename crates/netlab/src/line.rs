@@ -1,4 +1,4 @@
-//! An emulated link between two hosts, with a rate, a queue, a delay and random loss.
+//! An emulated link between two hosts, with a rate, a queue with its discipline, a delay and random loss.
 //!
 //! It runs between two TUN devices, since kernels do not always have netem.
 
@@ -12,13 +12,17 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tun_rs::{DeviceBuilder, SyncDevice};
 
-use crate::{Host, Result};
+use crate::discipline::{Arrival, Dropper};
+use crate::{Discipline, Host, Result};
 
 /// The IP addresses of the two hosts at the ends of the emulated link.
 pub(crate) const ENDS: [Ipv4Addr; 2] = [Ipv4Addr::new(11, 0, 1, 1), Ipv4Addr::new(11, 0, 1, 2)];
 
 /// Maximum number of packets in flight per direction: more than a second at 100 Mbit/s.
 const IN_FLIGHT_MAX: usize = 32_768;
+
+/// Size of the largest IP packet, in bytes.
+const MTU: usize = 1500;
 
 /// The characteristics of an emulated link, in each direction.
 #[derive(Debug, Clone, Copy)]
@@ -50,12 +54,12 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    pub(crate) fn new(hosts: [Host; 2], shape: Shape) -> Result<Self> {
+    pub(crate) fn new(hosts: [Host; 2], shape: Shape, discipline: Discipline) -> Result<Self> {
         let line = Self { hosts, congestion: Arc::default() };
         let open = |end: usize| -> Result<Arc<SyncDevice>> {
             let device = line.hosts[end].enter(|| Ok(DeviceBuilder::new().name("wan").build_sync()?))?;
             line.hosts[end].ip(&format!(
-                "addr add {}/24 dev wan\nlink set wan mtu 1500 txqueuelen 10000 up",
+                "addr add {}/24 dev wan\nlink set wan mtu {MTU} txqueuelen 10000 up",
                 ENDS[end]
             ))?;
             Ok(Arc::new(device))
@@ -64,7 +68,8 @@ impl Line {
         for (seed, from, to, congestion) in [(1, 0, 1, line.congestion.clone()), (2, 1, 0, Arc::default())] {
             let (from, to, (sender, receiver)) =
                 (devices[from].clone(), devices[to].clone(), mpsc::sync_channel(IN_FLIGHT_MAX));
-            thread::spawn(move || admit(&from, shape, StdRng::seed_from_u64(seed), &sender, &congestion));
+            let (dropper, rng) = (Dropper::new(discipline, Instant::now()), StdRng::seed_from_u64(seed));
+            thread::spawn(move || admit(&from, shape, dropper, rng, &sender, &congestion));
             thread::spawn(move || deliver(&to, &receiver));
         }
         Ok(line)
@@ -90,22 +95,25 @@ type InFlight = (Instant, Vec<u8>);
 fn admit(
     from: &SyncDevice,
     shape: Shape,
+    mut dropper: Dropper,
     mut rng: StdRng,
     line: &SyncSender<InFlight>,
     congestion: &Mutex<Congestion>,
 ) {
     let (mut buffer, mut free_at) = ([0; 2048], Instant::now());
+    let time_to_send = |length: usize| Duration::from_secs_f64(length as f64 * 8e-6 / shape.mbit);
     while let Ok(length) = from.recv(&mut buffer) {
         let now = Instant::now();
         let wait = free_at.saturating_duration_since(now);
         let mut congestion = congestion.lock().unwrap_or_else(PoisonError::into_inner);
-        if wait > shape.queue {
+        let arrival = Arrival { now, free_at, packet_time: time_to_send(MTU) };
+        if dropper.drops(arrival, &mut rng) || wait > shape.queue {
             congestion.dropped += 1;
             continue;
         }
         congestion.forwarded += 1;
         congestion.queued += wait;
-        free_at = now + wait + Duration::from_secs_f64(length as f64 * 8e-6 / shape.mbit);
+        free_at = now + wait + time_to_send(length);
         if !rng.random_bool(shape.loss) {
             let _ = line.try_send((free_at + shape.rtt / 2, buffer[..length].to_vec()));
         }

@@ -119,6 +119,17 @@ impl Member {
 
     /// Offers a file of random bytes, and returns the time from the offer until it is stored and verified.
     pub(crate) fn send_file(&self, other: &Self, size: usize, limit: Duration) -> Result<Duration> {
+        self.send_file_with(other, size, limit, || ())
+    }
+
+    /// Sends a file like [`send_file`](Self::send_file), and calls `on_offer` when the measured time begins.
+    pub(crate) fn send_file_with(
+        &self,
+        other: &Self,
+        size: usize,
+        limit: Duration,
+        on_offer: impl FnOnce(),
+    ) -> Result<Duration> {
         let (source, inbox) = (tempfile::tempdir()?, tempfile::tempdir()?);
         let (path, mut content) = (source.path().join("file"), vec![0; size]);
         rand::fill(&mut content[..]);
@@ -144,7 +155,9 @@ impl Member {
             contents.offer_to(to, path).await?;
             Ok((Instant::now(), contents))
         });
-        let ((begun, _sender), (done, path)) = (offered.wait()?, received.wait()?);
+        let (begun, _sender) = offered.wait()?;
+        on_offer();
+        let (done, path) = received.wait()?;
         if std::fs::read(path)? != content {
             return Err("the file arrived changed".into());
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use peerchannel::CongestionControl;
 use peerchannel_netlab::port_mapping::{self, Protocol};
 use peerchannel_netlab::wan::{self, Transfer, Wan};
-use peerchannel_netlab::{Lab, Result, Shape, meshes, pairs};
+use peerchannel_netlab::{Discipline, Lab, Result, Shape, meshes, pairs};
 
 const USAGE: &str = "usage: cargo xtask netlab [pairs|meshes|wan|congestion] [FILTER]";
 
@@ -199,10 +199,11 @@ fn congestion_rows() -> Vec<Row> {
             })
         })
     };
-    let shared = |shape: Shape, size: usize| {
-        row(format!("share beside TCP Cubic: {}", describe(shape, size)), move || {
+    let shared = |discipline: Discipline, shape: Shape, size: usize| {
+        row(format!("share beside TCP Cubic, {discipline:?}: {}", describe(shape, size)), move || {
             each(|algorithm| {
-                Ok(format!("{:.0} %", Wan::new(shape)?.share_beside_tcp(algorithm, size)? * 100.0))
+                let share = Wan::with_discipline(shape, discipline)?.share_beside_tcp(algorithm, size)?;
+                Ok(format!("{:.0} %", share * 100.0))
             })
         })
     };
@@ -210,8 +211,12 @@ fn congestion_rows() -> Vec<Row> {
         alone(shape(80, 20.0, 0.01, 100), 4 * MB),
         alone(shape(40, 20.0, 0.0, 1000), 12 * MB),
         alone(shape(40, 20.0, 0.0, 5), 12 * MB),
-        shared(shape(40, 20.0, 0.0, 100), 12 * MB),
-        shared(shape(40, 20.0, 0.0, 5), 12 * MB),
+        shared(Discipline::TailDrop, shape(40, 20.0, 0.0, 100), 12 * MB),
+        shared(Discipline::TailDrop, shape(40, 20.0, 0.0, 5), 12 * MB),
+        // Cubic's cycle takes 5 to 10 s on these lines, so each transfer lasts about two minutes.
+        shared(Discipline::Pie, shape(200, 5.0, 0.0, 1000), 36 * MB),
+        shared(Discipline::Pie, shape(200, 20.0, 0.0, 1000), 140 * MB),
+        shared(Discipline::CoDel, shape(200, 10.0, 0.0, 1000), 70 * MB),
         row("loopback, 200 MB", || {
             each(|algorithm| Ok(format!("{:.0} Mbit/s", wan::loopback(algorithm, 200 * MB)?)))
         }),

@@ -12,10 +12,10 @@ use socket2::{Domain, Socket, Type};
 
 use crate::line::{ENDS, Line};
 use crate::member::{MESH, Member, STEP_TIMEOUT};
-use crate::{Host, Lab, Result, Shape};
+use crate::{Discipline, Host, Lab, Result, Shape};
 
 /// Timeout for one transfer.
-const TRANSFER_MAX: Duration = Duration::from_secs(120);
+const TRANSFER_MAX: Duration = Duration::from_secs(600);
 
 /// The measurements of one file or TCP transfer over the emulated link.
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +24,7 @@ pub struct Transfer {
     pub mbit: f64,
     /// Mean queueing delay of the transfer's packets.
     pub queued: Duration,
-    /// The fraction of the transfer's packets that were dropped because the queue was full.
+    /// The fraction of the transfer's packets that the queue dropped.
     pub overflow: f64,
 }
 
@@ -36,11 +36,16 @@ pub struct Wan {
 }
 
 impl Wan {
-    /// Creates the two hosts and the emulated link.
+    /// Creates the two hosts and an emulated link whose queue drops packets only when it is full.
     pub fn new(shape: Shape) -> Result<Self> {
+        Self::with_discipline(shape, Discipline::TailDrop)
+    }
+
+    /// Creates the two hosts and an emulated link with the given queue discipline.
+    pub fn with_discipline(shape: Shape, discipline: Discipline) -> Result<Self> {
         let mut lab = Lab::new()?;
         let hosts = [lab.unplugged()?, lab.unplugged()?];
-        Ok(Self { line: Line::new(hosts.clone(), shape)?, hosts, _lab: lab })
+        Ok(Self { line: Line::new(hosts.clone(), shape, discipline)?, hosts, _lab: lab })
     }
 
     /// Sends `size` bytes by TCP, using the named congestion control algorithm of the kernel. The measured
@@ -65,8 +70,10 @@ impl Wan {
     pub fn share_beside_tcp(&self, algorithm: CongestionControl, size: usize) -> Result<f64> {
         let [ann, bob] = link(&self.hosts, algorithm, ENDS[0].into())?;
         let flow = TcpFlow::start(&self.hosts, "cubic", u64::MAX)?;
-        let sent = ann.send_file(&bob, size, TRANSFER_MAX);
-        let other = flow.received.load(Ordering::Relaxed);
+        // TCP has the link to itself while the file is written and hashed.
+        let (received, mut head_start) = (|| flow.received.load(Ordering::Relaxed), 0);
+        let sent = ann.send_file_with(&bob, size, TRANSFER_MAX, || head_start = received());
+        let other = received() - head_start;
         flow.stream.shutdown(std::net::Shutdown::Both)?;
         sent.map(|_| size as f64 / (size as f64 + other as f64))
     }
