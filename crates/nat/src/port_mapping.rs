@@ -1,16 +1,15 @@
 //! Port mapping on the local NAT gateway. The gateway is asked to forward a UDP port by PCP (RFC 6887),
 //! NAT-PMP (RFC 6886) or UPnP IGD.
 
+mod upnp;
+
 use std::error::Error;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
 use crab_nat::{GatewayAddress, InternetProtocol, PortMapping, PortMappingOptions, PortMappingType, natpmp};
-use igd_next::aio::Gateway;
-use igd_next::aio::tokio::{Tokio, search_gateway};
-use igd_next::{PortMappingProtocol, SearchOptions};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
@@ -31,10 +30,10 @@ const RETRY: Duration = Duration::from_secs(120);
 const PCP_TIMEOUT: Duration = Duration::from_secs(1);
 const UPNP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout for asking the gateway to remove a port mapping. It bounds how long that request delays shutdown.
+/// Timeouts for asking the gateway to remove a port mapping. They bound how long that request delays
+/// shutdown. A permanent mapping gets longer, because it does not expire.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(150);
-
-const DESCRIPTION: &str = "peerchannel";
+const PERMANENT_RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -71,6 +70,9 @@ impl fmt::Display for MappingProtocol {
 
 /// A background task that keeps one UDP port mapped on the IPv4 NAT gateway. If the value is dropped without
 /// a call to [`close`](Self::close), the mapping expires within ten minutes.
+///
+/// Some UPnP gateways grant only permanent mappings. Such a mapping remains until it is closed, or until the
+/// next `PortMapper` at the same local IP address finds its port unused and removes it.
 #[derive(Debug)]
 pub struct PortMapper {
     mapping: watch::Receiver<Option<Mapping>>,
@@ -86,14 +88,12 @@ impl PortMapper {
         let ((report, mapping), (stop, stopped)) = (watch::channel(None), oneshot::channel());
         let mut task = JoinSet::new();
         task.spawn(async move {
-            let mut lease = None;
+            let mut leases = Leases::default();
             tokio::select! {
-                () = maintain(port, &mut lease, &report, network) => {}
+                () = maintain(port, &mut leases, &report, network) => {}
                 _ = stopped => {}
             }
-            if let Some(lease) = lease {
-                lease.release().await;
-            }
+            leases.release().await;
         });
         Self { mapping, stop, task }
     }
@@ -104,158 +104,155 @@ impl PortMapper {
         self.mapping.clone()
     }
 
-    /// Asks the gateway to remove the port mapping, and waits at most 150 ms. Dropping the future leaves the
-    /// mapping in place until its lease expires.
+    /// Asks the gateway to remove the port mapping, and waits at most 150 ms, or 3 s if the mapping is
+    /// permanent. Dropping the future leaves the mapping in place, as dropping the `PortMapper` does.
     pub async fn close(self) {
         let Self { stop, mut task, .. } = self;
         drop(stop);
-        let _ = timeout(RELEASE_TIMEOUT, task.join_next()).await;
+        let _ = task.join_next().await;
     }
 }
 
 async fn maintain(
     port: NonZeroU16,
-    lease: &mut Option<Lease>,
+    leases: &mut Leases,
     report: &watch::Sender<Option<Mapping>>,
     mut network: watch::Receiver<u64>,
 ) {
     let mut has_warned = false;
     loop {
-        let renewed = match lease {
-            Some(lease) => timeout(UPNP_TIMEOUT, lease.renew()).await.ok().and_then(Result::ok),
-            None => None,
-        };
-        let mapping = match renewed {
+        let mapping = match leases.renew().await {
             Some(mapping) => Some(mapping),
-            None => match Lease::obtain(port).await {
-                Ok((new, mapping)) => {
-                    tracing::info!(event = "port_mapped", external = %mapping.external, protocol = %mapping.protocol, "port mapped");
-                    *lease = Some(new);
+            None => match leases.obtain(port).await {
+                Ok(mapping) => {
+                    let permanent = leases.has_permanent();
+                    tracing::info!(event = "port_mapped", external = %mapping.external, protocol = %mapping.protocol, permanent, "port mapped");
                     Some(mapping)
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(%error, "the NAT gateway did not map a port");
                     }
-                    *lease = None;
                     None
                 }
             },
         };
         report.send_if_modified(|old| std::mem::replace(old, mapping) != mapping);
         tokio::select! {
-            () = sleep(lease.as_ref().map_or(RETRY, Lease::renew_after)) => {}
+            () = sleep(if mapping.is_some() { leases.renew_after() } else { RETRY }) => {}
             Ok(()) = network.changed() => {}
         }
     }
 }
 
-enum Lease {
-    Pcp(PortMapping),
-    Upnp { gateway: Box<Gateway<Tokio>>, local: SocketAddr, external_port: u16 },
+/// The leases that must be released. There are two only if PCP succeeded after a permanent UPnP lease could
+/// not be renewed.
+#[derive(Default)]
+struct Leases {
+    pcp: Option<PortMapping>,
+    upnp: Option<upnp::Lease>,
 }
 
-impl Lease {
-    async fn obtain(port: NonZeroU16) -> Result<(Self, Mapping), BoxError> {
+impl Leases {
+    async fn obtain(&mut self, port: NonZeroU16) -> Result<Mapping, BoxError> {
         let (local, gateway) = spawn_blocking(default_route).await??;
-        let pcp = timeout(PCP_TIMEOUT, Self::by_pcp(local, gateway, port)).await;
-        let pcp_error = match pcp.unwrap_or_else(|_| Err("no answer".into())) {
-            Ok(obtained) => return Ok(obtained),
+        let pcp_error = match within(PCP_TIMEOUT, self.obtain_by_pcp(local, gateway, port)).await {
+            Ok(mapping) => return Ok(mapping),
             Err(error) => error,
         };
-        let upnp = timeout(UPNP_TIMEOUT, Self::by_upnp(SocketAddr::from((local, port.get())))).await;
-        let upnp = upnp.unwrap_or_else(|_| Err("no answer".into()));
-        upnp.map_err(|error| format!("PCP and NAT-PMP at {gateway}: {pcp_error}; UPnP: {error}").into())
+        within(UPNP_TIMEOUT, upnp::Lease::obtain(SocketAddr::from((local, port.get())), &mut self.upnp))
+            .await
+            .and_then(|external| dialable(external, MappingProtocol::Upnp))
+            .map_err(|error| format!("PCP and NAT-PMP at {gateway}: {pcp_error}; UPnP: {error}").into())
     }
 
     /// Requests a mapping by PCP. `crab_nat` falls back to NAT-PMP automatically.
-    async fn by_pcp(
+    async fn obtain_by_pcp(
+        &mut self,
         local: Ipv4Addr,
         gateway: Ipv4Addr,
         port: NonZeroU16,
-    ) -> Result<(Self, Mapping), BoxError> {
+    ) -> Result<Mapping, BoxError> {
         let options = PortMappingOptions {
             external_port: Some(port),
             lifetime_seconds: Some(LEASE_SECONDS),
             timeout_config: None,
         };
         let gateway = GatewayAddress::IpV4(gateway);
-        let lease =
-            Self::Pcp(PortMapping::new(gateway, local.into(), InternetProtocol::Udp, port, options).await?);
-        let mapping = lease.mapping().await?;
-        Ok((lease, mapping))
+        let lease = PortMapping::new(gateway, local.into(), InternetProtocol::Udp, port, options).await?;
+        let mapping = pcp_mapping(&lease).await?;
+        self.pcp = Some(lease);
+        Ok(mapping)
     }
 
-    async fn by_upnp(local: SocketAddr) -> Result<(Self, Mapping), BoxError> {
-        let mut options = SearchOptions::default();
-        options.bind_addr = SocketAddr::new(local.ip(), 0);
-        let gateway = Box::new(search_gateway(options).await?);
-        // If the external port equals the local one, the mapping also serves this node's outbound flows.
-        let external_port = match gateway
-            .add_port(PortMappingProtocol::UDP, local.port(), local, LEASE_SECONDS, DESCRIPTION)
-            .await
-        {
-            Ok(()) => local.port(),
-            Err(_) => {
-                gateway.add_any_port(PortMappingProtocol::UDP, local, LEASE_SECONDS, DESCRIPTION).await?
+    /// Renews the current lease. On failure it is left to expire, but a permanent one is retained for
+    /// release.
+    async fn renew(&mut self) -> Option<Mapping> {
+        let renewal = async {
+            match (&mut self.pcp, &self.upnp) {
+                (Some(lease), _) => {
+                    lease.renew().await?;
+                    pcp_mapping(lease).await
+                }
+                (None, Some(lease)) => dialable(lease.renew().await?, MappingProtocol::Upnp),
+                (None, None) => Err("no lease".into()),
             }
         };
-        let lease = Self::Upnp { gateway, local, external_port };
-        let mapping = lease.mapping().await?;
-        Ok((lease, mapping))
-    }
-
-    async fn renew(&mut self) -> Result<Mapping, BoxError> {
-        match self {
-            Self::Pcp(mapping) => mapping.renew().await?,
-            Self::Upnp { gateway, local, external_port } => {
-                gateway
-                    .add_port(PortMappingProtocol::UDP, *external_port, *local, LEASE_SECONDS, DESCRIPTION)
-                    .await?;
-            }
+        let mapping = within(UPNP_TIMEOUT, renewal).await.ok();
+        if mapping.is_none() {
+            (self.pcp, self.upnp) = (None, self.upnp.take().filter(upnp::Lease::is_permanent));
         }
-        self.mapping().await
+        mapping
     }
 
-    async fn mapping(&self) -> Result<Mapping, BoxError> {
-        let (ip, port, protocol): (IpAddr, _, _) = match self {
-            Self::Pcp(mapping) => match mapping.mapping_type() {
-                PortMappingType::Pcp { external_ip, .. } => {
-                    (external_ip, mapping.external_port().get(), MappingProtocol::Pcp)
-                }
-                PortMappingType::NatPmp => {
-                    let ip = natpmp::external_address(mapping.gateway(), None).await?;
-                    (ip.into(), mapping.external_port().get(), MappingProtocol::NatPmp)
-                }
-            },
-            Self::Upnp { gateway, external_port, .. } => {
-                (gateway.get_external_ip().await?, *external_port, MappingProtocol::Upnp)
+    /// Asks the gateway to remove the mappings, and waits for a limited time.
+    async fn release(self) {
+        let limit = if self.has_permanent() { PERMANENT_RELEASE_TIMEOUT } else { RELEASE_TIMEOUT };
+        let release = async {
+            if let Some(lease) = self.upnp {
+                lease.release().await;
+            }
+            if let Some(lease) = self.pcp {
+                drop(lease.try_drop().await);
             }
         };
-        let external = SocketAddr::new(ip.to_canonical(), port);
-        if !peerchannel_wire::is_dialable(&external) {
-            return Err(format!("the NAT gateway reports {external}, which cannot be dialed").into());
-        }
-        Ok(Mapping { external, protocol })
+        let _ = timeout(limit, release).await;
     }
 
     fn renew_after(&self) -> Duration {
-        let seconds = match self {
-            Self::Pcp(mapping) => mapping.lifetime().min(LEASE_SECONDS),
-            Self::Upnp { .. } => LEASE_SECONDS,
-        };
+        let seconds = self.pcp.as_ref().map_or(LEASE_SECONDS, |lease| lease.lifetime().min(LEASE_SECONDS));
         Duration::from_secs(u64::from(seconds / 2)).max(RENEW_MIN)
     }
 
-    /// Releases the mapping. On failure it is left to expire.
-    async fn release(self) {
-        match self {
-            Self::Pcp(mapping) => drop(mapping.try_drop().await),
-            Self::Upnp { gateway, external_port, .. } => {
-                drop(gateway.remove_port(PortMappingProtocol::UDP, external_port).await);
-            }
-        }
+    fn has_permanent(&self) -> bool {
+        self.upnp.as_ref().is_some_and(upnp::Lease::is_permanent)
     }
+}
+
+async fn within<T>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, BoxError>>,
+) -> Result<T, BoxError> {
+    timeout(limit, request).await.unwrap_or_else(|_| Err("no answer".into()))
+}
+
+async fn pcp_mapping(lease: &PortMapping) -> Result<Mapping, BoxError> {
+    let (ip, protocol) = match lease.mapping_type() {
+        PortMappingType::Pcp { external_ip, .. } => (external_ip, MappingProtocol::Pcp),
+        PortMappingType::NatPmp => {
+            (natpmp::external_address(lease.gateway(), None).await?.into(), MappingProtocol::NatPmp)
+        }
+    };
+    dialable(SocketAddr::new(ip, lease.external_port().get()), protocol)
+}
+
+/// Returns the mapping for an address that the gateway reports, or an error if no peer could dial it.
+fn dialable(external: SocketAddr, protocol: MappingProtocol) -> Result<Mapping, BoxError> {
+    let external = SocketAddr::new(external.ip().to_canonical(), external.port());
+    if !peerchannel_wire::is_dialable(&external) {
+        return Err(format!("the NAT gateway reports {external}, which cannot be dialed").into());
+    }
+    Ok(Mapping { external, protocol })
 }
 
 /// Returns the local address and the gateway address of the default route.

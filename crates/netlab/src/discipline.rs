@@ -171,8 +171,8 @@ mod tests {
 
     use super::*;
 
-    /// Offers a link of 1,000 packets per second a constant load for a minute. Returns the number of drops, and
-    /// the mean delay in the second half in milliseconds.
+    /// Offers a link of 1,000 packets per second a constant load for a minute. Returns the number of drops,
+    /// and the mean delay in the second half in milliseconds.
     fn offer(discipline: Discipline, per_second: u32) -> (u32, u128) {
         let (start, packet_time) = (Instant::now(), Duration::from_millis(1));
         let (mut dropper, mut rng) = (Dropper::new(discipline, start), StdRng::seed_from_u64(1));

@@ -1,5 +1,6 @@
-//! A scenario in which a member requests a port mapping from miniupnpd on its home router.
+//! Scenarios in which members request port mappings from miniupnpd on their home router.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::thread::sleep;
@@ -62,6 +63,26 @@ pub fn run(protocol: Protocol) -> Result<Duration> {
     left.wait()?;
     until("the mapping is released", || is_mapped().map(|is_mapped| !is_mapped))?;
     Ok(mapped_after)
+}
+
+/// Lets two members on one LAN map the same port by UPnP. A peer outside must reach each at its mapped
+/// address.
+pub fn contend_for_a_port() -> Result<()> {
+    let mut lab = Lab::new()?;
+    let (home, outside, folder) =
+        (lab.host(Access::Home)?, lab.host(Access::Symmetric)?, tempfile::tempdir()?);
+    let _daemon = Daemon::start(home.router()?, Protocol::Upnp, folder.path())?;
+    let mut members = Vec::new();
+    for host in [lab.beside(&home)?, home] {
+        let join = Mesh::join(MESH).open().resolver("none").listen(SocketAddr::from(([0; 4], 4555)));
+        let member = Member::join_with(&host, join.port_mapping(true))?;
+        let status = member.until("a mapping", STEP_TIMEOUT, |status| status.mapped.is_some())?;
+        members.push((member, status.mapped.ok_or("no mapping")?));
+    }
+    for (member, mapped) in &members {
+        Member::join(&outside, &format!("static:{mapped}"))?.link_to(member, STEP_TIMEOUT)?;
+    }
+    Ok(())
 }
 
 fn until(what: &str, holds: impl Fn() -> Result<bool>) -> Result<()> {

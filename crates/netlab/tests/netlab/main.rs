@@ -4,6 +4,9 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod gateway;
+mod upnp;
+
 use std::io::Write as _;
 use std::time::Duration;
 
@@ -83,5 +86,15 @@ fn port_mapping_is_created_and_released() {
     if has_lab() {
         port_mapping::run(Protocol::Pcp).unwrap();
         port_mapping::run(Protocol::Upnp).unwrap();
+    }
+}
+
+#[test]
+fn two_hosts_with_one_port_get_separate_mappings() {
+    if !port_mapping::is_available() {
+        return skip("miniupnpd is not installed");
+    }
+    if has_lab() {
+        port_mapping::contend_for_a_port().unwrap();
     }
 }
