@@ -1,9 +1,12 @@
 //! Congestion control: quinn's Cubic and BBR, and a Cubic that tolerates random loss.
 //!
 //! Cubic treats every loss as congestion, so 1 % random loss limits it to a tenth of a typical home link. The
-//! tolerant variant reports a loss to Cubic only if a queue has built up or the loss rate is high.
-//! Distinguishing the two kinds of loss by delay follows TCP Veno (Fu and Liew, IEEE JSAC 2003). docs/nat.md
-//! has the measurements.
+//! tolerant variant reports a loss to Cubic only if the `loss` module attributes it to congestion.
+//! docs/nat.md has the measurements.
+
+mod loss;
+#[cfg(test)]
+mod model;
 
 use std::any::Any;
 use std::sync::Arc;
@@ -12,22 +15,13 @@ use std::time::Instant;
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
-/// Threshold for detecting queueing delay. A queue has built up if the smoothed RTT exceeds
-/// `min_rtt + min_rtt / QUEUE_DIVISOR`.
-const QUEUE_DIVISOR: u32 = 4;
-
-/// Loss rate above which loss counts as congestion even without queueing delay. Traffic policers and shallow
-/// buffers cause such loss.
-const LOSS_RATE_MAX: f64 = 0.05;
-
-/// Number of bytes over which the moving average of the loss rate is taken: about 200 packets.
-const LOSS_MEMORY_BYTES: f64 = 256.0 * 1024.0;
+use self::loss::{Loss, LossClassifier, Rtt};
 
 /// The algorithm that limits how fast a connection sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum CongestionControl {
-    /// Cubic, modified to ignore loss rates of up to 5 % as long as the RTT shows no queueing delay.
+    /// Cubic, modified to ignore random loss of up to 5 %, which it distinguishes from congestion by the RTT.
     #[default]
     LossTolerant,
     /// Cubic (RFC 9438).
@@ -51,36 +45,24 @@ struct LossTolerantFactory;
 impl ControllerFactory for LossTolerantFactory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let cubic = Arc::new(CubicConfig::default()).build(now, current_mtu);
-        Box::new(LossTolerant { cubic, is_queueing: false, loss_rate: 0.0 })
+        Box::new(LossTolerant { cubic, classifier: LossClassifier::new(now) })
     }
 }
 
 struct LossTolerant {
     cubic: Box<dyn Controller>,
-    is_queueing: bool,
-    loss_rate: f64,
-}
-
-impl LossTolerant {
-    /// Updates the moving average of the loss rate with `bytes` of traffic. `lost` is 1 if these bytes were
-    /// lost, and 0 if they were acknowledged.
-    fn sample(&mut self, bytes: u64, lost: f64) {
-        let weight = (f64::from(u32::try_from(bytes).unwrap_or(u32::MAX)) / LOSS_MEMORY_BYTES).min(1.0);
-        self.loss_rate += (lost - self.loss_rate) * weight;
-    }
+    classifier: LossClassifier,
 }
 
 impl Controller for LossTolerant {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
-        self.is_queueing = rtt.get() > rtt.min() + rtt.min() / QUEUE_DIVISOR;
-        self.sample(bytes, 0.0);
+        self.classifier.on_ack(now, sent, bytes, Rtt { smoothed: rtt.get(), min: rtt.min() });
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
-        self.sample(lost_bytes, 1.0);
-        // An event without lost bytes is an ECN mark.
-        if is_persistent || lost_bytes == 0 || self.is_queueing || self.loss_rate > LOSS_RATE_MAX {
+        let is_ecn_mark = lost_bytes == 0;
+        if is_ecn_mark || self.classifier.on_loss(now, lost_bytes) == Loss::Congestion || is_persistent {
             self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
         }
     }
@@ -98,7 +80,7 @@ impl Controller for LossTolerant {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self { cubic: self.cubic.clone_box(), ..*self })
+        Box::new(Self { cubic: self.cubic.clone_box(), classifier: self.classifier.clone() })
     }
 
     fn initial_window(&self) -> u64 {
@@ -120,7 +102,10 @@ mod tests {
     fn backs_off(is_queueing: bool, is_persistent: bool, lost_bytes: u64) -> bool {
         let start = Instant::now();
         let cubic = Arc::new(CubicConfig::default()).build(start, 1200);
-        let mut controller = LossTolerant { cubic, is_queueing, loss_rate: 0.0 };
+        let (mut classifier, min) = (LossClassifier::new(start), Duration::from_millis(100));
+        let smoothed = if is_queueing { 2 * min } else { min };
+        classifier.on_ack(start + smoothed, start, 1200, Rtt { smoothed, min });
+        let mut controller = LossTolerant { cubic, classifier };
         let (before, later) = (controller.window(), start + Duration::from_secs(1));
         controller.on_congestion_event(later, later, is_persistent, lost_bytes);
         controller.window() < before
