@@ -1,6 +1,7 @@
-//! Resolver URIs: `lan`, `static:…`, `ticket:…`, `dns:…`, `dht:…`, `service:…`, `none`.
+//! Resolver URIs: `HOST:PORT`, `lan`, `static:…`, `ticket:…`, `dns:…`, `dht:…`, `service:…`, `none`.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::str::FromStr;
 
 use peerchannel_wire::{MemberName, NodeId, ParseTicketError, Ticket};
@@ -14,7 +15,7 @@ use crate::host::{HostPort, ParseHostPortError};
 const ADDRESSES_MAX: usize = 64;
 
 const FORMS: &str = "lan | static:HOST:PORT[,HOST:PORT...] | ticket:TICKET | dns:NAME[:PORT][@SERVER] | \
-                     dht[:HOST:PORT,...] | service:[NODEKEY@]HOST:PORT[,...] | none";
+                     dht[:HOST:PORT,...] | service:[NODEKEY@]HOST:PORT[,...] | none | HOST:PORT[,...]";
 
 /// Minimum length of a mistyped node key in a `service:` URI. The text before the `@` may be either a node
 /// key or a certificate name. If that text is at least this long and mostly hexadecimal, but is not a valid
@@ -133,7 +134,8 @@ pub enum ParseResolverUriError {
 }
 
 /// Parses `lan`, `static:ADDR[,ADDR]`, `ticket:T`, `dns:NAME[:PORT][@SERVER]`, `dht[:ADDR,…]`,
-/// `service:[NODEKEY@]ADDR[,…]` or `none`. The `ticket:` prefix is optional.
+/// `service:[NODEKEY@]ADDR[,…]` or `none`. The prefixes `static:` and `ticket:` are optional, except before a
+/// host that is named like a scheme. An address is `HOST:PORT`, or `:PORT` for 127.0.0.1.
 ///
 /// In `service:`, a node key applies to its address and all following ones, up to the next key. The name in
 /// the directory's [certificate](DirectoryProof::Name) may be given instead of a key.
@@ -152,6 +154,8 @@ pub fn parse_resolver_uri(text: &str) -> Result<ResolverUri, ParseResolverUriErr
         "dns" => Ok(ResolverUri::Dns(rest.parse()?)),
         "dht" if text.len() == scheme.len() => Ok(ResolverUri::Dht(Vec::new())),
         "dht" => parse_hosts("dht", rest).map(ResolverUri::Dht),
+        // Addresses come before tickets, because a host may be named `pc1`.
+        _ if starts_with_address(text) => parse_hosts("static", text).map(ResolverUri::Static),
         _ => match text.parse() {
             Ok(ticket) => Ok(ResolverUri::Ticket(Box::new(ticket))),
             Err(ParseTicketError::Prefix(_) | ParseTicketError::Version(_)) => {
@@ -159,6 +163,24 @@ pub fn parse_resolver_uri(text: &str) -> Result<ResolverUri, ParseResolverUriErr
             }
             Err(damaged) => Err(damaged.into()),
         },
+    }
+}
+
+/// Returns whether the first item of a list is meant as an address, even if it is not a valid one.
+fn starts_with_address(text: &str) -> bool {
+    let first = text.split(',').next().unwrap_or(text).trim();
+    first.rsplit_once(':').is_some_and(|(_, port)| is_number(port))
+        || first.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn parse_host(text: &str) -> Result<HostPort, ParseResolverUriError> {
+    match text.strip_prefix(':') {
+        Some(port) if is_number(port) => Ok(format!("127.0.0.1:{port}").parse()?),
+        _ => Ok(text.parse()?),
     }
 }
 
@@ -171,7 +193,7 @@ fn alone(resolver: &'static str, rest: &str, uri: ResolverUri) -> Result<Resolve
 }
 
 fn parse_hosts(scheme: &'static str, rest: &str) -> Result<Vec<HostPort>, ParseResolverUriError> {
-    items(scheme, rest)?.map(|host| Ok(host.parse()?)).collect()
+    items(scheme, rest)?.map(parse_host).collect()
 }
 
 fn parse_service(rest: &str) -> Result<Vec<ServiceAddress>, ParseResolverUriError> {
@@ -186,7 +208,7 @@ fn parse_service(rest: &str) -> Result<Vec<ServiceAddress>, ParseResolverUriErro
             }
             None => item,
         };
-        addresses.push(ServiceAddress { host: host.parse()?, proof: proof.clone() });
+        addresses.push(ServiceAddress { host: parse_host(host)?, proof: proof.clone() });
     }
     Ok(addresses)
 }
@@ -305,6 +327,17 @@ mod tests {
     }
 
     #[test]
+    fn addresses_without_a_scheme_are_a_static_resolver() {
+        let check = |text: &str, uri: &str| assert_eq!(parse_resolver_uri(text).unwrap().to_string(), uri);
+        check("192.0.2.7:4555", "static:192.0.2.7:4555");
+        check("[::1]:1, localhost:2", "static:[::1]:1,localhost:2");
+        check("pc1:4555", "static:pc1:4555");
+        check(":4555", "static:127.0.0.1:4555");
+        check("service::4400", "service:127.0.0.1:4400");
+        check("dns:mesh:4555", "dns:mesh:4555");
+    }
+
+    #[test]
     fn directory_key_in_a_uri_applies_to_the_addresses_that_follow_it() {
         let (one, two) = ("11".repeat(32), "22".repeat(32));
         let uri = parse_resolver_uri(&format!("service:a:1,{one}@b:2,c:3,{two}@d:4")).unwrap();
@@ -336,6 +369,9 @@ mod tests {
         check("pnrp:x", "\"pnrp:x\" is not a resolver: use one of lan");
         check("dns", "\"\" is not a DNS name");
         check("dns:mesh@somewhere", "\"somewhere\" after the @ is not a name server");
+        check("192.0.2.7", "no port");
+        check("host:1,other", "\"other\" has no port");
+        check("host:65536", "is not a port");
         check("dht:", "write dht:HOST:PORT");
         check("dht:host", "no port");
         check("lan:eth0", "\"lan\" takes no arguments, found \"eth0\"");
