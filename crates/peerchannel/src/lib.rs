@@ -192,11 +192,14 @@ pub mod security {
     pub use crate::types::{Ban, CertificateRefusal, Refusal, TicketRefusal};
 }
 
-/// Protocol and transport settings, for [`Config`] and [`NodeOptions`].
+/// Protocol and transport settings, for [`Config`] and [`NodeOptions`], and parsers for settings in text form.
 pub mod options {
     pub use peerchannel_mesh::Config as MeshConfig;
     pub use peerchannel_transport::{CongestionControl, DatagramSocket};
     pub use peerchannel_wire::Features;
+
+    pub use crate::platform::parse_address;
+    pub use crate::types::{parse_duration, parse_size};
 }
 
 /// Reports on links, NATs and counters, of this node and of other members.
@@ -235,11 +238,12 @@ pub mod error {
         TicketError,
     };
 
-    pub use crate::platform::ContactsError;
+    pub use crate::platform::{ContactsError, ParseAddressError};
     pub use crate::types::{
         BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DiagnosticsError,
-        DirectError, HistoryError, InviteError, JoinError, LeaveError, Left, MetadataError, PublishError,
-        ReloadError, ReplyError, RequestError, RevokeError, StartError, StoredError, StreamError,
+        DirectError, HistoryError, InviteError, JoinError, LeaveError, Left, MetadataError,
+        ParseQuantityError, PublishError, ReloadError, ReplyError, RequestError, RevokeError, StartError,
+        StoredError, StreamError,
     };
 }
 

@@ -9,11 +9,13 @@ pub(crate) mod anchors;
 mod blocking;
 mod clock;
 mod contacts;
+mod host;
 pub(crate) mod network;
 mod pause;
 mod sleep;
 
 pub use self::contacts::{Contacts, ContactsError};
+pub use self::host::{ParseAddressError, parse_address};
 
 pub(crate) use self::blocking::{blocking, blocking_if};
 pub(crate) use self::clock::{Clock, WallClock, millis, unix_time, wall_ms};
