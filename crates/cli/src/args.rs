@@ -1,15 +1,18 @@
 //! The command line: commands, options and help texts.
 //!
-//! Every mesh option can also come from a `PEERCHANNEL_*` variable or a `--config` file. [`layers`] defines
+//! Every mesh option can also come from a `PEERCHANNEL_*` variable or a configuration file. [`layers`] defines
 //! the precedence of the three sources.
 
 mod cert;
+mod config_file;
+mod conventions;
 mod dashboard;
 mod directory;
 mod duration;
 mod files;
 mod general;
 mod groups;
+mod invocation;
 mod layers;
 mod mesh;
 mod messages;
@@ -36,7 +39,7 @@ pub(crate) use groups::{BACKLOG_MAX, ConsumeArgs, GroupsArgs, StartAt};
 pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
-pub(crate) use operands::{Operands, Payload};
+pub(crate) use operands::{NO_MESH, Operands, Payload, WithoutPayload, channel_hint};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::parse_since;
 pub(crate) use store::ArchiveArgs;
@@ -63,20 +66,28 @@ Try it:
   peerchannel cert --help                            use certificates instead
 
 Exit status: 0 success; 1 failure, including an unusable file, address or password; 2 an invalid command
-line, environment variable or --config file.
+line, environment variable or configuration file.
 
-Every mesh option can also be an environment variable (PEERCHANNEL_NAME=ann) or a key in the --config file
-(name = \"ann\"). Options override variables, which override the file. `peerchannel config default` prints
-a commented file, `peerchannel config show` the effective configuration.";
+Every mesh option can also be an environment variable (PEERCHANNEL_MESH=kitchen) or a key in the
+configuration file (mesh = \"kitchen\"), so that `peerchannel pub -c chat hello` is a complete command.
+Options override variables, which override the file. `peerchannel config default` prints a commented file,
+`peerchannel config show` the file's path and the effective configuration.
+
+Times are written as 30s, 5min, 1h30m or 2 weeks, sizes as 1.5GB or 64KiB, addresses as HOST:PORT or :PORT.
+After a command, -h lists its common options and --help all of them.";
 
 /// The command line.
 #[derive(Debug, Parser)]
 #[command(name = "peerchannel", version, about = ABOUT, after_help = EXAMPLES, propagate_version = true)]
+#[command(mut_args = conventions::argument, mut_subcommands = conventions::command)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// Whether the command line has a ticket that may serve as the credential.
+    #[arg(skip)]
+    has_ticket: bool,
 }
 
 /// The commands.
@@ -150,6 +161,23 @@ pub(crate) enum Command {
     },
 }
 
+impl Command {
+    /// Returns whether the command reads the default configuration file. Commands that have no use for it do
+    /// not, so that they work if it is broken.
+    const fn reads_default_file(&self) -> bool {
+        !matches!(
+            self,
+            Self::Demo(_)
+                | Self::Key(_)
+                | Self::Cert(_)
+                | Self::Store(_)
+                | Self::Config(ConfigCommand::Default)
+                | Self::Completions { .. }
+                | Self::Man { .. }
+        )
+    }
+}
+
 const COMPLETIONS_HELP: &str = "\
 Add one of these lines to the shell's startup file:
   eval \"$(peerchannel completions bash)\"    # ~/.bashrc
@@ -189,10 +217,9 @@ In full-screen mode, PgUp and PgDn scroll, and the chat starts with the last 50 
 Examples:
   peerchannel chat kitchen --name ann --ask-password
   peerchannel chat kitchen --name bot --password-file kitchen.pass < greetings.txt
-  peerchannel chat lobby --open --resolver static:192.0.2.7:4000")]
+  peerchannel chat lobby --open --resolver 192.0.2.7:4000")]
 pub(crate) struct ChatArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     /// The channel to chat in
     #[arg(long, value_name = "C", default_value = "chat")]
@@ -229,8 +256,7 @@ The node stays in the mesh when stdin ends. docs/json.md describes every command
 Messages that are unacknowledged when the node leaves are listed in `uncommitted` events, and the exit
 status is 1. With --lossless it is also 1 after any loss of incoming messages.")]
 pub(crate) struct NodeArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     /// Print JSON lines (always on)
     #[arg(long)]
@@ -269,8 +295,7 @@ pub(crate) struct StatusArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Joins the mesh briefly, so the other members see a node join and leave.")]
 pub(crate) struct LookArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     /// How long to wait for the first neighbor
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
@@ -302,11 +327,10 @@ Examples:
   peerchannel invite kitchen --password-file kitchen.pass --uses 1 --out dan.ticket
   peerchannel invite kitchen --password-file kitchen.pass --revoke guests.ticket")]
 pub(crate) struct InviteArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
-    /// How long the ticket is valid; default: one day if it admits, otherwise unlimited
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    /// How long the ticket is valid, at most 30d if it admits; default: 1d if it admits, otherwise unlimited
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_age)]
     pub(crate) lifetime: Option<Duration>,
     /// Admit the ticket's holders without the password
     #[arg(long)]
@@ -348,9 +372,9 @@ pub(crate) enum KeyCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Print a configuration file with every key explained and commented out
-    #[command(after_help = "Example:\n  peerchannel config default > peerchannel.toml")]
+    #[command(after_help = "Example:\n  peerchannel config default > ~/.config/peerchannel/config.toml")]
     Default,
-    /// Print the effective configuration and the source of each value
+    /// Print the effective configuration, its file and the source of each value
     #[command(after_help = "Example:\n  peerchannel config show --config peerchannel.toml --name ann")]
     Show {
         #[command(flatten)]

@@ -33,7 +33,6 @@ mod watch;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
-use clap::Parser as _;
 use tracing_subscriber::EnvFilter;
 
 use crate::args::{Cli, Command};
@@ -43,7 +42,7 @@ use crate::failure::Failure;
 pub(crate) const LOG_DEFAULT: &str = "warn";
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = Cli::from_process();
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -56,7 +55,7 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<(), Failure> {
-    let settings = args::load(&cli.global)?;
+    let settings = args::load(&cli)?;
     // Logging to the terminal would garble the full-screen chat.
     let on_screen = matches!(&cli.command, Command::Chat(chat) if commands::is_full_screen(chat));
     if !(on_screen && std::io::stderr().is_terminal()) {

@@ -10,7 +10,7 @@ use peerchannel::{
 };
 use tokio::time::sleep;
 
-use crate::args::{MeshOptions, Preset, Settings};
+use crate::args::{MeshOptions, NO_MESH, Preset, Settings, channel_hint};
 use crate::credential::{self, Credential, Secret};
 use crate::failure::Failure;
 use crate::metrics;
@@ -91,9 +91,14 @@ async fn join_with(
 ) -> Result<Option<Mesh>, Failure> {
     // Install the recorder first: the mesh registers its metrics when it is joined.
     metrics::begin(settings).await?;
+    let configured = options.mesh_name.take();
+    let mesh = mesh.or(configured.as_deref());
     let ticket = mesh.filter(|text| text.parse::<Ticket>().is_ok());
     options.resolver.extend(ticket.map(|ticket| format!("ticket:{ticket}")));
     let mesh = &mesh_name(mesh, &options)?;
+    if let Some(hint) = channel_hint(mesh).filter(|_| options.literal_name != Some(true)) {
+        tell(&hint);
+    }
     hint::remember(&options);
     if let Some(path) = &options.ticket_file {
         options.resolver.push(format!("ticket:{}", credential::read_ticket(path)?));
@@ -125,9 +130,9 @@ async fn join_with(
     Ok(Some(mesh))
 }
 
-/// Returns the mesh name from a name or ticket operand, or from `--ticket-file`.
+/// Returns the mesh name from a name or ticket operand, or else from `--mesh` or `--ticket-file`.
 pub(crate) fn mesh_name(given: Option<&str>, options: &MeshOptions) -> Result<String, Failure> {
-    let ticket = match (given, &options.ticket_file) {
+    let ticket = match (given.or(options.mesh_name.as_deref()), &options.ticket_file) {
         (Some(text), _) => match text.parse::<Ticket>() {
             Ok(ticket) => ticket,
             // Invalid as a name and contains the ticket prefix, so report a malformed ticket.
@@ -137,7 +142,7 @@ pub(crate) fn mesh_name(given: Option<&str>, options: &MeshOptions) -> Result<St
             Err(_) => return Ok(text.to_owned()),
         },
         (None, Some(path)) => credential::open_ticket(path)?.0,
-        (None, None) => return Err(Failure::usage("give a mesh name or --ticket-file")),
+        (None, None) => return Err(Failure::usage(NO_MESH)),
     };
     Ok(ticket.facts().mesh.to_string())
 }

@@ -8,8 +8,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use peerchannel::Config;
+use peerchannel::options::parse_duration;
 
-use crate::args::{duration_value, parse_bool, parse_duration, parse_size, unknown_key};
+use crate::args::{duration_value, parse_bool, parse_size, unknown_key};
 
 /// A tunable parameter of the library's configuration.
 #[derive(Debug)]
@@ -109,7 +110,8 @@ impl Key {
             Switch(_) => {
                 parse_bool(text).map(Value::Switch).ok_or_else(|| "expected true or false".to_owned())
             }
-            Time(_) => parse_duration(text).map(Value::Time),
+            // The library's validation checks the range.
+            Time(_) => parse_duration(text).map(Value::Time).map_err(|error| error.to_string()),
         }
     }
 
@@ -159,7 +161,11 @@ impl FromStr for Tuned {
         let (name, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as max_message=65536")?;
         let name = name.trim().replace('-', "_");
         let key = KEYS.iter().find(|key| key.name == name).ok_or_else(|| unknown_key(&name))?;
-        let value = key.parse(value).map_err(|why| format!("{name} is {:?}: {why}", value.trim()))?;
+        let fault = |why| match key.field {
+            Switch(_) => format!("{name} is {:?}: {why}", value.trim()),
+            Size(_) | Time(_) => format!("{name} is {:?}: {why}; it must be {}", value.trim(), key.must),
+        };
+        let value = key.parse(value).map_err(fault)?;
         Ok(Self { name: key.name, value })
     }
 }

@@ -5,10 +5,7 @@ use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
 
-use super::duration::parse_date;
-
-/// Maximum validity of a certificate, in days: a century. A larger value is probably in the wrong unit.
-const DAYS_MAX: i64 = 36_500;
+use super::duration::{parse_date, parse_days};
 
 /// Subcommands of `cert`.
 #[derive(Debug, Subcommand)]
@@ -46,8 +43,8 @@ pub(crate) struct CaArgs {
     /// The CA's name
     #[arg(long, value_name = "NAME", default_value = "peerchannel authority")]
     pub(crate) name: String,
-    /// Validity period in days
-    #[arg(long, value_name = "N", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
+    /// Validity period in days, or with a unit, such as 2 weeks or 10y
+    #[arg(long, value_name = "N", default_value_t = 3650, value_parser = parse_days)]
     pub(crate) days: u32,
     /// Replace an existing CA; the new one does not validate the old one's certificates
     #[arg(long)]
@@ -67,8 +64,8 @@ pub(crate) struct IssueArgs {
     /// First day of validity in UTC, such as 2027-01-31; default: now
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) starts: Option<SystemTime>,
-    /// Validity period in days
-    #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
+    /// Validity period in days, or with a unit, such as 2 weeks or 10y
+    #[arg(long, value_name = "N", default_value_t = 365, value_parser = parse_days)]
     pub(crate) days: u32,
     /// Read the passphrase of an encrypted ca.key from the first line of this file
     #[arg(long, value_name = "FILE")]

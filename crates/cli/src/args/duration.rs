@@ -1,38 +1,68 @@
-//! Parsing and formatting of option values: durations (`30s`, `500ms`, `2m`, `1h`, or plain seconds), dates,
-//! sizes and booleans.
+//! Parsing and formatting of option values: durations, dates, sizes and booleans.
+//!
+//! The syntax of durations and sizes is that of [`peerchannel::options`]. This module adds each kind of
+//! option's range.
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Maximum accepted duration, in seconds: a week. A larger value is probably in the wrong unit.
-const SECONDS_MAX: f64 = 7.0 * 24.0 * 3600.0;
+use peerchannel::error::ParseQuantityError;
+use peerchannel::options;
 
-const EXPECTED: &str = "expected a time such as 500ms, 30s, 5m or 1h; a bare number means seconds";
+const DAY: Duration = Duration::from_hours(24);
 
-/// Parses a duration. The error describes the expected format.
+/// Maximum timeout or interval. It can be added to any clock, and a larger one is probably a mistake.
+const TIME_MAX: Duration = DAY.saturating_mul(365);
+
+/// Maximum validity of a certificate, in days: a century. A larger value is probably in the wrong unit.
+const DAYS_MAX: u32 = 36_500;
+
+/// Parses a timeout or interval of up to a year. The error describes the expected format or range.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let text = text.trim();
-    let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let scale = match unit.trim() {
-        "" | "s" => 1.0,
-        "ms" => 0.001,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(EXPECTED.into()),
-    };
-    let number: f64 = number.parse().map_err(|_| EXPECTED.to_owned())?;
-    let seconds = number * scale;
-    if (0.0..=SECONDS_MAX).contains(&seconds) {
-        Ok(Duration::from_secs_f64(seconds))
-    } else {
-        Err("expected at most 168h".into())
-    }
+    parse_within(text, &(Duration::ZERO..=TIME_MAX))
 }
 
 /// Parses the time limit of a shell command. Zero is an error, because it would kill every command.
 pub(super) fn parse_time_limit(text: &str) -> Result<Duration, String> {
-    let limit = parse_duration(text)?;
-    if limit.is_zero() { Err("expected a time above 0s".into()) } else { Ok(limit) }
+    match parse_duration(text)? {
+        Duration::ZERO => Err(format!("expected a time above 0s, up to {}", duration_text(TIME_MAX))),
+        limit => Ok(limit),
+    }
+}
+
+/// Parses an age or a lifetime, which may exceed a year.
+pub(super) fn parse_age(text: &str) -> Result<Duration, String> {
+    match options::parse_duration(text).map_err(|error| error.to_string())? {
+        // Such a number is more likely a Unix time than an age.
+        age if age > TIME_MAX && !has_unit(text) => Err("a time above 365d needs a unit, as in 400d".into()),
+        age => Ok(age),
+    }
+}
+
+/// Parses the validity of a certificate: a number of days, or a duration of whole days.
+pub(super) fn parse_days(text: &str) -> Result<u32, String> {
+    let time = options::parse_duration(&if has_unit(text) { text.to_owned() } else { format!("{text}d") });
+    let whole = time.ok().filter(|time| time.as_nanos().is_multiple_of(DAY.as_nanos()));
+    let days = whole.and_then(|time| u32::try_from(time.as_secs() / DAY.as_secs()).ok());
+    days.filter(|days| (1..=DAYS_MAX).contains(days))
+        .ok_or_else(|| format!("expected 1 to {DAYS_MAX} whole days, such as 90, 90d, 2 weeks or 10y"))
+}
+
+/// Returns whether a duration is written with a unit.
+pub(super) fn has_unit(text: &str) -> bool {
+    text.contains(char::is_alphabetic)
+}
+
+fn parse_within(text: &str, range: &RangeInclusive<Duration>) -> Result<Duration, String> {
+    match options::parse_duration(text) {
+        Ok(time) if range.contains(&time) => Ok(time),
+        Ok(_) | Err(ParseQuantityError::TooLarge) => Err(format!(
+            "expected a time from {} to {}",
+            duration_text(*range.start()),
+            duration_text(*range.end())
+        )),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 /// Formats a duration with a single unit, so that [`parse_duration`] can read it back.
@@ -62,22 +92,12 @@ pub(super) fn parse_date(text: &str) -> Result<SystemTime, String> {
     UNIX_EPOCH.checked_add(Duration::from_secs(since)).ok_or_else(expected)
 }
 
-/// Parses a number of bytes: `500MB`, `2GB`, `64KiB`, or plain bytes.
+/// Parses a number of bytes: `500MB`, `1.5GB`, `64KiB`, or plain bytes.
 pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
-    let text = text.trim();
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let scale: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kb" => 1000,
-        "m" | "mb" => 1000 * 1000,
-        "g" | "gb" => 1000 * 1000 * 1000,
-        "kib" => 1 << 10,
-        "mib" => 1 << 20,
-        "gib" => 1 << 30,
-        _ => return Err("expected a size such as 500MB or 2GB".into()),
-    };
-    let size = number.parse().ok().and_then(|number: u64| number.checked_mul(scale));
-    size.ok_or_else(|| "expected a size such as 500MB or 2GB".into())
+    options::parse_size(text).map_err(|error| match error {
+        ParseQuantityError::TooLarge => "expected a size below 16384PiB".to_owned(),
+        error => error.to_string(),
+    })
 }
 
 /// Parses a boolean from an environment variable or a configuration file.
@@ -90,21 +110,22 @@ pub(crate) fn parse_bool(text: &str) -> Option<bool> {
 }
 
 /// The lease durations that the directory protocol allows (`LEASE_MIN` to `LEASE_MAX`).
-const LEASE: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
+const LEASE: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
 
 /// Parses the lease duration of a registration.
 pub(super) fn parse_lease(text: &str) -> Result<Duration, String> {
-    let lease = parse_duration(text)?;
-    if LEASE.contains(&lease) { Ok(lease) } else { Err("expected a time from 1s to 24h".into()) }
+    parse_within(text, &LEASE)
 }
 
-/// Formats a duration for display, such as `250ms`, `10s` or `1h30m5s`.
+/// Formats a duration for display, such as `250ms`, `10s`, `1h30m5s` or, above a week, `30d`.
 pub(crate) fn duration_text(time: Duration) -> String {
     let seconds = time.as_secs();
     if time.subsec_nanos() > 0 {
         return format!("{time:?}");
     }
-    let parts = [(seconds / 3600, "h"), (seconds / 60 % 60, "m"), (seconds % 60, "s")];
+    let days = if time > 7 * DAY { seconds / DAY.as_secs() } else { 0 };
+    let parts =
+        [(days, "d"), (seconds / 3600 - days * 24, "h"), (seconds / 60 % 60, "m"), (seconds % 60, "s")];
     let text: String =
         parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect();
     if text.is_empty() { "0s".to_owned() } else { text }
@@ -125,6 +146,14 @@ mod tests {
     }
 
     #[test]
+    fn days_are_a_number_or_a_duration_of_whole_days() {
+        assert_eq!(["90", "90d", "2 weeks", "48h", "100y"].map(parse_days), [90, 90, 14, 2, 36_500].map(Ok));
+        for bad in ["", "0", "1.5", "12h", "36501", "99999999999999999999"] {
+            assert!(parse_days(bad).unwrap_err().contains("1 to 36500 whole days"), "{bad}");
+        }
+    }
+
+    #[test]
     fn duration_text_is_human_readable() {
         let check = |ms, text: &str| assert_eq!(duration_text(Duration::from_millis(ms)), text);
         check(0, "0s");
@@ -133,6 +162,8 @@ mod tests {
         check(10_000, "10s");
         check(3_600_000, "1h");
         check(5_405_000, "1h30m5s");
+        check(86_400_000, "24h");
+        check(31 * 86_400_000 + 3_600_000, "31d1h");
     }
 
     #[test]
@@ -147,7 +178,7 @@ mod tests {
         for text in ["0s", "0.25s", "1.5s", "90s", "5m", "2h"] {
             assert_eq!(parse_duration(text).map(duration_value).as_deref(), Ok(text));
         }
-        for bad in ["", "s", "-1s", "1 day", "1e3", "1.2.3s", "200h", "1µs"] {
+        for bad in ["", "s", "-1s", "1 month", "1e3", "1.2.3s", "366d"] {
             assert!(parse_duration(bad).is_err(), "{bad}");
         }
     }

@@ -13,9 +13,12 @@ const GENERAL: &str = "General options";
 /// Options of every command.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
-    /// Read options from a TOML file; `peerchannel config default` prints a commented template
+    /// Read options from this TOML file instead of the default one, which `peerchannel config show` names
     #[arg(long, value_name = "FILE", global = true, help_heading = GENERAL)]
     pub(crate) config: Option<PathBuf>,
+    /// Read no configuration file; PEERCHANNEL_NO_CONFIG=1 skips the default one
+    #[arg(long, global = true, help_heading = GENERAL, conflicts_with = "config")]
+    pub(crate) no_config: bool,
     #[command(flatten)]
     pub(crate) general: General,
 }
@@ -28,16 +31,21 @@ pub(crate) struct General {
     /// warn,peerchannel_mesh=debug
     #[arg(long, value_name = "FILTER", global = true, help_heading = GENERAL)]
     pub(crate) log: Option<String>,
-    /// Serve Prometheus metrics at http://ADDR:PORT/metrics; ADDR defaults to 127.0.0.1
+    /// Serve Prometheus metrics at http://ADDR:PORT/metrics; PORT alone is on 127.0.0.1, :PORT on 0.0.0.0
     #[arg(long, value_name = "[ADDR:]PORT", global = true, help_heading = GENERAL, value_parser = parse_metrics_address)]
     pub(crate) metrics: Option<SocketAddr>,
 }
 
-/// Parses `ADDRESS:PORT`, or a bare port on the loopback address.
+/// Parses an address, or a bare port on the loopback address.
 fn parse_metrics_address(text: &str) -> Result<SocketAddr, String> {
-    let port = text.trim().parse().map(|port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    port.or_else(|_| parse_address(text))
-        .map_err(|_| "expected PORT or ADDRESS:PORT, such as 9464".to_owned())
+    let text = text.trim();
+    if !text.contains(':') {
+        let port: u16 = text.parse().map_err(|_| "expected PORT or ADDRESS:PORT, such as 9464")?;
+        return Ok((Ipv4Addr::LOCALHOST, port).into());
+    }
+    let address = parse_address(text)?;
+    // Unlike the mesh's socket, this listener does not fall back to IPv4 on a machine without IPv6.
+    Ok(if text.starts_with(':') { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address })
 }
 
 impl General {

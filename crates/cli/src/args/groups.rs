@@ -43,8 +43,7 @@ Examples:
   peerchannel consume shop --match 'photos/#' --group resize --command ./resize --concurrency 4 --open
   peerchannel consume shop --channel '$dead/billing' --group audit --command cat --until-caught-up --open")]
 pub(crate) struct ConsumeArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     /// The channel to consume
     #[arg(long, value_name = "C", required_unless_present = "pattern")]

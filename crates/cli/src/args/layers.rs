@@ -10,11 +10,13 @@ use std::path::Path;
 
 use clap::{Arg, ArgAction, CommandFactory as _, Parser};
 use peerchannel::Text;
+use peerchannel::options::{parse_duration, parse_size};
 use serde::Serialize;
 use toml::{Table, Value};
 
-use super::paths::{expand_home, resolve_beside_config};
-use super::{General, Global, MeshOptions, parse_bool};
+use super::config_file::{ConfigFile, default_path};
+use super::paths::resolve_beside_config;
+use super::{Cli, General, MeshOptions, parse_bool};
 use crate::failure::Failure;
 use crate::tuning::{KEYS, Tuned};
 
@@ -43,6 +45,8 @@ pub(crate) struct Settings {
     pub(crate) general: General,
     /// The global options given on the command line.
     pub(crate) flags: General,
+    /// The file that was read.
+    pub(crate) config_file: ConfigFile,
     variables: Layer,
     file: Layer,
 }
@@ -62,16 +66,31 @@ impl Settings {
             ("file", self.file.clone()),
         ]
     }
+
+    #[cfg(test)]
+    pub(super) fn with_mesh(mesh: Option<&str>) -> Self {
+        let mut settings = Self::default();
+        settings.file.mesh.mesh_name = mesh.map(str::to_owned);
+        settings
+    }
 }
 
 /// Loads the settings from the `PEERCHANNEL_*` environment variables and the configuration file.
-pub(crate) fn load(global: &Global) -> Result<Settings, Failure> {
+pub(crate) fn load(cli: &Cli) -> Result<Settings, Failure> {
     let variables = from_variables(|name| std::env::var_os(name))?;
-    let path = global.config.clone().or_else(|| std::env::var_os("PEERCHANNEL_CONFIG").map(Into::into));
-    let file = path.map_or_else(|| Ok(Layer::default()), |path| from_file(&expand_home(path)))?;
-    let flags = global.general.clone();
+    let default = default_path().filter(|_| cli.command.reads_default_file());
+    let config_file = ConfigFile::choose(&cli.global, default)?;
+    let file = match &config_file {
+        ConfigFile::Named(path) => from_named_file(path)?,
+        ConfigFile::Default(path) => {
+            let has_ticket = cli.has_ticket || variables.mesh.ticket_file.is_some();
+            from_default_file(path, has_ticket || std::env::var_os("PEERCHANNEL_PASSWORD").is_some())?
+        }
+        ConfigFile::Missing(_) | ConfigFile::None => Layer::default(),
+    };
+    let flags = cli.global.general.clone();
     let general = flags.clone().over(variables.general.clone()).over(file.general.clone());
-    Ok(Settings { general, flags, variables, file })
+    Ok(Settings { general, flags, config_file, variables, file })
 }
 
 /// Returns the error message for an unknown key, which suggests the most similar known key.
@@ -107,7 +126,7 @@ fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Layer, 
             // Lists are separated by white space: commas are part of a resolver.
             ArgAction::Append => {
                 let text = value.to_string_lossy().into_owned();
-                text.split_whitespace().map(|item| option_of(option, OsStr::new(item))).collect()
+                items(&text).iter().map(|item| option_of(option, OsStr::new(item))).collect()
             }
             _ => vec![option_of(option, &value)],
         };
@@ -117,13 +136,47 @@ fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Layer, 
     parse(&all).map_err(|why| Failure::usage(format!("variables {PREFIX}*: {why}")))
 }
 
+/// Splits a list at white space, except inside a duration or size such as `age=2 weeks`.
+fn items(text: &str) -> Vec<String> {
+    let mut items: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        let continues = |item: &str| {
+            let (_, start) = item.rsplit_once('=')?;
+            let value = format!("{start} {}", word.split(',').next().filter(|end| !end.is_empty())?);
+            Some(parse_duration(&value).is_ok() || parse_size(&value).is_ok())
+        };
+        match items.last_mut() {
+            Some(item) if continues(item) == Some(true) => *item = format!("{item} {word}"),
+            _ => items.push(word.to_owned()),
+        }
+    }
+    items
+}
+
+/// Reads the default file. `has_credential` is whether a password variable or a ticket is given.
+fn from_default_file(path: &Path, has_credential: bool) -> Result<Layer, Failure> {
+    let mut layer = from_file(path)
+        .map_err(|failure| Failure::usage(format!("{failure} (--no-config skips this file)")))?;
+    // The file applies in every working directory, so its paths must not depend on that.
+    layer.mesh.paths_mut().for_each(|named| *named = path.with_file_name(&named));
+    // Otherwise `open = true` would move a script that has a password into an open mesh.
+    if has_credential {
+        layer.mesh = layer.mesh.without_credential();
+    }
+    Ok(layer)
+}
+
+fn from_named_file(path: &Path) -> Result<Layer, Failure> {
+    let mut layer = from_file(path)?;
+    layer.mesh.paths_mut().for_each(|named| resolve_beside_config(path, named));
+    Ok(layer)
+}
+
 fn from_file(path: &Path) -> Result<Layer, Failure> {
     let fault = |why: String| Failure::usage(format!("config file {}: {why}", path.display()));
     let text = std::fs::File::open(path).and_then(|file| Text::read(file, FILE_BYTES_MAX));
     let text = text.map_err(|error| fault(format!("cannot read it: {error}")))?;
-    let mut layer = parse_file(text.as_str()).map_err(fault)?;
-    layer.mesh.paths_mut().for_each(|named| resolve_beside_config(path, named));
-    Ok(layer)
+    parse_file(text.as_str()).map_err(fault)
 }
 
 fn parse_file(text: &str) -> Result<Layer, String> {
@@ -173,6 +226,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
 fn number(name: &str, value: &Value) -> Result<String, String> {
     let value = match value {
         Value::Boolean(on) => on.to_string(),
+        Value::Float(seconds) => seconds.to_string(),
         value => scalar(name, value)?.to_string_lossy().into_owned(),
     };
     let typed = format!("{name}={value}");
@@ -247,6 +301,12 @@ mod tests {
         assert!(layer.mesh.open && layer.mesh.echo == Some(false));
         assert_eq!(layer.mesh.resolver, ["lan", "static:h:1,i:2"]);
         assert_eq!(layer.general.log.as_deref(), Some("debug"));
+    }
+
+    #[test]
+    fn list_in_a_variable_is_not_split_inside_a_duration_or_size() {
+        let list = items("a,age=2 weeks,bytes=1.5 GB days b,age=1h 30m c,age=60 orders");
+        assert_eq!(list, ["a,age=2 weeks,bytes=1.5 GB", "days", "b,age=1h 30m", "c,age=60", "orders"]);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use serde::{Serialize, Serializer};
 use super::paths::path;
 use super::store::{ArchiveId, Keep};
 use super::{duration_value, parse_bool};
+use crate::failure::with_causes;
 use crate::tuning::Tuned;
 
 const MESH: &str = "Mesh options";
@@ -25,16 +26,20 @@ const CREDENTIAL: &str = "Credential (a password, certificates, both, or --open)
 #[group(id = "mesh-options")]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct MeshOptions {
+    /// Mesh name or ticket, for a command without the argument MESH
+    #[arg(long = "mesh", value_name = "MESH", help_heading = MESH)]
+    #[serde(rename = "mesh")]
+    pub(crate) mesh_name: Option<String>,
     /// Display name of this node
     #[arg(long, value_name = "NAME", help_heading = MESH)]
     pub(crate) name: Option<String>,
-    /// UDP address to listen on; default: a random port on all interfaces
+    /// UDP address to listen on, such as :4555 or localhost:4555; default: a random port on all interfaces
     #[arg(long, value_name = "ADDR:PORT", help_heading = MESH, value_parser = parse_address)]
     pub(crate) listen: Option<SocketAddr>,
     /// Address to advertise instead of the interface addresses (repeatable)
-    #[arg(long, value_name = "ADDR:PORT", help_heading = MESH, value_parser = parse_address)]
+    #[arg(long, value_name = "ADDR:PORT", help_heading = MESH, value_parser = parse_advertised)]
     pub(crate) advertise: Vec<SocketAddr>,
-    /// How to discover the mesh (repeatable): lan (default), static:ADDR[,ADDR...], ticket:TICKET,
+    /// How to discover the mesh (repeatable): lan (default), [static:]HOST:PORT[,...], ticket:TICKET,
     /// dns:NAME[:PORT][@SERVER], dht (the BitTorrent DHT), service:[NODEKEY@|NAME@]ADDR[,...], none (no
     /// discovery: other nodes must dial this one)
     #[arg(long, value_name = "URI", help_heading = MESH)]
@@ -242,7 +247,14 @@ fn overlap_text<S: Serializer>(overlap: &Option<Duration>, to: S) -> Result<S::O
 
 /// Parses a socket address to listen on or advertise.
 pub(super) fn parse_address(text: &str) -> Result<SocketAddr, String> {
-    text.trim().parse().map_err(|_| "expected ADDRESS:PORT, such as 0.0.0.0:4555 or [::]:0".to_owned())
+    peerchannel::options::parse_address(text).map_err(|error| with_causes(&error))
+}
+
+fn parse_advertised(text: &str) -> Result<SocketAddr, String> {
+    if text.trim().starts_with(':') {
+        return Err("expected the host at which other nodes reach this one, such as 192.0.2.7:4555".into());
+    }
+    parse_address(text)
 }
 
 /// A value parser whose error does not echo the value, which may be secret or very long.
@@ -289,7 +301,10 @@ impl MeshOptions {
             self.crl = list(self.crl, lower.crl);
             self.trust_history = list(self.trust_history, lower.trust_history);
         }
+        // A ticket names its mesh too.
+        let inherited_mesh = lower.mesh_name.filter(|_| self.ticket_file.is_none());
         Self {
+            mesh_name: self.mesh_name.or(inherited_mesh),
             name: self.name.or(lower.name),
             listen: self.listen.or(lower.listen),
             advertise: list(self.advertise, lower.advertise),
@@ -341,6 +356,11 @@ impl MeshOptions {
             ..Self::default()
         };
         self.over(defaults)
+    }
+
+    /// Unsets the password source, `--open` and the certificate options.
+    pub(super) fn without_credential(self) -> Self {
+        Self { open: false, ..Self { open: true, ..Self::default() }.over(self) }
     }
 
     /// Returns every path option that is set.

@@ -15,6 +15,7 @@ pub(crate) const ID_MAX: usize = 128;
 /// Arguments of `publish`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
+A single argument is the MESSAGE if it follows -c CHANNEL or if --mesh is given, and otherwise the MESH.
 Without MESSAGE or --file, each line of stdin is one message.
 
 Exits 0 when a long-running member (such as `subscribe` or `node`, but not another `publish`) has
@@ -30,6 +31,7 @@ channel with a publish time within 10 minutes. The second line of stdin gets the
 and so on, so use a new ID for different input. ID itself cannot end in # and a number.
 
 Examples:
+  peerchannel pub -c chat hello          (with a configured mesh and credential)
   peerchannel pub kitchen 'dinner is ready' --channel chat --password-file kitchen.pass
   tail -f app.log | peerchannel pub ops --channel log --password-env OPS_PASSWORD
   gzip < report.csv | peerchannel pub ops --channel reports --file - --password-env OPS_PASSWORD
@@ -104,8 +106,7 @@ loses none but may repeat the last 100 ms. Whatever was written to a pipe counts
 `subscribe --cursor F | handler` loses messages if the handler crashes. Use `consume` for that: it
 acknowledges a message only after its handler has succeeded.")]
 pub(crate) struct SubscribeArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     /// A channel to subscribe to (repeatable); * is all channels
     #[arg(long = "channel", value_name = "C", required_unless_present = "patterns")]

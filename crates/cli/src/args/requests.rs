@@ -10,6 +10,7 @@ use super::{MeshOptions, Operands, parse_duration};
 /// Arguments of `request`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
+A single argument is the MESSAGE if it follows -c CHANNEL or if --mesh is given, and otherwise the MESH.
 The payload is MESSAGE, --file, or all of stdin unless that is a terminal; at most 1 MiB.
 The reply is written to stdout byte for byte; on a terminal, control characters are escaped.
 Exits 1 if no reply arrives in time, and with --all also if any member fails.
@@ -50,7 +51,7 @@ pub(crate) struct RequestArgs {
     #[arg(long, conflicts_with = "all")]
     pub(crate) lines: bool,
     /// With --lines: how many jobs are in flight, 1 to 1024; at most 16 go to one worker, or 8 with --to
-    #[arg(long, short = 'P', value_name = "N", default_value_t = 8, requires = "lines", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    #[arg(long, value_name = "N", default_value_t = 8, requires = "lines", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) concurrency: u16,
     /// With --lines: print one JSON object for each job
     #[arg(long, requires = "lines", conflicts_with = "raw")]
@@ -83,8 +84,7 @@ Examples:
   peerchannel reply ops --channel shout --command 'tr a-z A-Z' --password-file ops.pass
   peerchannel reply ops --channel uptime --command uptime --name web1 --password-file ops.pass")]
 pub(crate) struct ReplyArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     /// The channel whose requests to answer
     #[arg(long, value_name = "C")]

@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use time::format_description::well_known::Iso8601;
 use time::{OffsetDateTime, PrimitiveDateTime};
 
-use super::duration::parse_date;
-use super::store::parse_age;
+use super::duration::{parse_age, parse_date};
 
 const EXPECTED: &str = "expected an age such as 90s, 2h or 7d, a date such as 2027-01-31, or a time such as \
                         2027-01-31T14:30 (UTC) or 2027-01-31T14:30:00+01:00";
@@ -52,6 +51,8 @@ mod tests {
         let check = |text: &str, ms| assert_eq!(resolve(text, at(NOW_MS)), Ok(at(ms)), "{text}");
         check("90", NOW_MS - 90_000);
         check("2h", NOW_MS - 7_200_000);
+        check("1h30m", NOW_MS - 5_400_000);
+        check("2 weeks", NOW_MS - 14 * 86_400_000);
         check("30d", NOW_MS - 30 * 86_400_000);
         check("9999w", 0);
         check("2027-01-15", NOW_MS - 8 * 3_600_000);

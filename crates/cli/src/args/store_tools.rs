@@ -6,9 +6,8 @@ use std::time::{Duration, SystemTime};
 use clap::{ArgGroup, Args, Subcommand};
 use peerchannel::ChannelPattern;
 
-use super::duration::parse_date;
+use super::duration::{has_unit, parse_age, parse_date};
 use super::paths;
-use super::store::parse_age;
 
 /// Subcommands of `store`.
 #[derive(Debug, Subcommand)]
@@ -88,7 +87,7 @@ pub(crate) struct ChannelFilter {
 /// Parses the age for `store purge`, which must have a unit. Other options read a bare number as seconds. For
 /// a purge that is dangerous: `30` instead of `30d` would erase nearly everything.
 fn parse_purge_age(text: &str) -> Result<Duration, String> {
-    if text.trim().parse::<f64>().is_ok() {
+    if !has_unit(text) {
         return Err("the age needs a unit, as in 90s, 12h or 30d".to_owned());
     }
     parse_age(text)

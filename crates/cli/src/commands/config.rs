@@ -18,7 +18,8 @@ use crate::tuning::KEYS;
 const WIDTH: usize = 100;
 
 const HEAD: &str = "\
-# Configuration for `peerchannel`. Use it with --config FILE or PEERCHANNEL_CONFIG=FILE.
+# Configuration for `peerchannel`. Save it as the default file, which `peerchannel config show`
+# names, or use it with --config FILE or PEERCHANNEL_CONFIG=FILE.
 # Each commented-out key shows its default, or a placeholder in capitals.
 # Options override variables (PEERCHANNEL_NAME for name), which override this file.
 # `peerchannel config show` prints the effective configuration and the source of each value.
@@ -98,7 +99,7 @@ fn shown(options: MeshOptions, settings: &Settings) -> Result<String, Failure> {
     let complete = settings.complete(options);
     let config = session::checked_config(&complete)?;
     let counts = Layer { general: settings.general.clone(), mesh: complete };
-    let mut text = String::new();
+    let mut text = format!("# configuration file: {}\n", settings.config_file);
     for (key, value) in table(&with_defaults(counts, &config))? {
         let source = tables.iter().find(|(_, table)| table.get(&key) == Some(&value));
         text += &line(&key, &value.to_string(), source.map_or("default", |(source, _)| *source));
@@ -130,11 +131,11 @@ fn with_defaults(layer: Layer, config: &Config) -> Layer {
 /// Converts the options that a layer sets to a TOML table.
 fn table(layer: &Layer) -> Result<Table, Failure> {
     let mut layer = layer.clone();
-    for resolver in &mut layer.mesh.resolver {
+    for text in layer.mesh.resolver.iter_mut().chain(&mut layer.mesh.mesh_name) {
         // A ticket with a grant is a secret, and this output gets pasted into bug reports.
-        let ticket = resolver.parse::<Ticket>().ok();
+        let ticket = text.parse::<Ticket>().ok();
         if ticket.is_some_and(|ticket| ticket.grant().is_some()) {
-            "ticket:(redacted)".clone_into(resolver);
+            "ticket:(redacted)".clone_into(text);
         }
     }
     let mut table = Table::try_from(&layer)

@@ -53,11 +53,13 @@ pub(super) async fn run(args: DoctorArgs, settings: &Settings, mut stop: Stop) -
     for uri in &options.resolver {
         tell("resolver", checks::resolver(uri).await)?;
     }
-    if args.mesh.is_none() && args.options.ticket_file.is_none() {
+    // A configured mesh is not joined unless the command line names it.
+    let name = args.mesh.or_else(|| args.options.mesh_name.clone());
+    if name.is_none() && args.options.ticket_file.is_none() {
         tell("mesh", Finding::Ok("not checked: `peerchannel doctor MESH --ask-password` checks one".into()))?;
     } else {
         let findings =
-            mesh::examine(args.mesh.as_deref(), args.options, settings, args.timeout, &mut stop).await?;
+            mesh::examine(name.as_deref(), args.options, settings, args.timeout, &mut stop).await?;
         for (name, finding) in findings {
             tell(name, finding)?;
         }

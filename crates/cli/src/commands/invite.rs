@@ -19,6 +19,9 @@ use crate::signals::Stop;
 /// Default lifetime of an admitting ticket.
 const ADMIT_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Maximum lifetime of an admitting ticket, as in the protocol.
+const ADMIT_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
+
 /// How long `invite --uses` waits for the last admitted newcomer to become its neighbor before it exits. The
 /// newcomer needs that link to learn of the other members.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,6 +29,9 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs `invite`, which creates or revokes a ticket. It first joins the mesh briefly, so that a new ticket
 /// can name live nodes.
 pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    if (args.admit || args.uses.is_some()) && args.lifetime.is_some_and(|time| time > ADMIT_LIFETIME_MAX) {
+        return Err(Failure::usage("--lifetime: an admitting ticket lasts at most 30 days"));
+    }
     // Never overwrite: the file may be the only copy of a valid ticket, or unrelated.
     if let Some(path) = args.out.as_ref().filter(|path| path.symlink_metadata().is_ok()) {
         return Err(Failure::runtime(format!("--out {}: it exists: choose another name", path.display())));

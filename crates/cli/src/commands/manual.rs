@@ -37,6 +37,8 @@ fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
     for line in String::from_utf8_lossy(&rendered).lines() {
         page += &match line {
             ".SH EXTRA" => ".SH NOTES\n".to_owned(),
+            // The `AD` string above has no effect before groff 1.23.
+            _ if line.starts_with(".TH ") => format!("{line}\n.ad l\n"),
             // Indented lines are examples, which must stay on one line to be copied.
             _ if line.starts_with("  ") => format!(".nf\n{line}\n.fi\n"),
             _ => format!("{line}\n"),

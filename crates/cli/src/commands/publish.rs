@@ -5,6 +5,7 @@ mod outbox;
 mod template;
 
 use std::collections::VecDeque;
+use std::io::IsTerminal as _;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use self::template::Template;
-use crate::args::{PublishArgs, Settings};
+use crate::args::{PublishArgs, Settings, WithoutPayload};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
 use crate::output::say;
@@ -45,7 +46,12 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     let template = Template::new(&args)?;
     let has_store = settings.complete(args.options.clone()).store.is_some();
     let limit = session::config(&settings.complete(args.options.clone())).mesh.max_message;
-    let (name, payload) = args.operands.resolve()?;
+    let without_payload = if std::io::stdin().is_terminal() {
+        WithoutPayload::WaitsForTyping
+    } else {
+        WithoutPayload::Proceeds
+    };
+    let (name, payload) = args.operands.resolve(&args.options, settings, without_payload)?;
     let source = match payload {
         Some(payload) => {
             Source::Single(Some(payload::read(payload, limit, TOO_LARGE_HINT, &mut stop).await?))

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use self::jobs::Report;
 use self::target::Target;
-use crate::args::{Payload, RequestArgs, Settings};
+use crate::args::{Payload, RequestArgs, Settings, WithoutPayload};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
 use crate::output::Lines;
@@ -39,7 +39,9 @@ enum Input {
 pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
-    let (name, source) = args.operands.resolve()?;
+    let waits = args.lines && std::io::stdin().is_terminal();
+    let without_payload = if waits { WithoutPayload::WaitsForTyping } else { WithoutPayload::Proceeds };
+    let (name, source) = args.operands.resolve(&args.options, settings, without_payload)?;
     let input = if args.lines { open_lines(source)? } else { read_payload(source, &mut stop).await? };
     let Some(mesh) = session::visit(name.as_deref(), args.options, settings, &mut stop).await? else {
         return Err(Failure::runtime("stopped before anything was sent"));

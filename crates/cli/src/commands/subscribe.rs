@@ -47,8 +47,8 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     }
     let goal = Goal { count: args.count, is_catching_up: args.until_caught_up };
     let format = Format::new(&args, &selections);
-    let read =
-        |file| Checkpoint::read(file, &session::mesh_name(args.mesh.as_deref(), &args.options)?, &selections);
+    let name = || session::mesh_name(args.mesh.as_deref(), &settings.complete(args.options.clone()));
+    let read = |file| Checkpoint::read(file, &name()?, &selections);
     let mut checkpoint = args.cursor.map(read).transpose()?;
     if let Some(checkpoint) = checkpoint.as_mut().filter(|_| start.is_none()) {
         checkpoint.start_now(&selections).await?;

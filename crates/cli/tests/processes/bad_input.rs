@@ -168,7 +168,7 @@ fn unusable_listen_or_advertise_address_is_rejected() {
         &["192.0.2.99:0", "not an address of this machine"],
     );
     check(&["m", "--open", "--listen", "localhost"], 2, &["localhost", "--listen"]);
-    for bad in ["4555", "0.0.0.0", ":4555"] {
+    for bad in ["4555", "0.0.0.0", "10.1:4555"] {
         check(
             &["m", "--open", "--listen", bad],
             2,

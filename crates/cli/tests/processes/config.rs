@@ -98,7 +98,12 @@ fn output_of_config_show_is_an_equivalent_config_file() {
     let first = shown("", &[], &options);
     let second = shown(&first, &[], &[]);
     let values = |shown: &str| {
-        shown.lines().map(|line| line.split(" #").next().unwrap().trim().to_owned()).collect::<Vec<_>>()
+        // The first line names the file.
+        shown
+            .lines()
+            .skip(1)
+            .map(|line| line.split(" #").next().unwrap().trim().to_owned())
+            .collect::<Vec<_>>()
     };
     assert_eq!(values(&first), values(&second));
 }

@@ -77,8 +77,8 @@ fn suggested_doctor_command_works_in_a_shell() {
 #[test]
 fn sighup_ends_a_process_unless_it_runs_under_nohup() {
     let start = |wrapper: &[&str]| {
-        let mut command = Command::new(wrapper[0]);
-        command.args(&wrapper[1..]).arg(env!("CARGO_BIN_EXE_peerchannel"));
+        let mut command = command_of(wrapper[0].as_ref(), &wrapper[1..]);
+        command.arg(env!("CARGO_BIN_EXE_peerchannel"));
         command.args("node m --open --resolver none --listen 127.0.0.1:0".split(' '));
         let node = Proc::start(wrapper[0], command);
         node.addr();

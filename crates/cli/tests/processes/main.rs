@@ -51,4 +51,5 @@ mod shared_store;
 mod store;
 mod tickets;
 mod topology;
+mod typing;
 mod upgrade;

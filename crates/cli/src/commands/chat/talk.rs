@@ -104,8 +104,9 @@ fn ban(rest: &str) -> ChatInput<'_> {
     if rest.is_empty() {
         return ChatInput::Bans;
     }
-    let timed = rest.rsplit_once(char::is_whitespace).and_then(|(target, last)| {
-        let lasts = parse_duration(last).ok()?;
+    let timed = rest.match_indices(char::is_whitespace).find_map(|(index, _)| {
+        let (target, time) = rest.split_at(index);
+        let lasts = parse_duration(time).ok()?;
         Some(ChatInput::Ban { target: target.trim_end(), lasts })
     });
     timed.unwrap_or(ChatInput::Ban { target: rest, lasts: BAN_TIME })
@@ -241,6 +242,7 @@ mod tests {
             "/ban eve the bot 10m",
             ChatInput::Ban { target: "eve the bot", lasts: Duration::from_secs(600) },
         );
+        check("/ban bot 2 1h 30 min", ChatInput::Ban { target: "bot 2", lasts: Duration::from_mins(90) });
         check("/unban eve", ChatInput::Unban("eve"));
         check("/quit", ChatInput::Quit);
         check("/fly", ChatInput::Unknown("unknown command: /help lists them"));

@@ -117,12 +117,12 @@ impl Place {
     }
 }
 
-/// Builds a `peerchannel` command without inherited `PEERCHANNEL_` variables.
+/// Builds a `peerchannel` command without inherited `PEERCHANNEL_` variables or a default configuration.
 pub(crate) fn peerchannel<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Command {
     command_of(Path::new(env!("CARGO_BIN_EXE_peerchannel")), args)
 }
 
-/// Builds a command for `binary` without inherited `PEERCHANNEL_` variables.
+/// Builds a command for `binary` without inherited `PEERCHANNEL_` variables or a default configuration.
 pub(crate) fn command_of<A: AsRef<OsStr>>(binary: &Path, args: impl IntoIterator<Item = A>) -> Command {
     let mut command = Command::new(binary);
     for (name, _) in std::env::vars_os() {
@@ -130,7 +130,7 @@ pub(crate) fn command_of<A: AsRef<OsStr>>(binary: &Path, args: impl IntoIterator
             command.env_remove(name);
         }
     }
-    command.args(args);
+    command.env("PEERCHANNEL_NO_CONFIG", "1").args(args);
     command
 }
 

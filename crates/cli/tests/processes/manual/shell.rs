@@ -58,6 +58,7 @@ impl Machines {
             .envs([("SHELL", "/bin/sh"), ("TERM", "xterm")])
             .env("HOME", self.home.path())
             .env_remove("XDG_CONFIG_HOME")
+            .env_remove("PEERCHANNEL_NO_CONFIG")
             .current_dir(self.home.path());
         command
     }

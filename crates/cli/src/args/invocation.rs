@@ -1,0 +1,63 @@
+//! Parsing of the process's arguments, including the facts about them that clap's derived types do not hold.
+
+use std::ffi::{OsStr, OsString};
+
+use clap::error::ErrorKind;
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
+use peerchannel::Ticket;
+
+use super::operands::{Placement, channel_hint};
+use super::{Cli, Command};
+use crate::output::tell;
+
+impl Cli {
+    /// Parses the process's arguments. Prints the help or an error and exits, if they ask for that.
+    pub(crate) fn from_process() -> Self {
+        let words: Vec<OsString> = std::env::args_os().collect();
+        Self::from_words(&words).unwrap_or_else(|error| {
+            if error.kind() == ErrorKind::MissingRequiredArgument
+                && let Some(hint) = words.iter().find_map(|word| channel_hint(word.to_str()?))
+            {
+                tell(&hint);
+            }
+            error.exit()
+        })
+    }
+
+    pub(super) fn from_words(words: &[OsString]) -> Result<Self, clap::Error> {
+        let matches = Self::command().try_get_matches_from(words)?;
+        let mut cli = Self::from_arg_matches(&matches)?;
+        if let Some((_, matches)) = matches.subcommand() {
+            cli.has_ticket = has_ticket(matches);
+            match &mut cli.command {
+                Command::Publish(args) => args.operands.placement = placement(words, matches),
+                Command::Request(args) => args.operands.placement = placement(words, matches),
+                _ => {}
+            }
+        }
+        Ok(cli)
+    }
+}
+
+/// Returns where the first operand stands, in a command that requires `--channel`.
+fn placement(words: &[OsString], matches: &ArgMatches) -> Placement {
+    // Clap does not record which spelling was used. No option value of these commands can start with `--`.
+    let mut options = words.iter().map(|word| word.as_encoded_bytes()).take_while(|word| *word != b"--");
+    if matches.index_of("first") < matches.index_of("channel") {
+        Placement::BeforeChannel
+    } else if options.any(|word| word == b"--channel" || word.starts_with(b"--channel=")) {
+        Placement::AfterLongFlag
+    } else {
+        Placement::AfterShortFlag
+    }
+}
+
+/// Returns whether a command is given `--ticket-file` or an admitting ticket.
+fn has_ticket(matches: &ArgMatches) -> bool {
+    let values = |id| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
+    let admits = |value: &OsStr| {
+        value.to_str().and_then(|text| text.parse::<Ticket>().ok()).is_some_and(|it| it.grant().is_some())
+    };
+    values("ticket_file").next().is_some()
+        || ["mesh", "first", "mesh_name", "resolver"].into_iter().flat_map(values).any(admits)
+}
