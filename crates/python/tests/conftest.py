@@ -72,6 +72,7 @@ def start(tmp_path):
     """Starts a process in the test's folder, and kills it after the test."""
     processes = []
     environment = {k: v for k, v in os.environ.items() if not k.startswith("PEERCHANNEL_")}
+    environment["PEERCHANNEL_NO_CONFIG"] = "1"
     environment["PYTHONPATH"] = str(Path(__file__).parent)
     environment.pop("PYTHONUNBUFFERED", None)
 

@@ -22,8 +22,7 @@ In a container, and behind a reverse proxy:
   peerchannel dashboard kitchen --password-file kitchen.pass --http-listen 0.0.0.0:8080
   peerchannel dashboard kitchen --password-file kitchen.pass --port 8080 --public-url https://ops.example.org/mesh")]
 pub(crate) struct DashboardArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     /// TCP port of the page; default: any free port
     #[arg(long, value_name = "PORT")]
@@ -47,8 +46,7 @@ Examples:
   peerchannel topology kitchen --password-file kitchen.pass --dot | neato -Tsvg > kitchen.svg
   peerchannel topology kitchen --password-file kitchen.pass --json | jq .size")]
 pub(crate) struct TopologyArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     /// How long to wait for the first neighbor, and then for the members' reports
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]

@@ -18,17 +18,19 @@ have everything and no download is in progress. Members whose --max-size is smal
 Modification times and the executable bit are kept. A symbolic link named as FILE is followed. Inside a
 folder, symbolic links and special files are skipped with a warning.
 
+Of several arguments the first is the MESH, unless a mesh is configured and it is a path such as ./a or a.txt.
+
 Examples:
   peerchannel send-file kitchen film.mp4 --password-file kitchen.pass
   peerchannel send-file --ticket-file kitchen.ticket photos/ notes.txt
   peerchannel send-file ops release.tar --count 20 --timeout 10m --password-env OPS_PASSWORD")]
 #[command(override_usage = "peerchannel send-file [OPTIONS] [MESH] <FILE>...")]
 pub(crate) struct SendFileArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(value_name = "MESH", required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
+    #[arg(value_name = "MESH")]
     first: Option<OsString>,
     /// The files and folders to send
-    #[arg(value_name = "FILE", required_unless_present = "ticket_file")]
+    #[arg(value_name = "FILE")]
     rest: Vec<PathBuf>,
     /// Send only to this member, by name or node id
     #[arg(long, value_name = "MEMBER", conflicts_with = "count")]
@@ -47,8 +49,8 @@ pub(crate) struct SendFileArgs {
 }
 
 impl SendFileArgs {
-    /// Splits the operands into the mesh and the files. With `--ticket-file` the mesh is optional. If there
-    /// are several operands in that case, `is_mesh` decides whether the first one is the mesh.
+    /// Splits the operands into the mesh and the files. A single operand is a file, and with `--mesh` all
+    /// are. Otherwise `is_mesh` decides whether the first one is the mesh.
     ///
     /// This is done by hand, because clap's `allow_missing_positional` would reject options between the
     /// operands.
@@ -57,10 +59,10 @@ impl SendFileArgs {
         is_mesh: impl FnOnce(&str) -> Result<bool, Failure>,
     ) -> Result<(Option<String>, Vec<PathBuf>), Failure> {
         let first = self.first.as_ref().ok_or_else(|| Failure::usage("name the file to send"))?;
-        let mesh = match (first.to_str(), &self.options.ticket_file) {
-            (None, None) => return Err(Failure::usage("the mesh name is not valid UTF-8")),
-            (Some(mesh), None) => Some(mesh),
-            (Some(mesh), Some(_)) if !self.rest.is_empty() => is_mesh(mesh)?.then_some(mesh),
+        let mesh = match first.to_str() {
+            Some(mesh) if !self.rest.is_empty() && self.options.mesh_name.is_none() => {
+                is_mesh(mesh)?.then_some(mesh)
+            }
             _ => None,
         };
         let file = mesh.is_none().then(|| PathBuf::from(first));
@@ -79,8 +81,7 @@ Examples:
   peerchannel receive-files kitchen --dir downloads --password-file kitchen.pass
   peerchannel receive-files ops --dir . --count 1 --timeout 10m --password-env OPS_PASSWORD")]
 pub(crate) struct ReceiveFilesArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     /// The destination folder; created if missing
     #[arg(long, value_name = "DIR")]
@@ -124,6 +125,7 @@ mod tests {
             assert_eq!(parse(line).unwrap(), (Some("m".into()), vec!["f".into(), "g".into()]), "{line}");
         }
         assert_eq!(parse("--ticket-file t f g").unwrap(), (None, vec!["f".into(), "g".into()]));
-        assert!(parse("m --open").unwrap_err().to_string().contains("<FILE>"));
+        assert_eq!(parse("m --open").unwrap(), (None, vec!["m".into()]));
+        assert_eq!(parse("--mesh x m f").unwrap(), (None, vec!["m".into(), "f".into()]));
     }
 }

@@ -2,13 +2,13 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
 use clap::Args;
 use peerchannel::{ChannelPattern, Limits, StoreId};
 use serde::{Serialize, Serializer};
 
-use super::{MeshOptions, parse_duration, parse_size};
+use super::MeshOptions;
+use super::duration::{parse_age, parse_size};
 
 /// Arguments of `archive`.
 #[derive(Debug, Args)]
@@ -21,8 +21,7 @@ Examples:
   peerchannel archive plant --store /var/lib/plant --password-file plant.pass
   peerchannel archive plant --store data --keep 'sensors/#,age=30d' --keep 'orders,bytes=50GB' --open")]
 pub(crate) struct ArchiveArgs {
-    /// Mesh name or ticket; optional with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
+    /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
@@ -122,18 +121,10 @@ impl Serialize for Keep {
     }
 }
 
-/// Parses an age. Unlike other durations, an age accepts days and weeks as units and may exceed one week.
-pub(super) fn parse_age(text: &str) -> Result<Duration, String> {
-    let hours = |(unit, hours): (char, u64)| {
-        text.trim().strip_suffix(unit)?.trim().parse::<u32>().ok().map(|count| u64::from(count) * hours)
-    };
-    let long = [('h', 1), ('d', 24), ('w', 7 * 24)].into_iter().find_map(hours).map(Duration::from_hours);
-    long.or_else(|| parse_duration(text).ok())
-        .ok_or_else(|| "expected an age such as 90s, 12h, 30d or 8w".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -159,7 +150,7 @@ mod tests {
     fn error_for_invalid_keep_rule_shows_the_expected_syntax() {
         for (text, advice) in [
             ("a,size=1GB", "use bytes=SIZE or age=TIME"),
-            ("a,age=soon", "expected an age"),
+            ("a,age=soon", "expected a time"),
             ("a,bytes=much", "expected a size"),
             ("age=30d", "'#,age=30d'"),
             ("a/#/b", "last level"),

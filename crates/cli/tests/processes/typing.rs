@@ -127,6 +127,22 @@ fn operand_flag_and_variable_override_the_mesh_of_the_file() {
 }
 
 #[test]
+fn send_file_tells_files_from_the_mesh_if_one_is_configured() {
+    let place = Place::open();
+    let _ann = configure(&place, "m");
+    for name in ["a.txt", "b.txt", "c.txt", "ops"] {
+        place.secret(name, name);
+    }
+    let mut receiver = Proc::start("receiver", typed(&place, "receive-files -d inbox -C 3 --max-size 1.5GB"));
+    receiver.expect_text();
+    enter(&place, "send-file a.txt b.txt").expect(0, &[]);
+    enter(&place, "send-file c.txt").expect(0, &[]);
+    assert!(receiver.wait_end(ONLINE).0.success());
+    assert_eq!(fs::read_to_string(place.path("inbox/a.txt")).unwrap(), "a.txt");
+    enter(&place, "send-file ops absent").expect(1, &["\"ops\" is taken as the mesh"]);
+}
+
+#[test]
 fn default_file_is_named_optional_and_can_be_skipped() {
     let place = Place::open();
     let path = place.path("xdg").join("peerchannel").join("config.toml").display().to_string();

@@ -43,7 +43,7 @@ const SKIPPED_SHOWN_MAX: usize = 20;
 /// Offers files and folders until enough members have all of them.
 pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
-    let (name, paths) = args.operands(|first| is_mesh(first, &args))?;
+    let (name, paths) = args.operands(|first| is_mesh(first, &args, settings))?;
     if paths.len() > OPERANDS_MAX {
         let why = format!("{} files are named, the limit is {OPERANDS_MAX}: send their folder", paths.len());
         return Err(Failure::usage(why));
@@ -77,25 +77,36 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
     })
 }
 
-/// Returns whether the first of several operands is the mesh rather than a file. `--ticket-file` makes the
-/// mesh optional.
-fn is_mesh(first: &str, args: &SendFileArgs) -> Result<bool, Failure> {
-    if first.parse::<Ticket>().is_ok() {
+/// Returns whether the first of several operands is the mesh rather than a file. `--ticket-file` and a
+/// configured mesh make that operand optional.
+fn is_mesh(first: &str, args: &SendFileArgs, settings: &Settings) -> Result<bool, Failure> {
+    let options = settings.complete(args.options.clone());
+    if first.parse::<Ticket>().is_ok() || (options.mesh_name.is_none() && options.ticket_file.is_none()) {
         return Ok(true);
     }
-    let mesh = session::mesh_name(None, &args.options)?;
+    let mesh = session::mesh_name(None, &options)?;
     let normalized = |name| MeshName::new(name).map(|name| name.normalized()).ok();
-    let is_mesh = normalized(first) == normalized(&mesh);
-    match (is_mesh, Path::new(first).symlink_metadata().is_ok()) {
-        (true, true) => output::tell(&format!(
-            "note: {first:?} is taken as the mesh; to send the file or folder, write {}",
-            shell_word(Path::new(".").join(first))
-        )),
-        (false, false) => {
+    let (path, has_separator) = (Path::new(first), first.contains(std::path::is_separator));
+    let exists = path.symlink_metadata().is_ok();
+    let is_mesh = match (normalized(first) == normalized(&mesh), &options.ticket_file) {
+        (true, _) => true,
+        (false, Some(_)) if exists => false,
+        (false, Some(_)) => {
             let why = format!("{first:?} is neither a file nor the mesh of the ticket, which is {mesh:?}");
             return Err(Failure::usage(why));
         }
-        _ => {}
+        (false, None) if !exists && (has_separator || first.contains('.')) => {
+            output::tell(&format!("note: {first:?} is taken as the mesh, because there is no such file"));
+            true
+        }
+        // A folder or a program is often named like its mesh, so existing is not enough.
+        (false, None) => !(has_separator || (first.contains('.') && path.is_file())),
+    };
+    if is_mesh && exists {
+        output::tell(&format!(
+            "note: {first:?} is taken as the mesh; to send the file or folder, write {}",
+            shell_word(Path::new(".").join(first))
+        ));
     }
     Ok(is_mesh)
 }
