@@ -81,8 +81,14 @@ pub(crate) async fn visit(
             "--store is for `archive`, `publish`, `subscribe`, `consume`, `node`, `chat` and `receive-files`",
         ));
     }
+    if options.outbox.is_some() {
+        return Err(Failure::usage(
+            "--outbox is for commands that publish, such as `publish`, `node` and `chat`",
+        ));
+    }
     let options = MeshOptions {
         store: None,
+        outbox: None,
         keep: Vec::new(),
         forget_archive: Vec::new(),
         ..settings.complete(options)
@@ -130,7 +136,7 @@ async fn join_with(
     let password_file = PasswordFile::of(&options);
     let slow_step = if MeshName::new(mesh).is_ok_and(|name| name.normalized() != name) {
         "note: looking for members that use the mesh name as written"
-    } else if options.store.is_some() {
+    } else if options.has_store() {
         "note: checking the message store and the credential, which takes a while"
     } else {
         "note: deriving the key from the password, which is slow by design"
@@ -205,17 +211,19 @@ async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Jo
     if options.literal_name == Some(true) {
         join = join.literal_name();
     }
-    match options.store {
-        Some(folder) => {
+    let outbox = options.outbox.filter(|_| options.keep.is_empty());
+    let outbox = outbox.map(|folder| StoreOptions::new(folder).outbox_only());
+    match options.store.map(StoreOptions::new).or(outbox) {
+        Some(store) => {
             let forgotten = options.forget_archive.into_iter();
-            let store = forgotten.fold(StoreOptions::new(folder), |store, id| store.forget_archive(id.0));
+            let store = forgotten.fold(store, |store, id| store.forget_archive(id.0));
             options.keep.iter().filter_map(Keep::note).for_each(|note| tell(&note));
             let rules = options.keep.into_iter();
             join = join.store_with(rules.fold(store, |store, rule| store.keep(rule.pattern, rule.limits)));
         }
         None if !options.keep.is_empty() => return Err(Failure::usage("--keep needs --store DIR")),
         None if !options.forget_archive.is_empty() => {
-            return Err(Failure::usage("--forget-archive needs --store DIR"));
+            return Err(Failure::usage("--forget-archive needs --store DIR or --outbox DIR"));
         }
         None => {}
     }

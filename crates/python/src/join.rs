@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use peerchannel::error::ParseAddressError;
+use peerchannel::options::parse_address;
 use peerchannel::{CertificateFiles, ChannelPattern, Config, Join, Limits, Role, StoreOptions};
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -27,11 +29,16 @@ pub(crate) fn join(py: Python<'_>, options: Bound<'_, PyDict>) -> PyResult<Pendi
         return Err(PyValueError::new_err("give only one of password and password_file"));
     }
     // Checks every argument before a file is read or a task starts.
-    let configure = configuration(&options)?;
+    let mut configure = configuration(&options)?;
+    let (listen, advertise) = (options.get::<Address>("listen")?, options.list::<Address>("advertise")?);
     options.get::<Seconds>("leave_timeout")?;
     let has_store =
         options.fields("store", "Store")?.is_some() || options.get::<PathBuf>("outbox")?.is_some();
     let start = move || {
+        configure.add(Join::listen, listen.map(|address| address.resolve("listen")).transpose()?);
+        for address in advertise {
+            configure.add(Join::advertise, [address.resolve("advertise")?]);
+        }
         tickets.extend(ticket_file.as_deref().map(secrets::ticket).transpose()?);
         let join = match mesh {
             Some(mesh) => peerchannel::Mesh::join(mesh),
@@ -84,8 +91,6 @@ fn configuration(options: &Options<'_>) -> PyResult<Steps> {
     steps.add(Join::resolver, options.list::<String>("resolver")?);
     steps.add(Join::identity, options.get::<PathBuf>("identity")?);
     steps.add(Join::state_folder, options.get::<PathBuf>("state_folder")?);
-    steps.add(Join::listen, options.get::<Address>("listen")?.map(|address| address.0));
-    steps.add(Join::advertise, options.list::<Address>("advertise")?.into_iter().map(|address| address.0));
     steps.add(Join::port_mapping, options.get("port_mapping")?);
     steps.add(Join::relay_for_others, options.get("relay_for_others")?);
     steps.add(Join::echo, options.get("echo")?);
@@ -178,15 +183,30 @@ fn role(name: &str) -> PyResult<Role> {
     }
 }
 
-struct Address(SocketAddr);
+struct Address(String);
+
+const EXPECTED_ADDRESS: &str =
+    "expected an IP address and port such as '0.0.0.0:4000', ':4000' or 'HOST:4000'";
+
+impl Address {
+    /// Parses the value of `option`. This blocks while a host name is looked up.
+    fn resolve(&self, option: &str) -> Result<SocketAddr, Failure> {
+        parse_address(&self.0).map_err(|error| {
+            Failure::invalid(match error {
+                ParseAddressError::Syntax => format!("{option}: {EXPECTED_ADDRESS}, not {:?}", self.0),
+                error => format!("{option}: {error}"),
+            })
+        })
+    }
+}
 
 impl FromPyObject<'_, '_> for Address {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        let expected = |found| format!("expected an IP address and port such as '0.0.0.0:4000', not {found}");
-        let found = object.repr()?;
-        let Ok(text) = object.extract::<&str>() else { return Err(PyTypeError::new_err(expected(found))) };
-        text.parse().map(Self).map_err(|_| PyValueError::new_err(expected(found)))
+        match object.extract() {
+            Ok(text) => Ok(Self(text)),
+            Err(_) => Err(PyTypeError::new_err(format!("{EXPECTED_ADDRESS}, not {}", object.repr()?))),
+        }
     }
 }

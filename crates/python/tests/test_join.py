@@ -187,3 +187,10 @@ def test_every_config_key_is_known_and_checked(join, key):
 def test_a_bad_option_is_explained(join, options, error, message):
     with pytest.raises(error, match=message):
         join(**options)
+
+
+def test_addresses_have_the_grammar_of_the_command(join):
+    first = join(listen="localhost:0")
+    host, port = first.local_address.rsplit(":", 1)
+    assert host == "127.0.0.1"
+    assert join(resolver=f"localhost:{port}").member(first.node_id, timeout=PATIENCE).node_id == first.node_id

@@ -94,12 +94,15 @@ pub(crate) struct MeshOptions {
     /// Store messages in this folder: an archive for a long-running member, an outbox for `publish`
     #[arg(long, value_name = "DIR", value_parser = path(), help_heading = MESH)]
     pub(crate) store: Option<PathBuf>,
+    /// Keep this node's unsent messages in this folder, without becoming an archive
+    #[arg(long, value_name = "DIR", value_parser = path(), conflicts_with_all = ["store", "keep"], help_heading = MESH)]
+    pub(crate) outbox: Option<PathBuf>,
     /// With --store: archive only these channels (repeatable; the first match applies), such as
     /// 'sensors/#,bytes=1GB,age=30d'; default: all channels, 10 GiB
     #[arg(long, value_name = "PATTERN[,bytes=SIZE][,age=TIME]", help_heading = MESH)]
     pub(crate) keep: Vec<Keep>,
-    /// With --store: the outbox stops waiting for this retired archive (repeatable); the message that reports
-    /// the waiting gives the ID
+    /// The outbox stops waiting for this retired archive (repeatable); the message that reports the waiting
+    /// gives the ID
     #[arg(long, value_name = "ID", help_heading = MESH)]
     pub(crate) forget_archive: Vec<ArchiveId>,
     /// Do not sign messages or verify their publisher (all members must agree)
@@ -301,6 +304,13 @@ impl MeshOptions {
             self.crl = list(self.crl, lower.crl);
             self.trust_history = list(self.trust_history, lower.trust_history);
         }
+        // A node has one folder, so --store and --outbox override each other.
+        if self.outbox.is_none() {
+            self.keep = list(self.keep, lower.keep);
+            if self.store.is_none() {
+                (self.store, self.outbox) = (lower.store, lower.outbox);
+            }
+        }
         // A ticket names its mesh too.
         let inherited_mesh = lower.mesh_name.filter(|_| self.ticket_file.is_none());
         Self {
@@ -319,8 +329,6 @@ impl MeshOptions {
             identity: self.identity.or(lower.identity),
             state_dir: self.state_dir.or(lower.state_dir),
             literal_name: self.literal_name.or(lower.literal_name),
-            store: self.store.or(lower.store),
-            keep: list(self.keep, lower.keep),
             forget_archive: list(self.forget_archive, lower.forget_archive),
             no_origin_auth: self.no_origin_auth.or(lower.no_origin_auth),
             min_neighbors: self.min_neighbors.or(lower.min_neighbors),
@@ -368,7 +376,18 @@ impl MeshOptions {
         let credentials =
             [&mut self.ticket_file, &mut self.password_file, &mut self.ca, &mut self.cert, &mut self.key];
         let others = [&mut self.key_password_file, &mut self.identity, &mut self.state_dir, &mut self.store];
-        credentials.into_iter().chain(others).flatten().chain(&mut self.crl).chain(&mut self.trust_history)
+        credentials
+            .into_iter()
+            .chain(others)
+            .chain([&mut self.outbox])
+            .flatten()
+            .chain(&mut self.crl)
+            .chain(&mut self.trust_history)
+    }
+
+    /// Returns whether the node has a message store, which may be only an outbox.
+    pub(crate) const fn has_store(&self) -> bool {
+        self.store.is_some() || self.outbox.is_some()
     }
 
     /// Returns whether any certificate option is set.

@@ -23,7 +23,7 @@ acknowledged all messages, otherwise 1 with a list of the unacknowledged ones.
 With --delivered it exits 0 when every member has them. Use that for messages above 16 MiB: a neighbor
 whose hold_back_bytes is smaller acknowledges them and reports a gap.
 With --stored K it exits 0 when K archives have synced them to disk.
-With --store DIR, unacknowledged messages stay in an outbox there and the exit status is 0. The next run
+With --outbox DIR or --store DIR, unacknowledged messages stay there and the exit status is 0. The next run
 with that folder sends them first, even without input.
 
 With --id, a failed command can be run again: readers drop a message whose id they have seen in the same

@@ -43,8 +43,9 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     }
     let channel = session::channel_name(&args.channel)?;
     let template = Template::new(&args)?;
-    let has_store = settings.complete(args.options.clone()).store.is_some();
-    let limit = session::config(&settings.complete(args.options.clone())).mesh.max_message;
+    let options = settings.complete(args.options.clone());
+    let (has_store, limit) = (options.has_store(), session::config(&options).mesh.max_message);
+    let flag = if options.outbox.is_some() { "--outbox" } else { "--store" };
     let without_payload = if std::io::stdin().is_terminal() {
         WithoutPayload::WaitsForTyping
     } else {
@@ -77,7 +78,7 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     };
     let stored = args.stored.map(usize::from);
     if has_store && lane == Lane::Reliable && stored.is_none() && !args.delivered {
-        return outbox::run(&mesh, &channel, (source, &template), args.timeout, stop).await;
+        return outbox::run(&mesh, &channel, (source, &template), args.timeout, flag, stop).await;
     }
     let mut ledger = Ledger { delivered: args.delivered, stored, ..Ledger::default() };
     let why = {
@@ -101,7 +102,7 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     ledger.settle();
     ledger.report(why, lane).map_err(|failure| match failure {
         Failure::Runtime(text) if kept > 0 => Failure::Runtime(format!(
-            "{text}\n  the outbox holds {}, for the next run with this --store{awaited}",
+            "{text}\n  the outbox holds {}, for the next run with this {flag}{awaited}",
             count(kept)
         )),
         failure => failure,

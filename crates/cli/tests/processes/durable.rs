@@ -96,6 +96,25 @@ fn outbox_messages_survive_a_killed_publisher_and_are_delivered_once() {
 }
 
 #[test]
+fn node_with_an_outbox_keeps_its_messages_and_is_no_archive() {
+    let (place, nobody) = (Place::open(), "127.0.0.1:1");
+    place.secret("archive.toml", "store = \"other\"\nkeep = [\"#\"]\n");
+    succeeds(ran(
+        &place,
+        nobody,
+        "publish m 21.5 --channel c --outbox o --timeout 1s --config archive.toml",
+        "",
+    ));
+    let sensor = Proc::start("sensor", command(&place, nobody, &["node", "m", "--outbox", "o"]));
+    let reader = place.node("reader", &[&sensor.addr()]);
+    assert_eq!(reader.wait("message", ONLINE).event["payload"], "21.5");
+    ran(&place, &sensor.addr(), "publish m x --channel c --stored 1 --timeout 2s", "")
+        .expect(1, &["--stored 1"]);
+    assert!(!place.path("other").exists());
+    ran(&place, nobody, "node m --outbox p --store q", "").expect(2, &["--outbox", "--store"]);
+}
+
+#[test]
 fn error_for_an_unusable_store_or_channel_pattern_states_the_cause() {
     let place = Place::open();
     let (_archive, at) = archive(&place, NO_SEED, "busy");

@@ -1,4 +1,4 @@
-//! The `publish --store` mode, which writes each message to an on-disk outbox before sending it. The message
+//! The `publish --outbox` mode, which writes each message to an on-disk outbox before sending it. The message
 //! is then durable even if no member is reachable.
 
 use std::time::Duration;
@@ -21,12 +21,13 @@ use crate::watch::watch;
 const STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// Publishes the input to the outbox, then sends the stored messages until the outbox is empty or stops
-/// shrinking.
+/// shrinking. `flag` is the option that named the folder.
 pub(super) async fn run(
     mesh: &Mesh,
     channel: &Channel,
     input: (Source, &Template),
     time_limit: Duration,
+    flag: &str,
     mut stop: Stop,
 ) -> Result<(), Failure> {
     let (events, mut later_events) = (mesh.events(), mesh.events());
@@ -86,7 +87,7 @@ pub(super) async fn run(
                 Err(Failure::runtime(format!("{error}\n  the outbox still holds {left}{awaited}")))
             }
             None => say(&format!(
-                "accepted {published}; the outbox holds {left}, which the next run with this --store sends{awaited}"
+                "accepted {published}; the outbox holds {left}, which the next run with this {flag} sends{awaited}"
             )),
         },
         (Err(failure), _) | (_, Err(failure)) => Err(Failure::runtime(format!(
