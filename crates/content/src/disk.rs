@@ -11,10 +11,15 @@ use std::time::{Duration, SystemTime};
 
 use crate::info::{Info, Kind};
 use crate::names::numbered;
+use crate::permissions::{Umask, mode_of};
 
 /// Maximum number of numbered names (`a (2).txt`, `a (3).txt`, …) to try for a received file (a guess). If
 /// all of these names are taken, this node refuses the offer.
 const NAMES_MAX: usize = 10_000;
+
+/// The modes of files and folders that are still being written.
+const PRIVATE_FILE: u32 = 0o600;
+const PRIVATE_FOLDER: u32 = 0o700;
 
 /// The metadata that is sent with a file or folder.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,41 +27,34 @@ pub(crate) struct Attributes {
     /// Modification time in nanoseconds since the Unix epoch.
     pub(crate) modified: Option<i64>,
     pub(crate) executable: bool,
+    /// The permission bits. Windows and versions up to 0.2.0 send none.
+    pub(crate) mode: Option<u32>,
 }
 
 impl Attributes {
     pub(crate) fn of(metadata: &Metadata) -> Self {
-        let nanos = |time: SystemTime| match time.duration_since(SystemTime::UNIX_EPOCH) {
-            Ok(after) => i64::try_from(after.as_nanos()).ok(),
-            Err(before) => i64::try_from(before.duration().as_nanos()).ok().map(|nanos| -nanos),
-        };
-        #[cfg(unix)]
-        let executable = metadata.is_file() && std::os::unix::fs::MetadataExt::mode(metadata) & 0o100 != 0;
-        #[cfg(not(unix))]
-        let executable = false;
-        Self { modified: metadata.modified().ok().and_then(nanos), executable }
+        let mode = mode_of(metadata);
+        let executable = metadata.is_file() && mode.is_some_and(|mode| mode & 0o100 != 0);
+        Self { modified: metadata.modified().ok().and_then(nanos), executable, mode }
     }
 
     /// Applies the attributes to a file or folder and syncs it to disk. The caller must not write to it
     /// afterwards.
-    pub(crate) fn seal(self, path: &Path, kind: Kind) -> io::Result<()> {
+    pub(crate) fn seal(self, path: &Path, kind: Kind, umask: Umask) -> io::Result<()> {
         match kind {
             Kind::File => {
                 let file = File::options().write(true).open(path)?;
                 // Errors are ignored: some file systems support no modes or times, and the content matters
                 // more.
-                #[cfg(unix)]
-                if self.executable {
-                    use std::os::unix::fs::PermissionsExt as _;
-                    // Set the execute bit wherever the umask left the read bit.
-                    let mode = file.metadata()?.permissions().mode() & 0o777;
-                    let _ = file.set_permissions(fs::Permissions::from_mode(mode | (mode & 0o444) >> 2));
-                }
                 self.set_modified(&file);
+                umask.apply(&file, kind, self);
                 sync(&file)
             }
             Kind::Folder => {
-                let opened = open_folder(path).inspect(|folder| self.set_modified(folder));
+                let opened = open_folder(path).inspect(|folder| {
+                    self.set_modified(folder);
+                    umask.apply(folder, kind, self);
+                });
                 match opened {
                     // The handle has no write access, which Windows needs to sync.
                     _ if cfg!(windows) => Ok(()),
@@ -80,21 +78,58 @@ impl Attributes {
     }
 }
 
+/// Converts a time to nanoseconds since the Unix epoch, or returns `None` if it is out of range.
+pub(crate) fn nanos(time: SystemTime) -> Option<i64> {
+    match time.duration_since(SystemTime::UNIX_EPOCH) {
+        Ok(after) => i64::try_from(after.as_nanos()).ok(),
+        Err(before) => i64::try_from(before.duration().as_nanos()).ok().map(|nanos| -nanos),
+    }
+}
+
 /// Returns the paths in `folder` at which a received file called `name` may be stored, in order of
 /// preference: `a.txt`, `a (2).txt`, and so on.
 pub(crate) fn paths(folder: &Path, name: &str) -> impl Iterator<Item = PathBuf> {
     (1..=NAMES_MAX).map(move |number| folder.join(numbered(name, number)))
 }
 
-/// Creates an empty file or folder at the first unused path in `paths`. A symbolic link counts as a used
-/// path.
-pub(crate) fn create_first(paths: impl Iterator<Item = PathBuf>, kind: Kind) -> io::Result<PathBuf> {
+/// Creates a new file that only its owner can access.
+pub(crate) fn create_file(path: &Path) -> io::Result<File> {
+    create_file_with(path, PRIVATE_FILE)
+}
+
+/// Creates a new file with `mode`, less the umask. Windows ignores the mode.
+#[cfg_attr(not(unix), allow(unused_variables))]
+pub(crate) fn create_file_with(path: &Path, mode: u32) -> io::Result<File> {
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
+    options.read(true).write(true).create_new(true).open(path)
+}
+
+/// Creates a new folder that only its owner can access.
+pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
+    let builder = &mut fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(builder, PRIVATE_FOLDER);
+    builder.create(path)
+}
+
+/// Creates an empty file or folder that only its owner can access.
+pub(crate) fn create(path: &Path, kind: Kind) -> io::Result<()> {
+    match kind {
+        Kind::File => create_file(path).map(drop),
+        Kind::Folder => create_folder(path),
+    }
+}
+
+/// Calls `create`, which must fail for a path in use, with the first unused path in `paths`. A symbolic link
+/// counts as a used path.
+pub(crate) fn create_first(
+    paths: impl Iterator<Item = PathBuf>,
+    create: impl Fn(&Path) -> io::Result<()>,
+) -> io::Result<PathBuf> {
     for path in paths {
-        let created = match kind {
-            Kind::File => File::create_new(&path).map(drop),
-            Kind::Folder => fs::create_dir(&path),
-        };
-        match created {
+        match create(&path) {
             Ok(()) => return Ok(path),
             // Windows returns "access denied" if a folder already has the new file's name.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists || path.symlink_metadata().is_ok() => {
@@ -109,7 +144,7 @@ pub(crate) fn create_first(paths: impl Iterator<Item = PathBuf>, kind: Kind) -> 
 /// uses the first free numbered variant, such as `a (2).txt`.
 pub(crate) fn move_into(folder: &Path, from: &Path, info: &Info) -> io::Result<PathBuf> {
     // Reserve the name by creating it, since a mere check would race with other programs.
-    let path = create_first(paths(folder, &info.name), info.kind)?;
+    let path = create_first(paths(folder, &info.name), |path| create(path, info.kind))?;
     let release = || match info.kind {
         Kind::File => fs::remove_file(&path),
         Kind::Folder => fs::remove_dir(&path),
@@ -120,19 +155,86 @@ pub(crate) fn move_into(folder: &Path, from: &Path, info: &Info) -> io::Result<P
     }
     rename(from, &path).inspect_err(|_| _ = release())?;
     // Move it back if the sync fails, or the next offer would find the file and confirm it.
-    Attributes::default().seal(folder, Kind::Folder).inspect_err(|_| _ = rename(&path, from))?;
+    sync_entries(folder).inspect_err(|_| _ = rename(&path, from))?;
     Ok(path)
 }
 
-/// Opens or creates a file for reading and writing, but not through a symbolic link.
-pub(crate) fn open_regular(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    options.read(true).write(true);
-    match path.symlink_metadata() {
-        Ok(metadata) if metadata.is_file() => options.open(path),
-        Ok(_) => Err(io::Error::other(format!("{} exists and is not a regular file", path.display()))),
-        Err(_) => options.create_new(true).open(path),
+/// Moves the closed file or folder `from` to `to`, without following a link there. If either of them is a
+/// folder, whatever was at `to` ends up at the unused path `replaced`.
+///
+/// The name `to` exists throughout, unless a folder is involved and the system cannot exchange two names.
+pub(crate) fn swap_in(from: &Path, to: &Path, replaced: &Path) -> io::Result<()> {
+    if !to.symlink_metadata().is_ok_and(|old| old.is_dir() || from.is_dir()) {
+        return rename(from, to);
     }
+    match exchange(from, to) {
+        Ok(()) => rename(from, replaced),
+        Err(error) if is_unsupported(&error) => {
+            rename(to, replaced)?;
+            rename(from, to).inspect_err(|_| _ = rename(replaced, to))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(any(target_os = "linux", target_vendor = "apple"))]
+fn exchange(a: &Path, b: &Path) -> io::Result<()> {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+    Ok(renameat_with(CWD, a, CWD, b, RenameFlags::EXCHANGE)?)
+}
+
+#[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
+fn exchange(_: &Path, _: &Path) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Syncs the names in a folder to disk.
+pub(crate) fn sync_entries(folder: &Path) -> io::Result<()> {
+    Attributes::default().seal(folder, Kind::Folder, Umask::default())
+}
+
+/// Opens or creates a file for reading and writing, but not through a symbolic link. Only its owner can
+/// access it afterwards.
+pub(crate) fn open_private(path: &Path) -> io::Result<File> {
+    match path.symlink_metadata() {
+        Ok(metadata) if metadata.is_file() => {
+            // An earlier version may have left it readable by all, or a failed move read-only.
+            try_set_mode(path, PRIVATE_FILE);
+            File::options().read(true).write(true).open(path)
+        }
+        Ok(_) => Err(io::Error::other(format!("{} exists and is not a regular file", path.display()))),
+        Err(_) => create_file(path),
+    }
+}
+
+/// Removes a file, a link, or a folder with its contents, even read-only ones. Follows no link.
+pub(crate) fn remove_tree(root: &Path) {
+    if !root.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
+        return remove(root);
+    }
+    let mut folders = vec![root.to_owned()];
+    while let Some(folder) = folders.pop() {
+        try_set_mode(&folder, PRIVATE_FOLDER);
+        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        let subfolders = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        folders.extend(subfolders.map(|entry| entry.path()));
+    }
+    if let Err(error) = fs::remove_dir_all(root) {
+        tracing::warn!(%error, path = %root.display(), "a temporary folder cannot be removed");
+    }
+}
+
+#[cfg(unix)]
+fn try_set_mode(path: &Path, mode: u32) {
+    let _ = fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode));
+}
+
+#[cfg(not(unix))]
+const fn try_set_mode(_: &Path, _: u32) {}
+
+/// Adds a path to the message of an error.
+pub(crate) fn at(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
@@ -160,7 +262,7 @@ fn sync_folder(folder: &File) -> io::Result<()> {
     folder.sync_all()
 }
 
-/// Returns whether `error` means that the file system cannot sync folders.
+/// Returns whether `error` means that the file system lacks an operation, such as syncing a folder.
 fn is_unsupported(error: &io::Error) -> bool {
     // `ENOTSUP` differs from `EOPNOTSUPP` only on Apple's systems.
     const ENOTSUP: i32 = 45;

@@ -87,4 +87,10 @@ pub enum ContentEvent {
         /// Total bytes sent to all members, which may exceed the object's size.
         bytes: u64,
     },
+    /// An offer was declined or its download ended, because a newer version of its name exists. Reported only
+    /// with [`ContentOptions::replace`](crate::ContentOptions::replace).
+    Superseded {
+        /// The older version.
+        info: Info,
+    },
 }

@@ -4,28 +4,31 @@
 //! The task never blocks. Slow work runs in subtasks that return a [`Done`], and events are queued until the
 //! application reads them.
 
+mod downloads;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use peerchannel::prost::Message as _;
 use peerchannel::{Channel, Incoming, MemberStream, NodeId, Streams, Subscription};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::ContentOptions;
+use crate::disk;
 use crate::event::ContentEvent;
-use crate::fetch::{Dialer, Sources, confirm, decline, fetch};
+use crate::fetch::Sources;
 use crate::frames::{self, DeclinesFrame, FrameBody, News, Notice};
 use crate::give::{Queues, give};
-use crate::inbox::{Action, Inbox, Request, Route};
-use crate::info::{Info, Key, Kind, PIECE};
+use crate::inbox::{Inbox, Request, Route};
+use crate::info::{Key, Kind, PIECE};
 use crate::legacy::LegacyReceipts;
 use crate::object::Object;
-use crate::offer::{Author, Offer, OfferId, Receipt};
+use crate::offer::{Author, Offer, Receipt};
 use crate::refusal::Refusal;
 use crate::serve::serve;
 use crate::shares::{Role, Shares};
@@ -63,12 +66,6 @@ const PUBLISHING_MAX: usize = 64;
 /// events about other members' downloads. The sender of an ignored offer repeats it later.
 const UNREAD_MAX: usize = 1024;
 
-/// Maximum time for which a download waits for the lock on its temporary files, in timer ticks (ten minutes).
-///
-/// Another receiver holds that lock while it downloads the same content into the same folder. If the wait
-/// times out, the download is tried again when the sender repeats its offer.
-const LOCKED_TICKS_MAX: usize = 1200;
-
 /// A command from the `Contents` handle.
 pub(crate) enum Command {
     /// Offers an object to the member `with`, or to all members if `None`.
@@ -80,8 +77,10 @@ enum Done {
     FirstFrame(Box<MemberStream>, Option<FrameBody>),
     /// A download was prepared, or could not be started.
     Prepared { key: Key, object: io::Result<Arc<Object>> },
-    /// A download has finished: the object was stored, or an error occurred.
-    Fetched { key: Key, stored: io::Result<(PathBuf, Sources)> },
+    /// All pieces of a download have arrived, or an error occurred.
+    Fetched { key: Key, sources: io::Result<Sources> },
+    /// A download was moved to its final path, or an error occurred.
+    Stored { key: Key, stored: io::Result<(PathBuf, Sources)> },
     /// A member closed the stream on which it was fetching an object from this node.
     Served { key: Key, member: NodeId, receipt: Option<Receipt> },
     /// A member confirmed that it has stored an object from a direct offer of this node.
@@ -110,24 +109,27 @@ pub(crate) struct Exchange {
     queues: Queues,
     accepting: Vec<NodeId>,
     publishing: usize,
+    /// The time of this node's latest offer, in nanoseconds since the Unix epoch.
+    last_offered: i64,
     tasks: JoinSet<Done>,
 }
 
 impl Exchange {
     pub(crate) fn new(channel: Channel, options: ContentOptions, events: mpsc::Sender<ContentEvent>) -> Self {
         Self {
+            inbox: Inbox::new(&options),
             channel,
             options,
             events,
             unread: VecDeque::new(),
             shares: Shares::default(),
             legacy: LegacyReceipts::default(),
-            inbox: Inbox::default(),
             serving: BTreeSet::new(),
             expected: Expected::default(),
             queues: Queues::default(),
             accepting: Vec::new(),
             publishing: 0,
+            last_offered: i64::MIN,
             tasks: JoinSet::new(),
         }
     }
@@ -189,12 +191,15 @@ impl Exchange {
     // ---- local offers ------------------------------------------------------
 
     fn share(&mut self, object: Arc<Object>, with: Option<NodeId>) {
-        let offer = Offer::new(object.info.clone(), object.attributes);
-        let (id, key) = (offer.id, offer.info.key());
+        // A later offer is the newer version, even if the clock is coarse or steps back.
+        let now = disk::nanos(SystemTime::now()).unwrap_or_default();
+        self.last_offered = now.max(self.last_offered.saturating_add(1));
+        let offer = object.offer(self.last_offered);
+        let key = offer.info.key();
         let role = if let Some(member) = with {
             let (channel, object, events) = (self.channel.clone(), object.clone(), self.events.clone());
             let (delivering, withdrawn) = oneshot::channel();
-            let recipient = self.queues.recipient(member, key);
+            let (recipient, offer) = (self.queues.recipient(member, key), offer.clone());
             self.tasks.spawn(async move {
                 tokio::select! {
                     receipt = give(&channel, recipient, (&offer, &object), &events) => Done::Given { key, member, receipt },
@@ -209,7 +214,7 @@ impl Exchange {
             self.legacy.declines(&offer.info).into_iter().for_each(|event| self.report(event));
             Role::Published
         };
-        self.shares.insert(id, object, role, Instant::now());
+        self.shares.insert(offer, object, role, Instant::now());
     }
 
     /// Publishes a notice to all members in a background task.
@@ -222,9 +227,19 @@ impl Exchange {
         });
     }
 
-    fn delivered(&mut self, files: Vec<Info>, member: NodeId, receipt: &Receipt) {
+    fn delivered(&mut self, objects: &[Arc<Object>], member: NodeId, receipt: &Receipt) {
+        for object in objects.iter().filter(|object| !receipt.creates_links && object.links() > 0) {
+            tracing::warn!(
+                member = %member.short(),
+                folder = object.info.name,
+                links = object.links(),
+                "the receiver runs Windows or an older version, and stores each symbolic link as a file \
+                 that contains its target"
+            );
+        }
+        let files: Vec<_> = objects.iter().map(|object| object.info.clone()).collect();
         let Some(id) = files.first().map(|info| info.id) else { return };
-        let outcomes = if receipt.0.is_empty() {
+        let outcomes = if receipt.offers.is_empty() {
             tracing::warn!(
                 member = %member.short(),
                 "the receiver runs an older version, which stores nothing if it received the same bytes before"
@@ -241,8 +256,8 @@ impl Exchange {
 
     // ---- notices and streams from other members ----------------------------
 
-    fn on_notice(&mut self, author: Author, Notice { news, offers }: Notice) {
-        let (member, receipt) = (author.0, Receipt(offers));
+    fn on_notice(&mut self, author: Author, Notice { news, offers, creates_links }: Notice) {
+        let (member, receipt) = (author.0, Receipt { offers, creates_links });
         match &news {
             Some(News::Offer(frame) | News::OfferFolder(frame)) => {
                 let kind = if matches!(news, Some(News::Offer(_))) { Kind::File } else { Kind::Folder };
@@ -253,13 +268,13 @@ impl Exchange {
             Some(News::Fetching(key) | News::Has(key)) => {
                 let Ok(key) = Key::try_from(&key[..]) else { return };
                 self.inbox.add_holder(&key, member);
-                if receipt.0.is_empty() {
+                if receipt.offers.is_empty() {
                     self.inbox.add_legacy_relay(author, key);
                 }
                 if matches!(news, Some(News::Has(_))) {
                     self.expected.remove(key, member);
                     let files = self.shares.confirm_published(member, &key, &receipt);
-                    self.delivered(files, member, &receipt);
+                    self.delivered(&files, member, &receipt);
                 } else {
                     for info in self.shares.fetched_by(member, &key, &receipt) {
                         self.report(ContentEvent::Fetches { id: info.id, member });
@@ -276,54 +291,6 @@ impl Exchange {
                 }
             }
             None => {}
-        }
-    }
-
-    fn offered(&mut self, request: Request) {
-        if self.options.folder.is_some() && self.unread.len() + self.publishing < UNREAD_MAX {
-            let action = self.inbox.accept(request, Instant::now());
-            self.act(action);
-        }
-    }
-
-    fn act(&mut self, action: Action) {
-        match action {
-            Action::Start(offer) => {
-                let Some(folder) = self.options.folder.clone() else { return };
-                let (key, object) = (offer.info.key(), prepare(offer, folder, self.options.clone()));
-                self.tasks.spawn(async move { Done::Prepared { key, object: object.await.map(Arc::new) } });
-            }
-            Action::Announce(key) => self.announce(key),
-            Action::Confirm(Request {
-                offer: Offer { id, info, .. },
-                route: Route::Direct(Some(stream)),
-                ..
-            }) => {
-                self.tasks.spawn(async move {
-                    confirm(*stream, info.pieces(), Receipt(vec![id])).await;
-                    Done::Nothing
-                });
-            }
-            Action::Confirm(Request { offer: Offer { id, info, .. }, by, .. }) => {
-                if self.shares.repeated_by(by, &info, Instant::now()) {
-                    self.publish_notice(News::Has(info.key().to_vec().into()), Receipt(vec![id]));
-                }
-            }
-            Action::Decline(stream, refusal) => {
-                self.tasks.spawn(async move {
-                    decline(*stream, refusal).await;
-                    Done::Nothing
-                });
-            }
-            Action::Ignore => {}
-        }
-    }
-
-    /// Announces that this node is fetching an object and can serve its pieces.
-    fn announce(&mut self, key: Key) {
-        let started = self.inbox.download(&key).filter(|download| download.object.is_some());
-        if let Some(receipt) = started.and_then(|download| download.published()) {
-            self.publish_notice(News::Fetching(key.to_vec().into()), receipt);
         }
     }
 
@@ -364,11 +331,14 @@ impl Exchange {
                 self.on_first_frame(stream, first_frame.as_ref());
             }
             Done::Prepared { key, object: Ok(object) } => self.begin(key, object),
-            Done::Fetched { key, stored: Ok((path, sources)) } => {
+            Done::Fetched { key, sources: Ok(sources) } => self.finish(key, sources),
+            Done::Stored { key, stored: Ok((path, sources)) } => {
                 self.stored(key, path, sources);
                 self.start_waiting();
             }
-            Done::Prepared { key, object: Err(error) } | Done::Fetched { key, stored: Err(error) } => {
+            Done::Prepared { key, object: Err(error) }
+            | Done::Fetched { key, sources: Err(error) }
+            | Done::Stored { key, stored: Err(error) } => {
                 self.failed(&key, &error);
                 self.start_waiting();
             }
@@ -381,99 +351,13 @@ impl Exchange {
             Done::Given { key, member, receipt } => {
                 self.expected.remove(key, member);
                 let files = self.shares.confirm_direct(member, &key, &receipt);
-                self.delivered(files, member, &receipt);
+                self.delivered(&files, member, &receipt);
             }
             Done::Published(then) => {
                 self.publishing -= 1;
                 self.unread.extend(then);
             }
             Done::Nothing => {}
-        }
-    }
-
-    fn begin(&mut self, key: Key, object: Arc<Object>) {
-        let should_report = self.should_report(&object);
-        let Some(download) = self.inbox.download(&key) else { return };
-        let Some(Request { by, route, .. }) = download.requests.first_mut() else { return };
-        let first = match route {
-            Route::Direct(stream) => stream.take().map(|stream| *stream),
-            Route::Channel => None,
-        };
-        if should_report {
-            self.unread.push_back(ContentEvent::Offered { info: object.info.clone(), by: *by });
-        }
-        download.object = Some(object.clone());
-        download.stall.note_progress(Instant::now());
-        let dialer = Dialer { channel: self.channel.clone(), cause: download.stall.cause() };
-        let fetched = fetch(object.clone(), dialer, download.holders.subscribe(), first);
-        let size_max = self.options.size_max;
-        let stored = async move {
-            let sources = fetched.await?;
-            Ok((blocking(move || object.finish(size_max)).await?, sources))
-        };
-        self.announce(key);
-        self.tasks.spawn(async move { Done::Fetched { key, stored: stored.await } });
-    }
-
-    /// Returns whether to report `object` to the application. If a member offers a file again and the local
-    /// copy is intact, the sender gets a receipt but the application gets no second report.
-    fn should_report(&mut self, object: &Object) -> bool {
-        !(object.was_found() && self.inbox.was_stored(&object.info))
-    }
-
-    /// Handles a download that has been moved to its final path, and confirms it to the senders.
-    fn stored(&mut self, key: Key, path: PathBuf, sources: Sources) {
-        let Some(download) = self.inbox.remove(&key) else { return };
-        let (published, pieces) = (download.published(), download.info.pieces());
-        let Some(object) = download.object else { return };
-        let event =
-            self.should_report(&object).then_some(ContentEvent::Received { info: download.info, path });
-        if let Some(id) = published.as_ref().and_then(|offers| offers.0.first()) {
-            self.shares.insert(*id, object, Role::Relayed, Instant::now());
-        }
-        let (mut receipt, mut streams) = (Receipt::default(), Vec::new());
-        for Request { offer, route, .. } in download.requests {
-            self.inbox.mark_stored(&offer);
-            receipt.0.push(offer.id);
-            if let Route::Direct(Some(stream)) = route {
-                streams.push(*stream);
-            }
-        }
-        let channel = self.channel.clone();
-        self.publishing += 1;
-        self.tasks.spawn(async move {
-            sources.confirm(receipt, pieces, streams).await;
-            if let Some(receipt) = published {
-                publish(&channel, News::Has(key.to_vec().into()), receipt).await;
-            }
-            Done::Published(event)
-        });
-    }
-
-    fn failed(&mut self, key: &Key, error: &io::Error) {
-        let Some(download) = self.inbox.remove(key) else { return };
-        // Unless the failure is final, the next repeat of the offer resumes the download.
-        let is_final = match &download.object {
-            // Retrying would rehash the whole folder and fill the disk every few seconds.
-            Some(object) => object.info.kind == Kind::Folder && object.is_complete() && !object.was_found(),
-            None => error.kind() != io::ErrorKind::WouldBlock,
-        };
-        download.object.iter().for_each(|object| object.discard());
-        if is_final {
-            let refusal = Refusal::of(error);
-            // A direct sender gets the refusal when it repeats its offer, which it does immediately.
-            download.requests.iter().for_each(|request| self.inbox.mark_refused(request.offer.id, refusal));
-            if let Some(receipt) = download.published() {
-                let frame = DeclinesFrame { key: key.to_vec().into(), refusal: refusal.into() };
-                self.publish_notice(News::Declines(frame), receipt);
-            }
-        }
-        self.unread.push_back(ContentEvent::Failed { info: download.info, why: error.to_string() });
-    }
-
-    fn start_waiting(&mut self) {
-        for action in self.inbox.retry(Instant::now()) {
-            self.act(action);
         }
     }
 
@@ -512,6 +396,7 @@ impl Exchange {
                 });
             }
         }
+        self.start_waiting();
         if self.publishing < PUBLISHING_MAX {
             let mut due = self.shares.take_due(REPEATED_MAX, now);
             if often {
@@ -523,16 +408,24 @@ impl Exchange {
         }
     }
 
-    /// Republishes offers so that members that joined later see them. Skips files that no longer exist.
-    fn repeat_offers(&mut self, due: Vec<(OfferId, Arc<Object>)>) {
+    /// Republishes offers, oldest first, so that members that joined later see them. Skips files that no
+    /// longer exist.
+    fn repeat_offers(&mut self, mut due: Vec<(Offer, Arc<Object>)>) {
         let channel = self.channel.clone();
         self.publishing += 1;
         self.tasks.spawn(async move {
-            for (id, object) in due {
-                let offer = Offer { id, info: object.info.clone(), attributes: object.attributes };
-                if blocking(move || object.check_present()).await.is_ok() {
-                    publish(&channel, News::offer(&offer), Receipt::default()).await;
-                }
+            let present = blocking(move || {
+                due.retain(|(_, object)| object.check_present().is_ok());
+                Ok(due.into_iter().map(|(offer, _)| offer).collect())
+            });
+            let mut offers: Vec<Offer> = present.await.unwrap_or_default();
+            offers.sort_by_key(Offer::version);
+            let mut names = BTreeSet::new();
+            for offer in offers.iter_mut().rev() {
+                offer.is_superseded = !names.insert(offer.info.name.clone());
+            }
+            for offer in &offers {
+                publish(&channel, News::offer(offer), Receipt::default()).await;
             }
             Done::Published(None)
         });
@@ -545,36 +438,12 @@ impl Exchange {
     }
 }
 
-/// Checks an offer against the limits in `options`. Then returns an existing copy from `folder`, or starts a
-/// download.
-async fn prepare(offer: Offer, folder: PathBuf, options: ContentOptions) -> io::Result<Object> {
-    if offer.info.kind == Kind::Folder && !options.accept_folders {
-        let why = "it is a folder, and this member accepts only files";
-        return Err(io::Error::new(io::ErrorKind::IsADirectory, why));
-    }
-    if offer.info.size > options.size_max {
-        let why = format!("it has {} bytes, the limit is {}", offer.info.size, options.size_max);
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
-    }
-    let attempt = || {
-        let (offer, folder) = (offer.clone(), folder.clone());
-        blocking(move || Object::prepare(offer, &folder))
-    };
-    for _ in 0..LOCKED_TICKS_MAX {
-        match attempt().await {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(TICK).await,
-            prepared => return prepared,
-        }
-    }
-    attempt().await
-}
-
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     spawn_blocking(work).await?
 }
 
-async fn publish(channel: &Channel, news: News, receipt: Receipt) {
-    let _ = channel.publish(Notice { news: Some(news), offers: receipt.0 }.encode_to_vec()).await;
+async fn publish(channel: &Channel, news: News, Receipt { offers, creates_links }: Receipt) {
+    let _ = channel.publish(Notice { news: Some(news), offers, creates_links }.encode_to_vec()).await;
 }
 
 async fn read_first_frame(mut stream: MemberStream) -> Done {

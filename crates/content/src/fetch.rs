@@ -327,7 +327,6 @@ mod tests {
     use peerchannel::Mesh;
 
     use super::*;
-    use crate::offer::Offer;
 
     #[tokio::test]
     async fn redial_backoff_is_measured_from_the_time_that_the_source_failed() {
@@ -342,7 +341,7 @@ mod tests {
         std::fs::write(folder.path().join("file"), "content").unwrap();
         let whole = Object::open(&folder.path().join("file")).unwrap().0;
         let inbox = tempfile::tempdir().unwrap();
-        let object = Object::prepare(Offer::new(whole.info.clone(), whole.attributes), inbox.path()).unwrap();
+        let object = Object::prepare(whole.offer(0), inbox.path()).unwrap();
         let dialer = Dialer { channel: receiver.channel("files"), cause: watch::Sender::new(None) };
         let holders = watch::Sender::new(vec![source.node_id()]);
         let fetching = tokio::spawn(fetch(Arc::new(object), dialer, holders.subscribe(), None));

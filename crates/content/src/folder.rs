@@ -14,9 +14,11 @@ use positioned_io::ReadAt;
 use prost::Message as _;
 use walkdir::WalkDir;
 
-use crate::disk::Attributes;
+use crate::disk::{Attributes, at};
 use crate::frames::EntryFrame;
 use crate::info::Kind;
+use crate::links;
+use crate::permissions::Class;
 
 /// Maximum number of entries in a folder object. This is five times as many as the Linux source tree has.
 pub(crate) const ENTRIES_MAX: usize = 500_000;
@@ -50,14 +52,18 @@ struct Entry {
     name: OsString,
     size: u64,
     end: u64,
+    /// The target of a symbolic link, which is also its content.
+    link: Option<Box<str>>,
 }
 
-/// The file count and skipped entries from [`Folder::scan`].
+/// The file count, skipped entries and permissions from [`Folder::scan`].
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
     pub(crate) files: usize,
-    /// Symbolic links, sockets, pipes and devices.
+    /// Sockets, pipes, devices, and symbolic links that are not confined to the folder.
     pub(crate) skipped: Vec<PathBuf>,
+    /// The modes of the files and folders in index order. Empty on a system that has none.
+    pub(crate) modes: Vec<(Class, u32)>,
 }
 
 impl Folder {
@@ -71,28 +77,36 @@ impl Folder {
     pub(crate) fn scan(root: &Path) -> io::Result<(Self, Listing)> {
         let (mut head, mut listing) = (vec![0; PREFIX], Listing::default());
         let (mut found, mut parents) = (Vec::new(), vec![0]);
+        let canonical = root.canonicalize()?;
         for entry in WalkDir::new(root).min_depth(1).sort_by_file_name() {
             let (metadata, entry) =
                 entry.and_then(|entry| Ok((entry.metadata()?, entry))).map_err(|error| {
                     let path = error.path().unwrap_or(root).to_owned();
                     at(&path, &error.into_io_error().unwrap_or_else(|| io::ErrorKind::Other.into()))
                 })?;
-            if !metadata.is_file() && !metadata.is_dir() {
+            let link =
+                metadata.is_symlink().then(|| links::target_to_send(&canonical, entry.path(), entry.depth()));
+            let link = link.flatten();
+            if !metadata.is_file() && !metadata.is_dir() && link.is_none() {
                 listing.skipped.push(entry.into_path());
                 continue;
             }
             parents.truncate(entry.depth());
             let parent = parents.last().copied().unwrap_or(0);
-            let (kind, size) =
-                if metadata.is_dir() { (Kind::Folder, 0) } else { (Kind::File, metadata.len()) };
-            let Attributes { modified, executable } = Attributes::of(&metadata);
+            let (kind, size, Attributes { modified, executable, mode }) = match &link {
+                // A receiver does not restore the time of a link, so its copy would have another hash.
+                Some(target) => (Kind::File, target.len() as u64, Attributes::default()),
+                None if metadata.is_dir() => (Kind::Folder, 0, Attributes::of(&metadata)),
+                None => (Kind::File, metadata.len(), Attributes::of(&metadata)),
+            };
             let name = entry.file_name().to_string_lossy().into_owned();
-            let frame = EntryFrame { parent, name, kind: kind as u32, size, modified, executable };
+            let frame = EntryFrame { parent, name, kind: kind as u32, size, modified, executable, link };
             frame.encode_length_delimited(&mut head)?;
-            found.push((parent as usize, entry.file_name().to_owned(), size));
-            match kind {
-                Kind::Folder => parents.push(found.len() as u32),
-                Kind::File => listing.files += 1,
+            found.push((parent as usize, entry.file_name().to_owned(), size, frame.link));
+            listing.modes.extend(mode.map(|mode| (Class::of(kind, executable), mode)));
+            listing.files += usize::from(metadata.is_file());
+            if kind == Kind::Folder {
+                parents.push(found.len() as u32);
             }
             if found.len() > ENTRIES_MAX || head.len() - PREFIX > INDEX_MAX || entry.depth() > DEPTH_MAX {
                 return Err(io::Error::other(format!(
@@ -105,15 +119,21 @@ impl Folder {
         let length = (head.len() - PREFIX) as u32;
         head[..PREFIX].copy_from_slice(&length.to_be_bytes());
         let mut folder = Self::new(std::path::absolute(root)?, head);
-        found.into_iter().for_each(|(parent, name, size)| folder.push(parent, name, size));
+        found.into_iter().for_each(|(parent, name, size, link)| folder.push(parent, name, size, link));
         Ok((folder, listing))
     }
 
     /// Adds the next entry. `parent` is 0 for the root folder, or else the 1-based position of an earlier
     /// entry.
-    pub(crate) fn push(&mut self, parent: usize, name: OsString, size: u64) {
+    pub(crate) fn push(&mut self, parent: usize, name: OsString, size: u64, link: Option<String>) {
         assert!(parent <= self.entries.len());
-        self.entries.push(Entry { parent, name, size, end: self.size().saturating_add(size) });
+        self.entries.push(Entry {
+            parent,
+            name,
+            size,
+            end: self.size().saturating_add(size),
+            link: link.map(Into::into),
+        });
     }
 
     pub(crate) fn moved_to(self, root: PathBuf) -> Self {
@@ -135,6 +155,11 @@ impl Folder {
         self.entries.last().map_or(self.head.len() as u64, |entry| entry.end)
     }
 
+    /// Returns the number of symbolic links.
+    pub(crate) fn links(&self) -> usize {
+        self.entries.iter().filter(|entry| entry.link.is_some()).count()
+    }
+
     /// Returns an estimate of this value's memory use in bytes. The estimate counts each entry's name twice,
     /// because both the encoded index and the entry hold it.
     pub(crate) const fn memory(&self) -> usize {
@@ -150,6 +175,9 @@ impl ReadAt for Folder {
         let index = self.entries.partition_point(|entry| entry.end <= position);
         let Some(entry) = self.entries.get(index) else { return Ok(0) };
         let (path, left) = (self.path(index + 1), entry.end - position);
+        if let Some(target) = &entry.link {
+            return target.as_bytes().read_at(entry.size - left, buffer);
+        }
         // Checked first, since opening a pipe would block.
         let is_intact = match path.symlink_metadata() {
             Ok(metadata) => metadata.is_file() && metadata.len() >= entry.size,
@@ -163,8 +191,4 @@ impl ReadAt for Folder {
         let read = File::open(&path).and_then(|file| file.read_at(entry.size - left, &mut buffer[..length]));
         read.map_err(|error| at(&path, &error))
     }
-}
-
-fn at(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use crate::disk::Attributes;
 use crate::info::{Info, Kind, ObjectId, PIECE, PIECES_MAX};
 use crate::offer::{Offer, OfferId, Receipt};
+use crate::permissions::{MODE_BITS, Modes};
 
 /// Maximum size of a stream frame: a piece with its proof, or a bitmap of all pieces.
 const FRAME_MAX: usize = PIECE as usize + 64 * 1024;
@@ -36,9 +37,21 @@ pub(crate) struct InfoFrame {
     pub(crate) modified: Option<i64>,
     #[prost(bool, tag = "6")]
     pub(crate) executable: bool,
+    /// The permission bits of the file or folder. Versions up to 0.2.0 ignore this field and the later ones.
+    #[prost(uint32, optional, tag = "7")]
+    pub(crate) mode: Option<u32>,
+    /// The runs of a folder's [`Modes`].
+    #[prost(uint32, repeated, tag = "8")]
+    pub(crate) modes: Vec<u32>,
+    /// The time at which the offer was first made, in nanoseconds since the Unix epoch.
+    #[prost(sint64, optional, tag = "9")]
+    pub(crate) offered: Option<i64>,
+    /// Whether the publisher also offers a newer version of this name.
+    #[prost(bool, tag = "10")]
+    pub(crate) superseded: bool,
 }
 
-/// A file or folder in the index of a folder object.
+/// A file, folder or symbolic link in the index of a folder object.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct EntryFrame {
     /// The parent folder: 0 for the offered folder itself, otherwise the 1-based position of an earlier
@@ -57,6 +70,10 @@ pub(crate) struct EntryFrame {
     pub(crate) modified: Option<i64>,
     #[prost(bool, tag = "6")]
     pub(crate) executable: bool,
+    /// The target of a symbolic link. The entry is then a file whose content is the target, and version 0.2.0
+    /// stores it as such.
+    #[prost(string, optional, tag = "7")]
+    pub(crate) link: Option<String>,
 }
 
 /// A message published in the channel.
@@ -67,6 +84,9 @@ pub(crate) struct Notice {
     /// The ids of the offers that a `Fetching`, `Has` or `Declines` notice answers.
     #[prost(fixed64, repeated, tag = "4")]
     pub(crate) offers: Vec<OfferId>,
+    /// Whether the publisher of a `Has` notice creates symbolic links.
+    #[prost(bool, tag = "7")]
+    pub(crate) creates_links: bool,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -107,6 +127,9 @@ struct Frame {
     /// The ids of the offers that a receiver has stored. Only set in its final `Pieces` frame.
     #[prost(fixed64, repeated, tag = "8")]
     offers: Vec<OfferId>,
+    /// Whether that receiver creates symbolic links.
+    #[prost(bool, tag = "11")]
+    creates_links: bool,
 }
 
 /// The body of a stream frame.
@@ -172,10 +195,20 @@ impl FrameBody {
 }
 
 impl From<&Offer> for InfoFrame {
-    fn from(Offer { id, info, attributes }: &Offer) -> Self {
-        let Attributes { modified, executable } = *attributes;
-        let name = info.name.clone();
-        Self { id: info.id.to_bytes(), size: info.size, name, offer: Some(*id), modified, executable }
+    fn from(offer: &Offer) -> Self {
+        let Attributes { modified, executable, mode } = offer.attributes;
+        Self {
+            id: offer.info.id.to_bytes(),
+            size: offer.info.size,
+            name: offer.info.name.clone(),
+            offer: Some(offer.id),
+            modified,
+            executable,
+            mode,
+            modes: offer.modes.runs().to_vec(),
+            offered: offer.offered,
+            superseded: offer.is_superseded,
+        }
     }
 }
 
@@ -184,9 +217,12 @@ impl InfoFrame {
     /// no offer id, as in version 0.1.0, calls `legacy` to build the offer.
     pub(crate) fn check(&self, kind: Kind, legacy: impl FnOnce(Info) -> Offer) -> Option<Offer> {
         let info = Info::new(ObjectId::from_slice(&self.id)?, self.size, &self.name, kind)?;
-        let attributes = Attributes { modified: self.modified, executable: self.executable };
+        let (mode, modes) = (self.mode.map(|mode| mode & MODE_BITS), Modes::from_runs(&self.modes)?);
+        let attributes = Attributes { modified: self.modified, executable: self.executable, mode };
         Some(match self.offer {
-            Some(id) => Offer { id, info, attributes },
+            Some(id) => {
+                Offer { id, info, attributes, modes, offered: self.offered, is_superseded: self.superseded }
+            }
             None => legacy(info),
         })
     }
@@ -202,7 +238,8 @@ pub(crate) async fn write_with_receipt(
     content: FrameBody,
     receipt: Receipt,
 ) -> io::Result<()> {
-    let frame = Frame { content: Some(content), offers: receipt.0 };
+    let frame =
+        Frame { content: Some(content), offers: receipt.offers, creates_links: receipt.creates_links };
     let body = frame.encode_to_vec();
     let length = u32::try_from(body.len()).map_err(io::Error::other)?;
     stream.write_u32(length).await?;
@@ -236,7 +273,7 @@ pub(crate) async fn read_with_receipt(
     let frame = Frame::decode(body.freeze()).map_err(|error| invalid(&error.to_string()))?;
     frame
         .content
-        .map(|content| Some((content, Receipt(frame.offers))))
+        .map(|content| Some((content, Receipt { offers: frame.offers, creates_links: frame.creates_links })))
         .ok_or_else(|| invalid("unknown frame type"))
 }
 
@@ -255,8 +292,8 @@ mod tests {
     fn version_0_1_0_sees_offers_of_files_but_not_of_folders() {
         for kind in [Kind::File, Kind::Folder] {
             let info = Info::new(bao_tree::blake3::hash(b"x").into(), 1, "x", kind).unwrap();
-            let offer = Offer::new(info, Attributes { modified: Some(1), executable: true });
-            let notice = Notice { news: Some(News::offer(&offer)), offers: Vec::new() }.encode_to_vec();
+            let offer = Offer::new(info, Attributes { modified: Some(1), executable: true, mode: None });
+            let notice = Notice { news: Some(News::offer(&offer)), ..Notice::default() }.encode_to_vec();
             assert_eq!(LegacyNotice::decode(&notice[..]).unwrap().offer.is_some(), kind == Kind::File);
         }
     }

@@ -16,8 +16,14 @@
 //!   [`Declined`](ContentEvent::Declined).
 //! - A received file is open only while a piece of it is read for another member.
 //! - After a crash, the same offer resumes the download without fetching the saved pieces again.
-//! - No local file is ever overwritten, and a name chosen by a peer cannot escape the folder.
-//! - Modification times and the executable bit are preserved. Owners and other mode bits are not sent.
+//! - No local file is overwritten, except with [`ContentOptions::replace`]. A name chosen by a peer cannot
+//!   escape the folder.
+//! - Modification times are preserved, and so are permissions within the receiver's umask. Until a download
+//!   is complete, only its owner can access it. Owners and the setuid, setgid and sticky bits are not sent.
+//!   Windows and versions up to 0.2.0 neither send, apply nor relay permissions.
+//! - Relative symbolic links that stay inside a folder are preserved, and no received link leads outside it.
+//!   Windows and version 0.2.0 store a link as a file that contains its target, and the sender logs a
+//!   warning.
 //! - A folder is one object. It appears complete, as a new folder, and is never merged into an existing one.
 //!   Unpacking it briefly takes twice its size on disk. See [`ContentOptions::accept_folders`] and
 //!   [`Source`].
@@ -72,10 +78,12 @@ mod give;
 mod inbox;
 mod info;
 mod legacy;
+mod links;
 mod names;
 mod object;
 mod offer;
 mod partial;
+mod permissions;
 mod recent;
 mod refusal;
 mod serve;
@@ -83,6 +91,7 @@ mod shares;
 mod source;
 mod stall;
 mod unpack;
+mod versions;
 
 use std::path::PathBuf;
 
@@ -113,11 +122,28 @@ pub struct ContentOptions {
     pub size_max: u64,
     /// Whether to fetch offered folders as well as files. Default `false`.
     pub accept_folders: bool,
+    /// Whether a received file or folder replaces whatever has its name, instead of getting a numbered name.
+    /// Default `false`.
+    ///
+    /// The newest version of a name is the one that was offered last, by the senders' clocks. An older
+    /// version never replaces it, even after a restart, and is reported as
+    /// [`Superseded`](ContentEvent::Superseded). The versions are recorded in the subfolder
+    /// `.peerchannel-versions`. An offer that is dated more than a day ahead of this node's clock is
+    /// declined.
+    ///
+    /// A file is replaced atomically. So is a folder on Linux and macOS, if the file system can exchange two
+    /// names; elsewhere its name is briefly missing. The old folder is deleted with everything in it.
+    ///
+    /// ```
+    /// let mut options = peerchannel_content::ContentOptions::receive_into("config");
+    /// options.replace = true;
+    /// ```
+    pub replace: bool,
 }
 
 impl Default for ContentOptions {
     fn default() -> Self {
-        Self { folder: None, size_max: 16 << 30, accept_folders: false }
+        Self { folder: None, size_max: 16 << 30, accept_folders: false, replace: false }
     }
 }
 

@@ -21,7 +21,10 @@ use crate::folder::{Folder, Listing};
 use crate::info::{Info, Kind, ObjectId, PIECE, SIZE_MAX};
 use crate::offer::Offer;
 use crate::partial::Partial;
+use crate::permissions::Modes;
+use crate::refusal::Refusal;
 use crate::unpack::unpack;
+use crate::versions::{Version, Versions};
 
 /// Number of 1 KiB BLAKE3 chunks in a piece.
 const PIECE_CHUNKS: u64 = PIECE / 1024;
@@ -40,7 +43,8 @@ const FAULTS_MAX: u8 = 8;
 #[derive(Debug)]
 pub(crate) struct Object {
     pub(crate) info: Info,
-    pub(crate) attributes: Attributes,
+    attributes: Attributes,
+    modes: Modes,
     // Held while a file handle is in use, so that a rename or removal under the write lock finds the file
     // closed. Lock order: before `tree`.
     storage: RwLock<Storage>,
@@ -73,6 +77,15 @@ enum Storage {
     Gone,
 }
 
+/// Where a complete download is stored.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Placement {
+    /// Under its name, or a numbered variant if that name is taken.
+    Beside,
+    /// Under its name, in place of any version that is not newer than this one.
+    Replace(Version),
+}
+
 /// Why a received piece was not stored.
 #[derive(Debug)]
 pub(crate) enum Rejected {
@@ -85,8 +98,18 @@ pub(crate) enum Rejected {
 impl Object {
     /// Opens a local file or folder and hashes all of it.
     pub(crate) fn open(path: &Path) -> io::Result<(Self, Listing)> {
-        let (storage, size, listing) = Storage::open(path)?;
-        Ok((Self::hash(path, storage, size)?, listing))
+        let (storage, size, mut listing) = Storage::open(path)?;
+        let modes = Modes::encode(&std::mem::take(&mut listing.modes));
+        Ok((Self { modes, ..Self::hash(path, storage, size)? }, listing))
+    }
+
+    /// Creates a new offer of this object. `offered` is the time in nanoseconds since the Unix epoch.
+    pub(crate) fn offer(&self, offered: i64) -> Offer {
+        Offer {
+            modes: self.modes.clone(),
+            offered: Some(offered),
+            ..Offer::new(self.info.clone(), self.attributes)
+        }
     }
 
     fn hash(path: &Path, storage: Storage, size: u64) -> io::Result<Self> {
@@ -111,6 +134,7 @@ impl Object {
             here: watch::Sender::new(Bits::all(info.pieces())),
             info,
             attributes,
+            modes: Modes::default(),
             storage: RwLock::new(storage),
             tree: Mutex::new(tree),
             asked: Mutex::default(),
@@ -128,17 +152,51 @@ impl Object {
     /// # Errors
     /// `WouldBlock` while another receiver is downloading the same content into `folder`.
     pub(crate) fn prepare(offer: Offer, folder: &Path) -> io::Result<Self> {
-        match Partial::claim(folder, &offer.info) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
+        let partial = match Partial::claim(folder, &offer.info) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
             // A folder that cannot be written may still hold a copy.
-            partial => Self::find(&offer, folder).map_or_else(|| Self::receive(offer, partial?), Ok),
-        }
+            partial => partial,
+        };
+        let umask = partial.as_ref().map(|partial| partial.umask).unwrap_or_default();
+        let paths = disk::paths(folder, &offer.info.name);
+        let copy = Self::find(&offer, paths, |local, offered| umask.is_within(local, offered));
+        copy.map_or_else(|| Self::receive(offer, partial?), Ok)
     }
 
-    /// Searches `folder` for an intact copy of the offered object. Tries the offered name and then its
-    /// numbered variants, stopping at the first name that does not exist. A symbolic link never counts as a
-    /// copy.
-    fn find(Offer { info, attributes, .. }: &Offer, folder: &Path) -> Option<Self> {
+    /// Like [`prepare`](Self::prepare), for a download that is to replace the older versions of its name.
+    ///
+    /// # Errors
+    /// Also [`Refusal::Superseded`] if a newer version is known. Any partial download is then deleted.
+    pub(crate) fn prepare_replacement(offer: Offer, folder: &Path) -> io::Result<Self> {
+        let partial = Partial::claim(folder, &offer.info)?;
+        // Held during the search, so that no other version replaces a copy before it is recorded.
+        let versions = Versions::lock(folder)?;
+        let (name, version) = (&offer.info.name, offer.version());
+        let newer = versions.newer_than(name, version)?;
+        if newer.is_none_or(|newer| newer.has_content_of(version)) {
+            let path = std::iter::once(folder.join(name));
+            let fits = |local, offered| newer.is_some() || partial.umask.is_exact(local, offered);
+            if let Some(copy) = Self::find(&offer, path, fits) {
+                versions.record(name, newer.unwrap_or(version))?;
+                return Ok(copy);
+            }
+        }
+        if newer.is_some() || offer.is_superseded {
+            partial.remove();
+            return Err(Refusal::Superseded.into());
+        }
+        drop(versions);
+        Self::receive(offer, partial)
+    }
+
+    /// Searches `paths` for an intact copy of the offered object, stopping at the first path that does not
+    /// exist. A symbolic link never counts as a copy. `mode_fits` compares each local mode with the offered
+    /// one.
+    fn find(
+        Offer { info, attributes, modes, .. }: &Offer,
+        paths: impl Iterator<Item = PathBuf>,
+        mode_fits: impl Fn(Option<u32>, Option<u32>) -> bool,
+    ) -> Option<Self> {
         let fits = |metadata: &fs::Metadata| match info.kind {
             Kind::File => {
                 let lacks_mode = cfg!(unix) && attributes.executable && !Attributes::of(metadata).executable;
@@ -147,19 +205,27 @@ impl Object {
             Kind::Folder => metadata.is_dir(),
         };
         let copy = |path: PathBuf| {
-            let (storage, size, _) = Storage::open(&path).ok().filter(|(_, size, _)| *size == info.size)?;
+            let (storage, size, listing) =
+                Storage::open(&path).ok().filter(|(_, size, _)| *size == info.size)?;
+            let mut offered = modes.decode();
+            if !listing.modes.iter().all(|(class, local)| mode_fits(Some(*local), offered(*class))) {
+                return None;
+            }
             Self::hash(&path, storage, size).ok().filter(|copy| copy.info.id == info.id)
         };
-        let taken =
-            disk::paths(folder, &info.name).map_while(|path| Some((path.symlink_metadata().ok()?, path)));
-        let found = taken.filter(|(metadata, _)| fits(metadata)).find_map(|(_, path)| copy(path))?;
-        Some(Self { info: info.clone(), attributes: *attributes, ..found })
+        let found = paths
+            .map_while(|path| Some((path.symlink_metadata().ok()?, path)))
+            .filter(|(metadata, _)| {
+                fits(metadata) && mode_fits(Attributes::of(metadata).mode, attributes.mode)
+            })
+            .find_map(|(_, path)| copy(path))?;
+        Some(Self { info: info.clone(), ..found })
     }
 
     /// Creates the object for a download. If an interrupted download has left valid pieces in the temporary
     /// files, they are reused.
-    fn receive(Offer { info, attributes, .. }: Offer, partial: Partial) -> io::Result<Self> {
-        let file = disk::open_regular(&partial.file)?;
+    fn receive(Offer { info, attributes, modes, .. }: Offer, partial: Partial) -> io::Result<Self> {
+        let file = disk::open_private(&partial.file)?;
         file.set_len(info.size)?;
         let pieces = info.pieces();
         let mut object = Self {
@@ -174,6 +240,7 @@ impl Object {
             index_memory: AtomicUsize::new(0),
             info,
             attributes,
+            modes,
         };
         object.resume();
         Ok(object)
@@ -213,7 +280,7 @@ impl Object {
         notes.extend_from_slice(&bits);
         let new = partial.notes.with_extension("new");
         disk::remove(&new);
-        File::create_new(&new)?.write_all(&notes)?;
+        disk::create_file(&new)?.write_all(&notes)?;
         disk::rename(&new, &partial.notes)
     }
 
@@ -260,6 +327,11 @@ impl Object {
     /// Returns the memory used by the index of a complete folder, in bytes.
     pub(crate) fn index_memory(&self) -> usize {
         self.index_memory.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of symbolic links in a complete folder.
+    pub(crate) fn links(&self) -> usize {
+        if let Storage::Folder(folder) = &*self.storage() { folder.links() } else { 0 }
     }
 
     /// Checks that the object still exists at its path and, for a closed file, is unmodified. If not, marks
@@ -330,6 +402,13 @@ impl Object {
         partial.release();
     }
 
+    /// Deletes the temporary files of a download that will not be resumed.
+    pub(crate) fn delete_partial(&self) {
+        if let Some(partial) = &self.partial {
+            self.remove_partial(partial, Storage::Gone);
+        }
+    }
+
     /// Closes the handle of a local file, which is then reopened for each read.
     pub(crate) fn close(&self) {
         let mut storage = self.storage_mut();
@@ -338,28 +417,26 @@ impl Object {
         }
     }
 
-    /// Closes a complete object and moves it to its offered name, or to a numbered variant if that name is
-    /// taken.
+    /// Closes a complete object and moves it to its final path.
     ///
     /// # Errors
     /// If a folder is malformed or exceeds `size_max`, its download is deleted. After any other error, the
     /// download can be resumed.
-    pub(crate) fn finish(&self, size_max: u64) -> io::Result<PathBuf> {
+    pub(crate) fn finish(&self, size_max: u64, placement: Placement) -> io::Result<PathBuf> {
         let Some(partial) = &self.partial else {
             self.close();
             return self.check_present().map(|()| self.path.clone());
         };
         match self.info.kind {
-            Kind::File => self.finish_file(partial),
-            Kind::Folder => self.finish_folder(partial, size_max),
+            Kind::File => self.finish_file(partial, placement),
+            Kind::Folder => self.finish_folder(partial, size_max, placement),
         }
     }
 
-    fn finish_file(&self, partial: &Partial) -> io::Result<PathBuf> {
+    fn finish_file(&self, partial: &Partial, placement: Placement) -> io::Result<PathBuf> {
         let mut storage = self.storage_mut();
         *storage = Storage::Gone;
-        let sealed = self.attributes.seal(&partial.file, Kind::File);
-        let moved = sealed.and_then(|()| disk::move_into(&partial.folder, &partial.file, &self.info));
+        let moved = self.place(partial, &partial.file, placement);
         let path = moved.inspect_err(|_| _ = self.write_notes(partial))?;
         *storage = Storage::closed(path.clone());
         partial.remove();
@@ -368,17 +445,15 @@ impl Object {
 
     /// Unpacks a folder under a temporary name and moves it into place. Meanwhile, this node keeps serving
     /// pieces from the downloaded file.
-    fn finish_folder(&self, partial: &Partial, size_max: u64) -> io::Result<PathBuf> {
+    fn finish_folder(&self, partial: &Partial, size_max: u64, placement: Placement) -> io::Result<PathBuf> {
         let staging = partial.file.with_extension("tree");
         // After an interruption from here on, the next run only has to unpack again.
         let _ = self.save_progress();
-        let _ = fs::remove_dir_all(&staging);
-        let stored = unpack(&partial.file, &staging, size_max).and_then(|folder| {
-            self.attributes.seal(&staging, Kind::Folder)?;
-            Ok((folder, disk::move_into(&partial.folder, &staging, &self.info)?))
-        });
+        disk::remove_tree(&staging);
+        let stored = unpack(&partial.file, &staging, size_max, (&self.modes, partial.umask))
+            .and_then(|folder| Ok((folder, self.place(partial, &staging, placement)?)));
         let (folder, path) = stored.inspect_err(|error| {
-            let _ = fs::remove_dir_all(&staging);
+            disk::remove_tree(&staging);
             if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::FileTooLarge) {
                 self.remove_partial(partial, Storage::Gone);
             }
@@ -386,6 +461,17 @@ impl Object {
         self.index_memory.store(folder.memory(), Ordering::Relaxed);
         self.remove_partial(partial, Storage::Folder(folder.moved_to(path.clone())));
         Ok(path)
+    }
+
+    /// Applies the offered attributes to the closed file or folder `from`, and moves it to its final path.
+    fn place(&self, partial: &Partial, from: &Path, placement: Placement) -> io::Result<PathBuf> {
+        self.attributes.seal(from, self.info.kind, partial.umask)?;
+        match placement {
+            Placement::Beside => disk::move_into(&partial.folder, from, &self.info),
+            Placement::Replace(version) => {
+                Versions::lock(&partial.folder)?.replace(from, &self.info, version)
+            }
+        }
     }
 
     fn remove_partial(&self, partial: &Partial, successor: Storage) {
@@ -425,7 +511,7 @@ impl Storage {
         }
         let file = File::open(path)?;
         let size = file.metadata()?.len();
-        Ok((Self::Open(RandomAccessFile::try_new(file)?), size, Listing { files: 1, skipped: Vec::new() }))
+        Ok((Self::Open(RandomAccessFile::try_new(file)?), size, Listing { files: 1, ..Listing::default() }))
     }
 
     fn closed(path: PathBuf) -> Self {
@@ -467,7 +553,7 @@ mod tests {
     }
 
     fn offer(object: &Object) -> Offer {
-        Offer::new(object.info.clone(), object.attributes)
+        object.offer(0)
     }
 
     fn receive(whole: &Object, folder: &Path) -> io::Result<Object> {
@@ -496,12 +582,12 @@ mod tests {
 
         let copy = receive(&whole, inbox.path()).unwrap();
         assert_eq!(fetch_rest(&copy, &whole), 3, "of four pieces");
-        let stored = copy.finish(u64::MAX).unwrap();
+        let stored = copy.finish(u64::MAX, Placement::Beside).unwrap();
         assert_eq!(fs::read(stored.join("sub/some file.bin")).unwrap(), fs::read(&inner).unwrap());
         assert_eq!(fs::read_dir(&stored).unwrap().count(), 2);
         assert_eq!(fs::read_dir(inbox.path()).unwrap().count(), 1, "nothing else is left");
         assert!((0..4).all(|index| copy.read(index).unwrap() == whole.read(index).unwrap()));
-        assert!(Object::find(&offer(&whole), inbox.path()).is_some());
+        assert!(Object::prepare(offer(&whole), inbox.path()).unwrap().was_found());
 
         fs::remove_file(inner).unwrap();
         assert!(whole.read(3).is_err() && whole.is_invalid());
@@ -520,8 +606,8 @@ mod tests {
             let first = prepare().unwrap();
             fetch_rest(&first, &whole);
             assert_eq!(prepare().unwrap_err().kind(), io::ErrorKind::WouldBlock);
-            let stored = first.finish(u64::MAX).unwrap();
-            assert_eq!(prepare().unwrap().finish(u64::MAX).unwrap(), stored);
+            let stored = first.finish(u64::MAX, Placement::Beside).unwrap();
+            assert_eq!(prepare().unwrap().finish(u64::MAX, Placement::Beside).unwrap(), stored);
         }
         assert_eq!(fs::read_dir(inbox.path()).unwrap().count(), 2, "nothing else is left");
     }
@@ -550,12 +636,44 @@ mod tests {
                 Ok(copy) => {
                     fetch_rest(&copy, &whole);
                     copy.save_progress().unwrap();
-                    copy.finish(u64::MAX).unwrap();
+                    copy.finish(u64::MAX, Placement::Beside).unwrap();
                 }
                 Err(error) => assert!(error.to_string().ends_with("part exists and is not a regular file")),
             }
             assert_eq!(fs::read(outside).unwrap(), b"mine", "{extension}");
         }
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn temporary_files_are_private_even_if_an_older_version_created_them() {
+        use std::os::unix::fs::PermissionsExt as _;
+
+        let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let whole = Object::open(&file(outbox.path(), 10)).unwrap().0;
+        for _ in 0..2 {
+            let copy = receive(&whole, inbox.path()).unwrap();
+            copy.save_progress().unwrap();
+            for path in fs::read_dir(inbox.path()).unwrap().map(|entry| entry.unwrap().path()) {
+                assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600, "{path:?}");
+                fs::set_permissions(path, fs::Permissions::from_mode(0o644)).unwrap();
+            }
+        }
+    }
+
+    #[test]
+    fn older_download_that_finishes_last_does_not_replace() {
+        let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let [older, newer] = [1, 2].map(|time: u8| {
+            let whole = Object::open(&file(outbox.path(), time.into())).unwrap().0;
+            let offer = whole.offer(time.into());
+            let copy = Object::prepare_replacement(offer.clone(), inbox.path()).unwrap();
+            fetch_rest(&copy, &whole);
+            move || copy.finish(u64::MAX, Placement::Replace(offer.version()))
+        });
+        let path = newer().unwrap();
+        assert_eq!(Refusal::of(&older().unwrap_err()), Refusal::Superseded);
+        assert_eq!(fs::read(path).unwrap().len(), 2);
     }
 
     #[test]
@@ -570,7 +688,7 @@ mod tests {
                 copy.write(index, &whole.read(index).unwrap()).unwrap();
             }
             assert!(copy.is_complete(), "{size}");
-            let written = copy.finish(u64::MAX).unwrap();
+            let written = copy.finish(u64::MAX, Placement::Beside).unwrap();
             assert_eq!(written.file_name().unwrap(), "some file (2).bin");
             assert_eq!(fs::read(written).unwrap(), fs::read(path).unwrap());
             assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2, "nothing else is left");

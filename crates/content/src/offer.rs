@@ -9,6 +9,8 @@ use peerchannel::NodeId;
 
 use crate::disk::Attributes;
 use crate::info::Info;
+use crate::permissions::Modes;
+use crate::versions::Version;
 
 /// Identifies one call of `offer` or `offer_to`.
 pub(crate) type OfferId = u64;
@@ -22,11 +24,25 @@ pub(crate) struct Offer {
     pub(crate) id: OfferId,
     pub(crate) info: Info,
     pub(crate) attributes: Attributes,
+    /// The permissions of a folder's entries.
+    pub(crate) modes: Modes,
+    /// The time of the call, in nanoseconds since the Unix epoch. Versions up to 0.2.0 send none, and drop it
+    /// when they relay an offer.
+    pub(crate) offered: Option<i64>,
+    /// Whether the member that repeats this offer also offers a newer version of the name.
+    pub(crate) is_superseded: bool,
 }
 
 impl Offer {
     pub(crate) fn new(info: Info, attributes: Attributes) -> Self {
-        Self { id: rand::random(), info, attributes }
+        Self {
+            id: rand::random(),
+            info,
+            attributes,
+            modes: Modes::default(),
+            offered: None,
+            is_superseded: false,
+        }
     }
 
     /// Creates an offer that was received from version 0.1.0, which sends no offer id. The id is a hash of
@@ -36,18 +52,37 @@ impl Offer {
         hasher.update(member.as_bytes()).update(&epoch.to_be_bytes());
         let mut id = [0; 8];
         hasher.update(&info.key()).update(info.name.as_bytes()).finalize_xof().fill(&mut id);
-        Self { id: OfferId::from_be_bytes(id), info, attributes: Attributes::default() }
+        Self { id: OfferId::from_be_bytes(id), ..Self::new(info, Attributes::default()) }
+    }
+
+    /// Returns the rank among the offers of this name. If the offer has no time, the modification time stands
+    /// in, which is normally earlier. An offer with neither is older than all others.
+    pub(crate) fn version(&self) -> Version {
+        Version::new(self.offered.or(self.attributes.modified).unwrap_or(i64::MIN), self.info.id)
+    }
+
+    pub(crate) fn has_permissions_of(&self, other: &Self) -> bool {
+        self.attributes.mode == other.attributes.mode && self.modes == other.modes
     }
 }
 
 /// The ids of the offers that a receiver reports as being fetched or stored.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Receipt(pub(crate) Vec<OfferId>);
+pub(crate) struct Receipt {
+    pub(crate) offers: Vec<OfferId>,
+    /// Whether the receiver creates the symbolic links in a folder.
+    pub(crate) creates_links: bool,
+}
 
 impl Receipt {
+    /// Creates this node's receipt for `offers`.
+    pub(crate) const fn new(offers: Vec<OfferId>) -> Self {
+        Self { offers, creates_links: cfg!(unix) }
+    }
+
     /// Returns whether the receipt applies to the offer `id`. Version 0.1.0 sends receipts without ids, and
     /// these apply to all offers of the content.
     pub(crate) fn covers(&self, id: OfferId) -> bool {
-        self.0.is_empty() || self.0.contains(&id)
+        self.offers.is_empty() || self.offers.contains(&id)
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! The file names depend only on the content, so a later run finds the files and resumes the download. The
 //! lock is held on a separate file for two reasons. The downloaded file must be closed before it is renamed,
-//! and on Windows a lock on that file would block a second handle to it.
+//! and on Windows a lock on that file would block a second handle to it. Only their owner can access the
+//! files.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -11,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::disk;
 use crate::info::Info;
+use crate::permissions::Umask;
 
 #[derive(Debug)]
 pub(crate) struct Partial {
@@ -18,6 +20,7 @@ pub(crate) struct Partial {
     pub(crate) file: PathBuf,
     /// The resume file, with the hash tree and the bitmap of received pieces.
     pub(crate) notes: PathBuf,
+    pub(crate) umask: Umask,
     lock: Mutex<Option<Lock>>,
 }
 
@@ -30,7 +33,8 @@ impl Partial {
         // The name includes the size as well as the hash, so an offer with a wrong size gets separate files.
         let path = |extension| folder.join(format!(".{}-{}.{extension}", info.id, info.size));
         let lock = Mutex::new(Some(Lock::acquire(path("lock"))?));
-        Ok(Self { folder: folder.to_owned(), file: path("part"), notes: path("notes"), lock })
+        let umask = Umask::probe(&path("probe"))?;
+        Ok(Self { folder: folder.to_owned(), file: path("part"), notes: path("notes"), umask, lock })
     }
 
     /// Unlocks the files and leaves them for the next receiver.
@@ -63,10 +67,12 @@ impl Lock {
     fn acquire(path: PathBuf) -> io::Result<Self> {
         let busy =
             || io::Error::new(ErrorKind::WouldBlock, "another receiver is downloading it into this folder");
-        let file = disk::open_regular(&path).map_err(|error| match error.kind() {
+        let file = disk::open_private(&path).map_err(|error| match error.kind() {
             // Another receiver created or removed it just now.
             ErrorKind::AlreadyExists => busy(),
             ErrorKind::NotFound if path.parent().is_some_and(Path::is_dir) => busy(),
+            // A receiver that runs as another user holds it.
+            ErrorKind::PermissionDenied if path.exists() => busy(),
             _ => error,
         })?;
         match file.try_lock() {

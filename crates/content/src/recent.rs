@@ -44,6 +44,10 @@ impl<T: Hash + Eq, V: Default> Recent<T, V> {
     pub(crate) fn get(&mut self, item: &T) -> Option<&V> {
         self.0.get(item)
     }
+
+    pub(crate) fn remove(&mut self, item: &T) {
+        self.0.pop(item);
+    }
 }
 
 #[cfg(test)]

@@ -19,10 +19,17 @@ pub(crate) enum Refusal {
     OnlyFiles = 2,
     #[error("that member's disk is full")]
     DiskFull = 3,
+    #[error("that member knows a newer version of this name; if there is none, compare the senders' clocks")]
+    Superseded = 4,
+    #[error("it is dated more than a day ahead of the receiver's clock")]
+    Postdated = 5,
 }
 
 impl Refusal {
     pub(crate) fn of(error: &io::Error) -> Self {
+        if let Some(refusal) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            return *refusal;
+        }
         match error.kind() {
             io::ErrorKind::FileTooLarge => Self::TooLarge,
             io::ErrorKind::IsADirectory => Self::OnlyFiles,
@@ -33,5 +40,11 @@ impl Refusal {
 
     pub(crate) fn from_code(code: i32) -> Self {
         Self::try_from(code).unwrap_or_default()
+    }
+}
+
+impl From<Refusal> for io::Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::other(refusal)
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::info::{Info, Key};
 use crate::object::Object;
-use crate::offer::{OfferId, Receipt};
+use crate::offer::{Offer, Receipt};
 
 /// Maximum number of served objects. At the limit, a new object evicts the oldest relayed one. This node's
 /// own offers are not evicted.
@@ -47,7 +47,7 @@ pub(crate) enum Role {
 }
 
 struct Share {
-    id: OfferId,
+    offer: Offer,
     object: Arc<Object>,
     role: Role,
     fetching: BTreeSet<NodeId>,
@@ -59,16 +59,44 @@ struct Share {
 }
 
 impl Shares {
-    /// Adds an object to serve. Unless the offer is direct, it replaces an earlier entry for the same file
+    /// Adds an object to serve. Unless the offer is direct, it replaces earlier entries for the same file
     /// and role.
-    pub(crate) fn insert(&mut self, id: OfferId, object: Arc<Object>, role: Role, now: Instant) {
-        self.0.retain(|old| {
-            old.object.info != object.info
-                || !matches!(
+    pub(crate) fn insert(&mut self, offer: Offer, object: Arc<Object>, role: Role, now: Instant) {
+        let replaced = self.0.extract_if(.., |old| {
+            old.object.info == object.info
+                && matches!(
                     (&old.role, &role),
                     (Role::Published, Role::Published) | (Role::Relayed, Role::Relayed)
                 )
         });
+        let mut offers: Vec<Offer> = replaced.map(|old| old.offer).collect();
+        if !matches!(role, Role::Relayed) {
+            return self.push(offer, object, role, now);
+        }
+        offers.push(offer);
+        offers.sort_by_key(Offer::version);
+        let Some(newest) = offers.pop() else { return };
+        // If a name returns to an earlier content, the first offer of that content determines its numbered
+        // name at late receivers, and the last one determines that it is the newest version.
+        let is_followed = |first: &Offer| {
+            self.relayed(&first.info.name).any(|other| other.offer.version() > first.version())
+        };
+        if let Some(first) = offers.into_iter().next().filter(is_followed) {
+            self.push(first, object.clone(), Role::Relayed, now);
+        }
+        self.push(newest, object, role, now);
+    }
+
+    /// Stops relaying the other contents that were stored under the name in `info`.
+    pub(crate) fn remove_replaced(&mut self, info: &Info) {
+        self.0.retain(|old| !old.is_relayed() || old.offer.info.name != info.name || old.offer.info == *info);
+    }
+
+    fn relayed(&self, name: &str) -> impl Iterator<Item = &Share> {
+        self.0.iter().filter(move |share| share.is_relayed() && share.offer.info.name == name)
+    }
+
+    fn push(&mut self, offer: Offer, object: Arc<Object>, role: Role, now: Instant) {
         let relayed = self.0.iter().filter(|share| share.is_relayed());
         let mut memory = object.index_memory() + relayed.map(|old| old.object.index_memory()).sum::<usize>();
         let mut is_full = self.0.len() >= SHARES_MAX;
@@ -80,7 +108,7 @@ impl Shares {
             !is_dropped
         });
         self.0.push(Share {
-            id,
+            offer,
             object,
             role,
             fetching: BTreeSet::new(),
@@ -113,11 +141,16 @@ impl Shares {
     ///
     /// Only `MEMBERS_MAX` members are remembered per offer, so the same offer may be returned again for a
     /// further member.
-    pub(crate) fn confirm_published(&mut self, member: NodeId, key: &Key, receipt: &Receipt) -> Vec<Info> {
+    pub(crate) fn confirm_published(
+        &mut self,
+        member: NodeId,
+        key: &Key,
+        receipt: &Receipt,
+    ) -> Vec<Arc<Object>> {
         let new = self.published(key, receipt).filter(|share| !share.confirmed.contains(&member));
         new.map(|share| {
             remember(&mut share.confirmed, member);
-            share.object.info.clone()
+            share.object.clone()
         })
         .collect()
     }
@@ -128,37 +161,38 @@ impl Shares {
     }
 
     /// Removes and returns the direct offers that their recipient confirms.
-    pub(crate) fn confirm_direct(&mut self, by: NodeId, key: &Key, receipt: &Receipt) -> Vec<Info> {
+    pub(crate) fn confirm_direct(&mut self, by: NodeId, key: &Key, receipt: &Receipt) -> Vec<Arc<Object>> {
         let confirmed = |share: &mut Share| {
             matches!(share.role, Role::Direct { member, .. } if member == by) && share.is_in(key, receipt)
         };
-        self.0.extract_if(.., confirmed).map(|share| share.object.info.clone()).collect()
+        self.0.extract_if(.., confirmed).map(|share| share.object).collect()
     }
 
     /// Records that `member` repeated its offer of a file that this node has received. Returns whether to
     /// send the receipt again, since that member may have missed it.
-    pub(crate) fn repeated_by(&mut self, member: NodeId, info: &Info, now: Instant) -> bool {
-        self.0.iter_mut().find(|share| share.is_relayed() && share.object.info == *info).is_some_and(
-            |share| {
+    pub(crate) fn repeated_by(&mut self, member: NodeId, offer: &Offer, now: Instant) -> bool {
+        let mut is_new = false;
+        for share in self.0.iter_mut().filter(|share| share.is_relayed() && share.offer.info == offer.info) {
+            // A repeat by version 0.2.0 lacks the time and the permissions, so it is no substitute for this
+            // node's.
+            if offer.offered.is_some() || share.offer.offered.is_none() {
                 share.offered = now;
-                remember(&mut share.confirmed, member)
-            },
-        )
+            }
+            is_new |= remember(&mut share.confirmed, member);
+        }
+        is_new
     }
 
-    /// Returns up to `limit` of this node's offers that are due to be repeated, least recently offered first.
-    pub(crate) fn take_due(&mut self, limit: usize, now: Instant) -> Vec<(OfferId, Arc<Object>)> {
-        self.take(limit, now, |share| {
-            matches!(share.role, Role::Published) && now >= share.offered + REPEATED_AFTER
-        })
+    /// Returns this node's offers of up to `limit` names that are due to be repeated.
+    pub(crate) fn take_due(&mut self, limit: usize, now: Instant) -> Vec<(Offer, Arc<Object>)> {
+        let is_published = |share: &Share| matches!(share.role, Role::Published);
+        self.take(limit, now, is_published, || REPEATED_AFTER)
     }
 
-    /// Returns up to `limit` received objects that this node should now offer itself, because no other member
-    /// has offered them recently.
-    pub(crate) fn take_due_relayed(&mut self, limit: usize, now: Instant) -> Vec<(OfferId, Arc<Object>)> {
-        self.take(limit, now, |share| {
-            share.is_relayed() && now > share.offered + RELAYED_AFTER.mul_f64(rand::random_range(1.0..3.0))
-        })
+    /// Returns the received objects of up to `limit` names that this node should now offer itself, because no
+    /// other member has offered them recently.
+    pub(crate) fn take_due_relayed(&mut self, limit: usize, now: Instant) -> Vec<(Offer, Arc<Object>)> {
+        self.take(limit, now, Share::is_relayed, || RELAYED_AFTER.mul_f64(rand::random_range(1.0..3.0)))
     }
 
     /// Returns this node's offers whose upload has progressed since the last call, with the total bytes sent.
@@ -170,19 +204,29 @@ impl Shares {
         })
     }
 
+    /// Selects the least recently offered names, and returns all their versions, so that a late receiver
+    /// learns of them together.
     fn take(
         &mut self,
         limit: usize,
         now: Instant,
-        is_due: impl Fn(&Share) -> bool,
-    ) -> Vec<(OfferId, Arc<Object>)> {
-        let mut due: Vec<&mut Share> = self.0.iter_mut().filter(|share| is_due(share)).collect();
+        has_role: impl Fn(&Share) -> bool,
+        interval: impl Fn() -> Duration,
+    ) -> Vec<(Offer, Arc<Object>)> {
+        let mut due: Vec<&Share> =
+            self.0.iter().filter(|share| has_role(share) && now >= share.offered + interval()).collect();
         due.sort_by_key(|share| share.offered);
+        let names: BTreeSet<String> =
+            due.iter().take(limit).map(|share| share.offer.info.name.clone()).collect();
         let take = |share: &mut Share| {
             share.offered = now;
-            (share.id, share.object.clone())
+            (share.offer.clone(), share.object.clone())
         };
-        due.into_iter().take(limit).map(take).collect()
+        self.0
+            .iter_mut()
+            .filter(|share| has_role(share) && names.contains(&share.offer.info.name))
+            .map(take)
+            .collect()
     }
 
     /// Removes the shares whose file has changed. Returns those that this node offered.
@@ -202,7 +246,7 @@ impl Share {
     }
 
     fn is_in(&self, key: &Key, receipt: &Receipt) -> bool {
-        self.object.info.key() == *key && receipt.covers(self.id)
+        self.object.info.key() == *key && receipt.covers(self.offer.id)
     }
 }
 

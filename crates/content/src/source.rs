@@ -21,8 +21,9 @@ pub struct Source {
 }
 
 impl Source {
-    /// Hashes a file, or a folder with everything in it. `path` may be a symbolic link; links and special
-    /// files inside a folder are [skipped](Self::skipped).
+    /// Hashes a file, or a folder with everything in it. `path` may be a symbolic link. Inside a folder,
+    /// relative links that stay inside it are preserved; other links and special files are
+    /// [skipped](Self::skipped).
     ///
     /// Dropping the future does not stop the hashing.
     ///
@@ -57,7 +58,8 @@ impl Source {
         self.listing.files
     }
 
-    /// Returns the symbolic links, sockets, pipes and devices found in a folder. They are not sent.
+    /// Returns the entries of a folder that are not sent: sockets, pipes, devices, and symbolic links that
+    /// are absolute or lead outside the folder.
     #[must_use]
     pub fn skipped(&self) -> &[PathBuf] {
         &self.listing.skipped

@@ -45,6 +45,11 @@ impl Stall {
         self.cause.send_replace(None);
     }
 
+    /// Returns whether a stall was reported, and no progress has followed.
+    pub(crate) const fn is_reported(&self) -> bool {
+        self.is_reported
+    }
+
     /// Returns the cause if the transfer has stalled. Each stall is reported only once.
     pub(crate) fn check(&mut self, now: Instant) -> Option<String> {
         let is_news = now - self.moved >= STALLED_AFTER && !std::mem::replace(&mut self.is_reported, true);

@@ -48,6 +48,11 @@ impl Files {
     ) -> PyResult<Self> {
         let channel = joined.mesh.channel(channel);
         let name = channel.name().map_err(Failure::invalid)?.clone();
+        if options.replace && options.folder.is_none() {
+            return Err(
+                Failure::invalid("replace needs a folder: use files(folder=..., replace=True)").into()
+            );
+        }
         if let Some(folder) = &options.folder {
             std::fs::create_dir_all(folder).map_err(|error| {
                 Failure::new("FileError", format!("cannot use {} as the folder: {error}", folder.display()))

@@ -180,11 +180,13 @@ impl Mesh {
         channel: &str,
         folder: Option<PathBuf>,
         max_size: Count<u64>,
+        replace: bool,
     ) -> PyResult<Files> {
         let joined = self.joined.get()?.clone();
         joined.check_not_left()?;
         let mut options = ContentOptions::default();
         (options.folder, options.size_max, options.accept_folders) = (folder, max_size.0, true);
+        options.replace = replace;
         Files::open(py, self.joined.runtime(), joined, channel, options)
     }
 

@@ -31,7 +31,7 @@ def test_a_file_reaches_all_members(join, ann, bob, report, tmp_path):
 def test_a_folder_reaches_only_the_named_member(join, ann, bob, tmp_path):
     (album := tmp_path / "album").mkdir()
     (album / "a.txt").write_text("a")
-    (album / "link").symlink_to("a.txt")
+    (album / "link").symlink_to("../outside")
     with bob.files(folder=tmp_path / "bob") as inbox, join(ann).files(folder=tmp_path / "eve"):
         sent = ann.files().send(str(album), to="bob", timeout=PATIENCE)
         assert (sent.members, sent.skipped) == ([bob.node_id], [album / "link"])
@@ -39,6 +39,17 @@ def test_a_folder_reaches_only_the_named_member(join, ann, bob, tmp_path):
     assert received.is_folder
     assert {file.name: file.read_text() for file in received.path.iterdir()} == {"a.txt": "a"}
     assert list((tmp_path / "eve").iterdir()) == []
+
+
+def test_replace_leaves_only_the_newest_version(ann, bob, tmp_path):
+    with bob.files(folder=tmp_path / "bob", replace=True) as inbox, ann.files() as files:
+        for version in ("v1", "v2", "v1"):
+            (tmp_path / "app.conf").write_text(version)
+            files.send(tmp_path / "app.conf", to="bob", timeout=PATIENCE)
+            (received,) = take(inbox, 1)
+            assert (received.path.name, received.path.read_text()) == ("app.conf", version)
+    with pytest.raises(ValueError, match="replace needs a folder"):
+        ann.files(replace=True)
 
 
 def test_both_sides_learn_of_a_declined_file(ann, bob, report, tmp_path):

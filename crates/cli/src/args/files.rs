@@ -15,8 +15,9 @@ use crate::failure::Failure;
 Members that run `receive-files` fetch from this node and from each other. Exits when --count members
 have everything and no download is in progress. Members whose --max-size is smaller do not answer.
 
-Modification times and the executable bit are kept. A symbolic link named as FILE is followed. Inside a
-folder, symbolic links and special files are skipped with a warning.
+Modification times are kept, and permissions within the receiver's umask. A symbolic link named as FILE
+is followed. Inside a folder, relative links that stay inside it are kept; other links and special files
+are skipped with a warning.
 
 Examples:
   peerchannel send-file kitchen film.mp4 --password-file kitchen.pass
@@ -72,11 +73,15 @@ impl SendFileArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints the path of each file or folder when it is complete and verified. Resumes interrupted downloads
-and serves its pieces to others. Nothing is overwritten or merged: a name in use gets a number. A folder
+and serves its pieces to others. A name in use gets a number, and folders are never merged. A folder
 briefly needs twice its size on disk. Without --count, it exits 1 if a download failed or is incomplete.
+
+With --replace, each name holds the version that was sent last, by the senders' clocks. Any member can
+then overwrite any file or folder in DIR whose name does not begin with a dot.
 
 Examples:
   peerchannel receive-files kitchen --dir downloads --password-file kitchen.pass
+  peerchannel receive-files ops --dir config --replace --password-env OPS_PASSWORD
   peerchannel receive-files ops --dir . --count 1 --timeout 10m --password-env OPS_PASSWORD")]
 pub(crate) struct ReceiveFilesArgs {
     /// Mesh name or ticket; optional with --ticket-file
@@ -85,6 +90,9 @@ pub(crate) struct ReceiveFilesArgs {
     /// The destination folder; created if missing
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
+    /// Replace a file or folder atomically with its newest version
+    #[arg(long)]
+    pub(crate) replace: bool,
     /// Exit after N files or folders; exit 1 if interrupted before
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,

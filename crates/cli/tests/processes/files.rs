@@ -3,6 +3,8 @@
 #[cfg(unix)]
 mod folders;
 #[cfg(unix)]
+mod permissions;
+#[cfg(unix)]
 mod refusals;
 
 use std::fs::{self, File};

@@ -38,6 +38,12 @@ struct Offer {
     offer: u64,
     #[prost(sint64, tag = "5")]
     modified: i64,
+    #[prost(uint32, optional, tag = "7")]
+    mode: Option<u32>,
+    #[prost(sint64, optional, tag = "9")]
+    offered: Option<i64>,
+    #[prost(bool, tag = "10")]
+    superseded: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -56,20 +62,28 @@ struct Entry {
     kind: u32,
     #[prost(uint64, tag = "4")]
     size: u64,
+    #[prost(string, optional, tag = "7")]
+    link: Option<String>,
 }
 
 fn file(parent: u32, name: &str) -> Entry {
-    Entry { parent, name: name.into(), kind: 0, size: 1 }
+    Entry { parent, name: name.into(), kind: 0, size: 1, link: None }
 }
 
 fn subfolder(parent: u32, name: &str) -> Entry {
-    Entry { parent, name: name.into(), kind: 1, size: 0 }
+    Entry { parent, name: name.into(), kind: 1, size: 0, link: None }
+}
+
+fn link(parent: u32, name: &str, target: &str) -> Entry {
+    Entry { size: target.len() as u64, link: Some(target.into()), ..file(parent, name) }
 }
 
 /// Encodes a folder object in which the n-th file holds the byte n.
 fn pack(entries: &[Entry]) -> Vec<u8> {
     let index: Vec<u8> = entries.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
-    let content = (0..entries.iter().filter(|entry| entry.kind == 0).count()).map(|n| n as u8);
+    let files = entries.iter().filter(|entry| entry.kind == 0).enumerate();
+    let content =
+        files.flat_map(|(n, file)| file.link.clone().map_or_else(|| vec![n as u8], String::into_bytes));
     (index.len() as u32).to_be_bytes().into_iter().chain(index).chain(content).collect()
 }
 
@@ -88,9 +102,13 @@ struct Pair {
 
 impl Pair {
     async fn new(size_max: u64) -> Self {
+        Self::with(|options| options.size_max = size_max).await
+    }
+
+    async fn with(change: impl FnOnce(&mut ContentOptions)) -> Self {
         let limited = |folder: &Path| {
             let mut options = options(&folder.join("a/inbox"));
-            options.size_max = size_max;
+            change(&mut options);
             options
         };
         let receiver = Member::join("bob", NOWHERE, limited).await;
@@ -130,6 +148,7 @@ impl Pair {
         let outcome = self.receiver.wait("the outcome", |event| match event {
             ContentEvent::Received { path, .. } => Some(Ok(path)),
             ContentEvent::Failed { why, .. } => Some(Err(why)),
+            ContentEvent::Superseded { .. } => Some(Err("superseded".into())),
             _ => None,
         });
         tokio::join!(timeout(HANG, serve), outcome).1
@@ -144,7 +163,14 @@ impl Pair {
 
 fn offer(name: &str, bytes: &[u8]) -> Offer {
     let id = bao_tree::blake3::hash(bytes).as_bytes().to_vec();
-    Offer { id, size: bytes.len() as u64, name: name.into(), offer: rand::random(), modified: i64::MIN }
+    Offer {
+        id,
+        size: bytes.len() as u64,
+        name: name.into(),
+        offer: rand::random(),
+        modified: i64::MIN,
+        ..Offer::default()
+    }
 }
 
 fn list(root: &Path) -> BTreeSet<PathBuf> {
@@ -197,6 +223,12 @@ async fn malformed_folder_is_refused_and_leaves_no_files() {
         (pack(&[Entry { kind: 2, ..subfolder(0, "link") }]), "neither a file nor a folder"),
         (pack(&[Entry { size: u64::MAX, ..file(0, "a") }]), "do not add up"),
         (pack(&[Entry { size: 0, ..file(0, "a") }]), "do not add up"),
+        (pack(&[link(0, "a", "..")]), "may lead outside"),
+        (pack(&[link(0, "a", &absolute)]), "may lead outside"),
+        (pack(&[link(0, "root", "."), link(0, "a", "root/..")]), "may lead outside"),
+        (pack(&[subfolder(0, "d"), link(1, "up", ".."), link(1, "a", "up/../x")]), "may lead outside"),
+        (pack(&[subfolder(0, "d"), link(0, "a", "d"), file(2, "through")]), "not an earlier folder"),
+        (pack(&[Entry { link: Some("a".into()), ..subfolder(0, "d") }]), "do not add up"),
         (pack(&deep), "too deeply"),
         (pack(&many), "more than 1024 entries"),
         (vec![0xff; 9], "index is too long"),
@@ -249,6 +281,48 @@ async fn existing_folders_and_symlinks_are_not_written_to() {
     assert!(inbox.join("repo (5)/.git/hooks/pre-commit").is_file());
     for untouched in [inbox.join("repo/.git/hooks"), inbox.join("repo (2)"), elsewhere] {
         assert_eq!(list(&untouched), BTreeSet::new());
+    }
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn entry_with_the_name_of_a_link_is_not_written_through_it() {
+    let mut pair = Pair::new(1 << 20).await;
+    let entries = [link(0, "a", "target"), file(0, "a"), link(0, "b", "."), subfolder(0, "b"), file(4, "c")];
+    let stored = pair.send_folder("tree", &pack(&entries)).await.unwrap();
+    assert_eq!(list(&stored), ["a", "a (2)", "b", "b (2)", "b (2)/c"].map(PathBuf::from).into());
+    assert_eq!(fs::read_link(stored.join("a")).unwrap(), Path::new("target"));
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn offered_setuid_setgid_and_sticky_bits_are_ignored() {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let mut pair = Pair::new(1 << 20).await;
+    let file = Some(Offer { mode: Some(0o7700), ..offer("tool", b"x") });
+    let stored = pair.send(Frame { file, ..Frame::default() }, b"x").await.unwrap();
+    assert_eq!(fs::metadata(stored).unwrap().mode() & 0o7777, 0o700);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replacing_receiver_declines_older_and_postdated_offers() {
+    let mut pair = Pair::with(|options| options.replace = true).await;
+    for (content, offered, superseded, refusal, held) in [
+        ("b", Some(20), false, None, "b"),
+        ("a", Some(10), false, Some("superseded"), "b"),
+        ("a", None, false, Some("superseded"), "b"),
+        ("c", Some(i64::MAX), false, Some("more than a day ahead"), "b"),
+        ("c", Some(25), true, Some("superseded"), "b"),
+        ("a", Some(30), false, None, "a"),
+    ] {
+        let file = Some(Offer { offered, superseded, ..offer("app", content.as_bytes()) });
+        match (pair.send(Frame { file, ..Frame::default() }, content.as_bytes()).await, refusal) {
+            (Ok(_), None) => {}
+            (Err(why), Some(refusal)) if why.contains(refusal) => {}
+            other => panic!("{content} at {offered:?}: {other:?}"),
+        }
+        assert_eq!(fs::read_to_string(pair.inbox.join("app")).unwrap(), held);
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod folders;
 mod legacy;
+mod versions;
 
 use std::fs;
 use std::io::{Seek as _, SeekFrom, Write as _};

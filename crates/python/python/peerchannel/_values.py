@@ -250,7 +250,7 @@ class SentFile(_File):
     members: list[str] = field(hash=False)
     """The node ids of the members that had stored it when the call returned."""
     skipped: list[Path] = field(hash=False)
-    """The symbolic links and special files in a folder, which are not sent."""
+    """What is not sent of a folder: special files, and links that are absolute or lead outside."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -258,7 +258,7 @@ class ReceivedFile(_File):
     """A file or folder that is complete and verified."""
 
     path: Path
-    """Where it is stored. If its name was taken, it has a numbered variant of that name."""
+    """Where it is stored. Without `replace`, a name that was taken gets a number."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -37,6 +37,7 @@ pub(crate) async fn receive(
     let mut options = ContentOptions::receive_into(args.dir);
     options.size_max = args.max_size.unwrap_or(options.size_max);
     options.accept_folders = true;
+    options.replace = args.replace;
     let mut tally = Tally { size_max: options.size_max, ..Tally::default() };
     let contents = Contents::new(mesh.channel(channel.as_str()), options);
     let (lines, written) = Lines::stdout();
@@ -142,6 +143,13 @@ async fn take(
             ContentEvent::Failed { info, why } => {
                 drop(fetched.remove(&bar_key(&info)));
                 bars.tell(&format!("{} is declined: {why}", label(&info)));
+            }
+            ContentEvent::Superseded { info } => {
+                let was_fetched = fetched.remove(&bar_key(&info)).is_some();
+                if was_fetched && fetched.keys().all(|(_, name)| *name != info.name) {
+                    tally.missing.remove(&info.name);
+                }
+                bars.tell(&format!("{} is skipped: there is a newer version", label(&info)));
             }
             _ => {}
         }

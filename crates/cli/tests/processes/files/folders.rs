@@ -59,7 +59,7 @@ fn snapshot(root: &Path) -> BTreeMap<PathBuf, (Option<Vec<u8>>, bool, SystemTime
 }
 
 #[test]
-fn folder_with_thousands_of_files_arrives_without_its_symlinks_and_pipes() {
+fn folder_with_thousands_of_files_arrives_without_outward_links_and_pipes() {
     let place = Place::open();
     let root = place.path("project");
     for number in 0..3000 {
@@ -73,7 +73,7 @@ fn folder_with_thousands_of_files_arrives_without_its_symlinks_and_pipes() {
     fs::create_dir_all(root.join("empty/too")).unwrap();
     fs::rename(film(&place, 1_000_000).0, root.join("d1/film.bin")).unwrap();
     symlink(place.secret("secret", "not in the folder"), root.join("link")).unwrap();
-    symlink(".", root.join("loop")).unwrap();
+    symlink("..", root.join("loop")).unwrap();
     assert!(Command::new("mkfifo").arg(root.join("pipe")).status().unwrap().success());
 
     let (sent, received) = transfer(&place, &["project/"], 1);

@@ -210,21 +210,29 @@ class Mesh:
         return finish(self._native.groups(max_backlog, timeout))
 
     def files(
-        self, channel: str = "files", *, folder: Path | None = None, max_size: int = 16 << 30
+        self,
+        channel: str = "files",
+        *,
+        folder: Path | None = None,
+        max_size: int = 16 << 30,
+        replace: bool = False,
     ) -> Files:
         """Starts to exchange files, also with the commands `send-file` and `receive-files`.
 
         Args:
             channel: A channel that carries nothing else.
-            folder: Where to store what members offer; created if missing. Nothing in it is
-                overwritten. Without a folder this node only sends.
+            folder: Where to store what members offer; created if missing. A name in use gets a
+                number. Without a folder this node only sends.
             max_size: The size in bytes above which a file or folder is declined.
+            replace: Whether the version that was sent last atomically replaces whatever has its
+                name in `folder`. Older versions are skipped.
 
         Raises:
             FileError: The folder cannot be created.
-            ValueError: This node already exchanges files in the channel.
+            ValueError: This node already exchanges files in the channel, or `replace` is given
+                without `folder`.
         """
-        native = self._native.files(channel, folder, max_size)
+        native = self._native.files(channel, folder, max_size, replace)
         return Files(native, channel, has_folder=folder is not None)
 
     def work_queue(self, channel: str) -> WorkQueue:

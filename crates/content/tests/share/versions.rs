@@ -1,0 +1,76 @@
+//! Tests of several versions of one name.
+
+use std::fs;
+use std::path::Path;
+
+use peerchannel_content::{ContentEvent, ContentOptions};
+
+use super::{Member, NOWHERE};
+
+/// The sizes of the versions, oldest first. The oldest takes longest to download.
+const SIZES: [usize; 4] = [3_000_000, 3, 1, 2];
+
+fn replacing(folder: &Path) -> ContentOptions {
+    let mut options = ContentOptions::receive_into(folder);
+    (options.replace, options.accept_folders) = (true, true);
+    options
+}
+
+async fn sender_of_all_versions() -> Member {
+    let ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
+    for size in SIZES {
+        fs::create_dir(ann.folder.path().join(size.to_string())).unwrap();
+        ann.contents.offer(ann.file(&format!("{size}/app"), size).0).await.unwrap();
+    }
+    ann
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_receiver_numbers_versions_oldest_first() {
+    let ann = sender_of_all_versions().await;
+    let mut bob = Member::receiving("bob", &ann.at()).await;
+    for (name, size) in ["app", "app (2)", "app (3)", "app (4)"].into_iter().zip(SIZES) {
+        let path = bob.received().await;
+        assert_eq!((fs::read(&path).unwrap().len(), path), (size, bob.folder.path().join(name)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_replacing_receiver_ends_with_the_newest_version() {
+    let ann = sender_of_all_versions().await;
+    let mut bob = Member::join("bob", &ann.at(), replacing).await;
+    let outcome = |event| match event {
+        ContentEvent::Received { info, .. } | ContentEvent::Superseded { info } => Some(info.size),
+        ContentEvent::Failed { why, .. } => panic!("{why}"),
+        _ => None,
+    };
+    for _ in SIZES {
+        bob.wait("an outcome", outcome).await;
+    }
+    assert_eq!(fs::read(bob.folder.path().join("app")).unwrap().len(), 2);
+    assert_eq!(fs::read_dir(bob.folder.path()).unwrap().count(), 2, "the file and the records");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn replaced_folder_is_never_missing() {
+    use std::sync::mpsc::{TryRecvError, channel};
+
+    let ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
+    let mut bob = Member::join("bob", &ann.at(), replacing).await;
+    let (root, copy) = (ann.folder.path().join("site"), bob.folder.path().join("site"));
+    fs::create_dir(&root).unwrap();
+    fs::create_dir(&copy).unwrap();
+    let (running, stopped) = channel::<()>();
+    let reader = std::thread::spawn(move || {
+        let polls = std::iter::repeat_with(|| copy.is_dir());
+        polls.take_while(|_| stopped.try_recv() == Err(TryRecvError::Empty)).all(|is_there| is_there)
+    });
+    for size in 1..20 {
+        ann.file("site/page", size);
+        ann.contents.offer_to(bob.mesh.node_id(), &root).await.unwrap();
+        assert_eq!(fs::read(bob.received().await.join("page")).unwrap().len(), size);
+    }
+    drop(running);
+    assert!(reader.join().unwrap());
+}
