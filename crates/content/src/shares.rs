@@ -254,3 +254,30 @@ impl Share {
 fn remember(members: &mut BTreeSet<NodeId>, member: NodeId) -> bool {
     members.len() < MEMBERS_MAX && members.insert(member)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Relays versions of one name with the given contents, and returns the times of the offers it repeats.
+    fn repeated(contents: &[&str]) -> Vec<i64> {
+        let (folder, now) = (tempfile::tempdir().unwrap(), Instant::now());
+        let (path, mut shares) = (folder.path().join("app"), Shares::default());
+        for (time, content) in (1..).zip(contents) {
+            std::fs::write(&path, content).unwrap();
+            let object = Arc::new(Object::open(&path).unwrap().0);
+            shares.insert(object.offer(time), object, Role::Relayed, now);
+        }
+        let due = shares.take_due_relayed(1, now + 3 * RELAYED_AFTER);
+        let mut times: Vec<i64> = due.iter().map(|(offer, _)| offer.version().time).collect();
+        times.sort_unstable();
+        times
+    }
+
+    #[test]
+    fn relay_repeats_the_offers_that_determine_the_order_of_versions() {
+        assert_eq!(repeated(&["a", "b", "c"]), [1, 2, 3]);
+        assert_eq!(repeated(&["a", "a", "a"]), [3]);
+        assert_eq!(repeated(&["a", "b", "a", "a"]), [1, 2, 4]);
+    }
+}

@@ -6,6 +6,8 @@ mod folders;
 mod permissions;
 #[cfg(unix)]
 mod refusals;
+#[cfg(unix)]
+mod replace;
 
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};

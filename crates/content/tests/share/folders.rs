@@ -327,6 +327,25 @@ async fn replacing_receiver_declines_older_and_postdated_offers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn newer_version_ends_the_download_of_an_older_one() {
+    let mut pair = Pair::with(|options| options.replace = true).await;
+    let old = Frame { file: Some(Offer { offered: Some(1), ..offer("app", b"old") }), ..Frame::default() };
+    let mut silent = pair.mock.channel("files").open_stream(pair.receiver.mesh.node_id()).await.unwrap();
+    silent.write_u32(old.encoded_len() as u32).await.unwrap();
+    silent.write_all(&old.encode_to_vec()).await.unwrap();
+    pair.receiver.wait("an offer", |event| matches!(event, ContentEvent::Offered { .. }).then_some(())).await;
+
+    let file = Some(Offer { offered: Some(2), ..offer("app", b"new") });
+    // The two outcomes may be reported in either order.
+    if pair.send(Frame { file, ..Frame::default() }, b"new").await.is_ok() {
+        let superseded = |event| matches!(event, ContentEvent::Superseded { .. }).then_some(());
+        pair.receiver.wait("the end of the old download", superseded).await;
+    }
+    assert_eq!(fs::read(pair.inbox.join("app")).unwrap(), b"new");
+    assert_eq!(fs::read_dir(&pair.inbox).unwrap().count(), 2, "the file and the records");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn size_limit_applies_to_whole_folder() {
     let mut pair = Pair::new(100).await;
     let entries: Vec<Entry> = (0..101).map(|number| file(0, &number.to_string())).collect();

@@ -1,5 +1,4 @@
-//! End-to-end tests of the permissions and symbolic links of received files, and of `receive-files
-//! --replace`.
+//! End-to-end tests of the permissions and symbolic links of received files.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
@@ -11,7 +10,7 @@ use crate::common::{Place, Proc, Ran, command_of, run};
 
 /// Starts a receiver with `umask` that stores into `inbox`. Under root, it loses the capabilities that
 /// override permissions, if util-linux is installed.
-fn receiver(place: &Place, seed: &Proc, umask: &str, options: &[&str]) -> Proc {
+pub(super) fn receiver(place: &Place, seed: &Proc, umask: &str, options: &[&str]) -> Proc {
     let mut receive = at(place, &seed.addr(), &["receive-files", "m", "--name", "bob", "--dir", "inbox"]);
     receive.args(options);
     let setpriv = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"];
@@ -25,7 +24,7 @@ fn receiver(place: &Place, seed: &Proc, umask: &str, options: &[&str]) -> Proc {
     process
 }
 
-fn send(place: &Place, seed: &Proc, paths: &[&str]) -> Ran {
+pub(super) fn send(place: &Place, seed: &Proc, paths: &[&str]) -> Ran {
     let mut command = at(place, &seed.addr(), &["send-file", "m", "--to", "bob"]);
     command.args(paths).current_dir(place.path(""));
     let sent = run(command, "", TRANSFER_LIMIT);
@@ -34,7 +33,7 @@ fn send(place: &Place, seed: &Proc, paths: &[&str]) -> Ran {
 }
 
 /// Creates files, and folders for names that end in a slash. Parents come first.
-fn create(place: &Place, entries: &[(&str, u32)], content: &str) {
+pub(super) fn create(place: &Place, entries: &[(&str, u32)], content: &str) {
     for (name, _) in entries {
         let path = place.path(name);
         if name.ends_with('/') { fs::create_dir_all(path) } else { fs::write(path, content) }.unwrap();
@@ -46,11 +45,11 @@ fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-fn mode(path: &Path) -> u32 {
+pub(super) fn mode(path: &Path) -> u32 {
     path.symlink_metadata().unwrap().mode() & 0o7777
 }
 
-fn names(folder: &Path) -> Vec<String> {
+pub(super) fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).unwrap();
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
@@ -58,7 +57,7 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 /// Lets a user other than root delete the test's folder.
-fn make_writable(place: &Place) {
+pub(super) fn make_writable(place: &Place) {
     assert!(Command::new("chmod").args(["-R", "u+w"]).arg(place.path("")).status().unwrap().success());
 }
 
@@ -112,7 +111,7 @@ fn links_that_stay_inside_a_folder_are_kept_and_others_reported() {
     let kept = [
         ("current", "a", "a"),
         ("chain", "current/file", "current/file"),
-        ("a/b/root", "../..", "../.."),
+        ("a/b/top", "../..", "../.."),
         ("dangling", "later", "later"),
         ("loop", "loop", "loop"),
         ("deep", "a/b", "a/b"),
@@ -123,7 +122,7 @@ fn links_that_stay_inside_a_folder_are_kept_and_others_reported() {
         ("absolute", absolute.to_str().unwrap()),
         ("out", "../secret"),
         ("via-out", "out"),
-        ("via-root", "a/b/root/../secret"),
+        ("via-top", "a/b/top/../secret"),
     ];
     for (name, target) in kept.iter().map(|(name, target, _)| (*name, *target)).chain(skipped) {
         symlink(target, place.path("tree").join(name)).unwrap();
@@ -140,51 +139,4 @@ fn links_that_stay_inside_a_folder_are_kept_and_others_reported() {
         assert_eq!(fs::read_link(place.path("inbox/tree").join(name)).unwrap(), Path::new(target));
     }
     assert_eq!(names(&place.path("inbox")), ["tree"], "the copy is recognized");
-}
-
-#[test]
-fn replace_swaps_files_and_read_only_folders() {
-    let (place, seed) = (Place::open(), open_seed());
-    create(&place, &[("elsewhere/", 0o755), ("inbox/", 0o755)], "");
-    symlink("../elsewhere", place.path("inbox/app")).unwrap();
-    let _bob = receiver(&place, &seed, "022", &["--replace"]);
-    let tree = [("app/", 0o555), ("app/sub/", 0o500), ("app/sub/file", 0o400)];
-    let versions: [(&[_], _); 6] = [
-        (&tree, "1"),
-        (&tree, "2"),
-        (&[("app", 0o444)], "3"),
-        (&[("app", 0o644)], "4"),
-        (&[("app", 0o600)], "4"),
-        (&tree, "1"),
-    ];
-    for (entries, content) in versions {
-        create(&place, entries, content);
-        send(&place, &seed, &["app"]);
-        let (file, sent) = entries.last().unwrap();
-        let copy = place.path("inbox").join(file);
-        assert_eq!((fs::read_to_string(&copy).unwrap().as_str(), mode(&copy)), (content, *sent));
-        assert_eq!(names(&place.path("inbox")), [".peerchannel-versions", "app"]);
-        assert!(Command::new("chmod").args(["-R", "u+w"]).arg(place.path("app")).status().unwrap().success());
-        fs::remove_dir_all(place.path("app")).or_else(|_| fs::remove_file(place.path("app"))).unwrap();
-    }
-    assert!(names(&place.path("elsewhere")).is_empty());
-    make_writable(&place);
-}
-
-#[test]
-fn restarted_receiver_declines_an_older_version() {
-    let (place, seed) = (Place::open(), open_seed());
-    create(&place, &[("old/", 0o755), ("old/app.conf", 0o644)], "old");
-    let old = super::start_sender(&seed.addr(), &place.path("old/app.conf"), "9");
-    old.wait_stderr("offering app.conf", TRANSFER_LIMIT);
-    create(&place, &[("app.conf", 0o644)], "new");
-    let bob = receiver(&place, &seed, "022", &["--replace"]);
-    send(&place, &seed, &["app.conf"]);
-    bob.terminate();
-    drop(bob);
-
-    let bob = receiver(&place, &seed, "022", &["--replace"]);
-    bob.wait_stderr("app.conf is skipped: there is a newer version", TRANSFER_LIMIT);
-    old.wait_stderr("declined app.conf: that member knows a newer version", TRANSFER_LIMIT);
-    assert_eq!(fs::read_to_string(place.path("inbox/app.conf")).unwrap(), "new");
 }
