@@ -3,7 +3,11 @@
 #[cfg(unix)]
 mod folders;
 #[cfg(unix)]
+mod permissions;
+#[cfg(unix)]
 mod refusals;
+#[cfg(unix)]
+mod replace;
 
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
