@@ -227,6 +227,7 @@ impl Exchange {
 }
 
 /// The outcome of a download.
+#[derive(Clone)]
 pub(crate) enum Download {
     Received { info: Info, path: PathBuf },
     Failed { info: Info, why: String },

@@ -255,12 +255,7 @@ impl Item {
         Some(match self {
             Self::Event(event) => Self::Event(event.clone()),
             Self::Direct(direct) => Self::Direct(direct.clone()),
-            Self::Download(download) => Self::Download(Box::new(match &**download {
-                Download::Received { info, path } => {
-                    Download::Received { info: info.clone(), path: path.clone() }
-                }
-                Download::Failed { info, why } => Download::Failed { info: info.clone(), why: why.clone() },
-            })),
+            Self::Download(download) => Self::Download(download.clone()),
             _ => return None,
         })
     }
