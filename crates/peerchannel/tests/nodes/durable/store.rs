@@ -68,16 +68,19 @@ async fn archive_batches_its_disk_syncs_unless_a_publisher_waits_for_a_receipt()
 
 #[tokio::test(start_paused = true)]
 async fn star_rule_does_not_evict_the_channels_of_a_later_rule() {
-    let mut world = World::new();
+    let (mut world, time) = (World::new(), Time::new());
     let store = on(&SimulatedDisk::default())
-        .keep("*".parse().unwrap(), Limits::default().age(Duration::from_secs(2)))
+        .keep("*".parse().unwrap(), Limits::default().age(Duration::from_secs(30)))
         .keep("orders".parse().unwrap(), Limits::default());
-    let archive = world.join("archive").store_with(store).await.unwrap();
-    let ann = join_via(&archive, world.join("ann")).await;
+    let archive = world.join("archive").wall_clock(time.clock(0)).store_with(store).await.unwrap();
+    let ann = join_via(&archive, world.join("ann").wall_clock(time.clock(0))).await;
     publish(&ann, "other", 0..2, 1).await;
     publish(&ann, "orders", 0..1, 1).await;
     sleep(Duration::from_secs(120)).await;
     assert_eq!(archive.store_status().unwrap().health.messages, 1);
+    publish(&ann, "other", 2..3, 1).await;
+    expect(&mut history(&archive, "other", ALL).await, [2]).await;
+    expect(&mut history(&archive, "orders", ALL).await, [0]).await;
 }
 
 #[tokio::test(start_paused = true)]
