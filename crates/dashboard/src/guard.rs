@@ -19,6 +19,7 @@ use axum::response::{IntoResponse as _, Response};
 use data_encoding::HEXLOWER;
 use subtle::ConstantTimeEq as _;
 
+use crate::connections::Authorized;
 use crate::failure::Failure;
 use crate::public_url::{PublicUrl, ip_of};
 
@@ -107,7 +108,12 @@ impl Access {
 /// Middleware that checks access and adds the security headers on every route.
 pub(crate) async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
     let mut response = match access.check(&request) {
-        Ok(()) => next.run(request).await,
+        Ok(()) => {
+            if let Some(authorized) = request.extensions().get::<Authorized>() {
+                authorized.set();
+            }
+            next.run(request).await
+        }
         Err(why) => Failure::new(StatusCode::FORBIDDEN, why).into_response(),
     };
     for (name, value) in [

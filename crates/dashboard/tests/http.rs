@@ -7,7 +7,7 @@ use peerchannel::{Incoming, Join, Mesh, Role};
 use peerchannel_dashboard::{Dashboard, DemoAction};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const JSON: &str = "Content-Type: application/json\r\n";
 
@@ -141,6 +141,37 @@ async fn server_limits_the_number_of_pages_that_receive_updates() {
         pages.push(page);
     }
     assert_eq!(server.response("GET /TOKEN/api/updates", "Host: HOST\r\n", "").await.0, 429);
+}
+
+#[tokio::test]
+async fn connections_without_the_token_do_not_keep_out_those_with_it() {
+    let server = Server::start(Dashboard::bind(0).await.unwrap()).await;
+    let mut page = BufReader::new(server.send("GET /TOKEN/api/updates", "Host: HOST\r\n", "").await).lines();
+    assert_eq!(page.next_line().await.unwrap().unwrap(), "HTTP/1.1 200 OK");
+    let mut strangers = Vec::new();
+    for _ in 0..128 {
+        strangers.push(TcpStream::connect(&server.host).await.unwrap());
+    }
+    // Each request restarts a connection's idle timeout. Writing to an evicted connection fails.
+    let renew = async {
+        for _ in 0..30 {
+            for stranger in &mut strangers {
+                let _ = stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").await;
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::select! {
+        () = renew => panic!("the request with the token got no answer"),
+        (status, _) = server.response("GET /TOKEN/", "Host: HOST\r\n", "") => assert_eq!(status, 200),
+    }
+    // The oldest connection has presented the token, so it still receives updates.
+    let updates = async {
+        for _ in 0..3 {
+            while !page.next_line().await.unwrap().unwrap().starts_with("data: ") {}
+        }
+    };
+    timeout(Duration::from_secs(60), updates).await.unwrap();
 }
 
 #[tokio::test]
