@@ -59,7 +59,9 @@ pub(crate) async fn no_member_failure(mesh: &Mesh, waited: Duration, why: Option
     let why = match why {
         Some(why) => format!("{why}."),
         None if resolvers.iter().any(|resolver| resolver.proxy_failed) => {
-            "Check the proxy, and that the directory runs with --relay-listen.".to_owned()
+            "Check the directory's name and that it is running. If UDP is blocked here, also check the proxy, \
+             and that the directory has --relay-listen."
+                .to_owned()
         }
         None => {
             "Check that a node with the same credential is running where --resolver looks. (--open finds no \

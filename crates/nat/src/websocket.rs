@@ -6,6 +6,7 @@
 //! verified.
 
 mod client;
+mod handshake;
 mod listener;
 mod tcp;
 

@@ -204,7 +204,7 @@ pub mod options {
 /// Start with [`Mesh::status`], [`Mesh::stats`] or [`Mesh::inspect`].
 pub mod diagnostics {
     pub use peerchannel_mesh::{LinkLoss, NeighborLoss, Stats};
-    pub use peerchannel_nat::{NatKind, Proxy, ProxyUrlError, UdpReach};
+    pub use peerchannel_nat::{NatKind, Proxy, ProxyUrlError, UdpReach, WebSocketError};
     pub use peerchannel_transport::Path;
     pub use peerchannel_wire::{Diagnostics, DisconnectReason, LinkDiagnostics, PathKind};
 

@@ -270,12 +270,18 @@ pub enum ResolverError {
     },
     /// The directory could not be reached over UDP, and the WebSocket fallback failed at the proxy that the
     /// environment names.
-    #[error("cannot reach {what} directly, and {reason}")]
+    #[error(
+        "cannot reach {what} directly, and {reason}{}",
+        .direct.as_ref().map(|direct| format!("; without the proxy: {direct}")).unwrap_or_default()
+    )]
     Proxy {
         /// The directory that was dialed.
         what: String,
         /// A clause that names the proxy, without its credentials, and gives its answer.
         reason: String,
+        /// Why the direct attempt failed, such as a name that does not resolve. `None` if it was still
+        /// waiting for an answer.
+        direct: Option<String>,
     },
 }
 

@@ -1,6 +1,7 @@
 //! The WebSocket client, which connects directly or through the proxy set in the environment.
 
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +16,12 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
-use tokio_websockets::ClientBuilder;
+use tokio_rustls::client::TlsStream;
+use tokio_websockets::{ClientBuilder, WebSocketStream};
 
 use super::tcp::{self, BoxError, ProxyFault, authority, printable, with_causes};
-use super::{PATH, attach, limits, pump, tune};
+use super::{attach, handshake, limits, pump, tune};
+use crate::proxy::Selection;
 use crate::tls_identity::OUTER_TLS_VERSIONS;
 use crate::{Proxy, WebSocketError};
 
@@ -29,8 +32,8 @@ const HTTPS_PORT: u16 = 443;
 /// QUIC handshake timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout for opening a WebSocket through a proxy. It ends before the UDP dial that started 500 ms earlier,
-/// so that the caller can report a proxy that does not answer.
+/// Replaces [`CONNECT_TIMEOUT`] if a proxy variable applies. It ends before the UDP dial that started 500 ms
+/// earlier, so that the caller can report the proxy or the variable.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A WebSocket connection to a directory service, which a local endpoint uses as a tunnel for QUIC packets.
@@ -49,19 +52,11 @@ impl WebSocketLink {
     /// # Errors
     /// [`WebSocketError`].
     pub async fn connect(endpoint: &Endpoint, host: &str, port: u16) -> Result<Self, WebSocketError> {
-        let ports = if port == HTTPS_PORT { &[HTTPS_PORT][..] } else { &[port, HTTPS_PORT] };
-        // This check also keeps anything but a host out of the request to a proxy.
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|error| WebSocketError::new(host, error.to_string()))?;
-        let server = Server { endpoint, host, name };
-        match Proxy::from_env(host).map_err(|error| WebSocketError::of_proxy(host, error.to_string()))? {
-            None => race(ports, |port| server.connect(port))
-                .await
-                .map_err(|faults| WebSocketError::new(host, describe(&faults))),
-            Some(proxy) => race(ports, |port| server.connect_through(&proxy, port)).await.map_err(|faults| {
-                WebSocketError::of_proxy(host, format!("the proxy {proxy} {}", describe(&faults)))
-            }),
-        }
+        let Opened { socket, peer } = Server::new(host, port)?.open().await?;
+        let tunnel = Arc::new(endpoint.open_tunnel(peer));
+        let (queued, pumped, mut task) = (attach(&tunnel, peer), tunnel.clone(), JoinSet::new());
+        task.spawn(async move { pump(socket, &pumped, queued).await });
+        Ok(Self { tunnel, _pump: task })
     }
 
     /// Returns the tunnel (a virtual address) through which the local endpoint dials the directory service
@@ -72,26 +67,84 @@ impl WebSocketLink {
     }
 }
 
-/// The host to which a WebSocket is being opened.
-struct Server<'a> {
-    endpoint: &'a Endpoint,
-    host: &'a str,
-    name: ServerName<'static>,
+impl Proxy {
+    /// Checks that a WebSocket to the directory at `host` opens through this proxy, on TCP port 443 or
+    /// `port`, and closes it again. Takes at most 4 s. Cancel safe.
+    ///
+    /// # Errors
+    /// [`WebSocketError`] with the proxy's answer.
+    pub async fn probe(&self, host: &str, port: u16) -> Result<(), WebSocketError> {
+        let opened = Server::new(host, port)?.open_through(self).await;
+        opened.map(drop).map_err(|reason| WebSocketError::of_proxy(host, reason))
+    }
 }
 
-impl Server<'_> {
-    async fn connect(&self, port: u16) -> Result<WebSocketLink, String> {
+/// A WebSocket that has completed its handshake.
+struct Opened {
+    socket: WebSocketStream<TlsStream<TcpStream>>,
+    /// The address of the server, or of the proxy.
+    peer: SocketAddr,
+}
+
+/// The host to which a WebSocket is being opened.
+struct Server<'a> {
+    host: &'a str,
+    name: ServerName<'static>,
+    ports: Vec<u16>,
+}
+
+impl<'a> Server<'a> {
+    fn new(host: &'a str, port: u16) -> Result<Self, WebSocketError> {
+        // This check also keeps anything but a host out of the request to a proxy.
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|error| WebSocketError::new(host, error.to_string()))?;
+        let ports = if port == HTTPS_PORT { vec![HTTPS_PORT] } else { vec![port, HTTPS_PORT] };
+        Ok(Self { host, name, ports })
+    }
+
+    /// Opens a WebSocket by the route that the environment selects.
+    async fn open(&self) -> Result<Opened, WebSocketError> {
+        let Selection { proxy, ignored } = Selection::from_env(self.host);
+        let opened = match proxy {
+            Ok(None) if ignored.is_none() => {
+                let opened = self.open_directly(CONNECT_TIMEOUT).await;
+                return opened.map_err(|reason| WebSocketError::new(self.host, reason));
+            }
+            Ok(None) => {
+                let opened = self.open_directly(PROXY_TIMEOUT).await;
+                opened.map_err(|reason| format!("a direct WebSocket failed: {reason}"))
+            }
+            Ok(Some(proxy)) => self.open_through(&proxy).await,
+            Err(error) => Err(error.to_string()),
+        };
+        opened.map_err(|reason| {
+            let ignored = ignored.map(|error| format!("{error}; it was ignored, and ")).unwrap_or_default();
+            WebSocketError::of_proxy(self.host, format!("{ignored}{reason}"))
+        })
+    }
+
+    async fn open_directly(&self, time_limit: Duration) -> Result<Opened, String> {
+        let opened = race(&self.ports, |port| self.connect(port, time_limit)).await;
+        opened.map_err(|faults| describe(&faults))
+    }
+
+    async fn open_through(&self, proxy: &Proxy) -> Result<Opened, String> {
+        let opened = race(&self.ports, |port| self.connect_through(proxy, port)).await;
+        opened.map_err(|faults| format!("the proxy {proxy} {}", describe(&faults)))
+    }
+
+    async fn connect(&self, port: u16, time_limit: Duration) -> Result<Opened, String> {
         let opened = async {
             let tcp = tcp::connect(&authority(self.host, port)).await?;
             self.upgrade(tcp, port).await
         };
-        match timeout(CONNECT_TIMEOUT, opened).await {
+        match timeout(time_limit, opened).await {
             Ok(opened) => opened.map_err(|error| with_causes(&*error)),
-            Err(_) => Err(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs())),
+            Err(_) => Err(format!("no answer within {} s", time_limit.as_secs())),
         }
     }
 
-    async fn connect_through(&self, proxy: &Proxy, port: u16) -> Result<WebSocketLink, ProxyFault> {
+    async fn connect_through(&self, proxy: &Proxy, port: u16) -> Result<Opened, ProxyFault> {
         let deadline = Instant::now() + PROXY_TIMEOUT;
         let tcp = tcp::connect_through(proxy, self.host, port, deadline).await?;
         match timeout_at(deadline, self.upgrade(tcp, port)).await {
@@ -100,26 +153,22 @@ impl Server<'_> {
         }
     }
 
-    /// Runs the TLS handshake and the HTTP upgrade, and attaches the socket to a new tunnel.
-    async fn upgrade(&self, tcp: TcpStream, port: u16) -> Result<WebSocketLink, BoxError> {
-        let authority = authority(self.host, port);
+    /// Runs the TLS handshake and the HTTP upgrade.
+    async fn upgrade(&self, tcp: TcpStream, port: u16) -> Result<Opened, BoxError> {
         tune(&tcp);
         let peer = tcp.peer_addr()?;
-        let tls = TlsConnector::from(Arc::new(tls_config()?)).connect(self.name.clone(), tcp).await?;
-        let builder = ClientBuilder::from_uri(format!("wss://{authority}{PATH}").parse()?).limits(limits());
-        let (socket, _) = builder.connect_on(tls).await?;
-        let tunnel = Arc::new(self.endpoint.open_tunnel(peer));
-        let (queued, pumped, mut task) = (attach(&tunnel, peer), tunnel.clone(), JoinSet::new());
-        task.spawn(async move { pump(socket, &pumped, queued).await });
-        Ok(WebSocketLink { tunnel, _pump: task })
+        let mut tls = TlsConnector::from(Arc::new(tls_config()?)).connect(self.name.clone(), tcp).await?;
+        handshake::request(&mut tls, &authority(self.host, port)).await?;
+        Ok(Opened { socket: ClientBuilder::new().limits(limits()).take_over(tls), peer })
     }
 }
 
-/// Tries all ports concurrently. Returns the first link, or else the failure of each port, lowest port first.
-async fn race<E, F: Future<Output = Result<WebSocketLink, E>>>(
+/// Tries all ports concurrently. Returns the first socket, or else the failure of each port, lowest port
+/// first.
+async fn race<E, F: Future<Output = Result<Opened, E>>>(
     ports: &[u16],
     connect: impl Fn(u16) -> F,
-) -> Result<WebSocketLink, Vec<(u16, E)>> {
+) -> Result<Opened, Vec<(u16, E)>> {
     let mut attempts = FuturesUnordered::new();
     for &port in ports {
         attempts.push(connect(port).map_err(move |fault| (port, fault)));
@@ -127,7 +176,7 @@ async fn race<E, F: Future<Output = Result<WebSocketLink, E>>>(
     let mut faults = Vec::new();
     while let Some(attempt) = attempts.next().await {
         match attempt {
-            Ok(link) => return Ok(link),
+            Ok(opened) => return Ok(opened),
             Err(fault) => faults.push(fault),
         }
     }

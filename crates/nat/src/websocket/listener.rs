@@ -7,22 +7,19 @@ use std::time::Duration;
 
 use peerchannel_security::{NetworkRates, NetworkShare, NetworkShares};
 use peerchannel_transport::Endpoint;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_websockets::{ServerBuilder, WebSocketStream};
 
-use super::{attach, limits, pump, tune};
+use super::{attach, handshake, limits, pump, tune};
 use crate::forwarded::{client_ip, is_trusted};
 use crate::{TlsIdentity, WebSocketConfig, WebSocketMetrics, lock};
 
 /// Timeout for an inbound WebSocket's TLS handshake and HTTP upgrade.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Maximum size of an upgrade request in bytes, as in common web servers.
-const REQUEST_BYTES_MAX: u64 = 16 * 1024;
 
 /// Rate limit for the WebSocket handshakes of one subnet: `HANDSHAKES_MAX` is the burst size, and
 /// `HANDSHAKES_WINDOW` is the time to refill it. QUIC handshakes have the same limit.
@@ -166,24 +163,18 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, endpoint: Endpoint, cli
     }
 }
 
-/// Runs the TLS handshake and the HTTP upgrade. Also returns the request's last `X-Forwarded-For` line, which
-/// is the one that the nearest proxy wrote.
+/// Runs the TLS handshake and the HTTP upgrade. Also returns the request's `X-Forwarded-For` line.
 async fn upgrade(
     socket: TcpStream,
     tls: &TlsAcceptor,
-) -> io::Result<(Option<Vec<u8>>, WebSocketStream<impl AsyncRead + AsyncWrite + Unpin + use<>>)> {
+) -> io::Result<(Option<Vec<u8>>, WebSocketStream<TlsStream<TcpStream>>)> {
     tune(&socket);
-    let builder = ServerBuilder::new().limits(limits());
     let upgraded = timeout(HANDSHAKE_TIMEOUT, async {
-        let (reading, writing) = tokio::io::split(tls.accept(socket).await?);
-        // The library buffers a request of any length.
-        let limited = tokio::io::join(reading.take(REQUEST_BYTES_MAX), writing);
-        builder.accept(limited).await.map_err(io::Error::other)
+        let mut socket = tls.accept(socket).await?;
+        let forwarded_for = handshake::accept(&mut socket).await?;
+        Ok((forwarded_for, ServerBuilder::new().limits(limits()).serve(socket)))
     });
-    let (request, mut socket) = upgraded.await??;
-    socket.get_mut().reader_mut().set_limit(u64::MAX);
-    let forwarded_for = request.headers().get_all("x-forwarded-for").iter().next_back();
-    Ok((forwarded_for.map(|line| line.as_bytes().to_vec()), socket))
+    upgraded.await?
 }
 
 #[cfg(test)]

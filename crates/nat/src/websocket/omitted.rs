@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use peerchannel_transport::{Endpoint, Tunnel};
 
-use crate::{TlsIdentity, WebSocketConfig, WebSocketError, WebSocketMetrics};
+use crate::{Proxy, TlsIdentity, WebSocketConfig, WebSocketError, WebSocketMetrics};
 
 const REASON: &str = "this program was built with `--cfg peerchannel_omit=\"websocket\"`";
 
@@ -24,6 +24,13 @@ impl WebSocketLink {
 
     pub fn tunnel(&self) -> &Tunnel {
         match self.0 {}
+    }
+}
+
+impl Proxy {
+    /// Always fails, because this build has no WebSocket support. Cancel safe.
+    pub async fn probe(&self, host: &str, _: u16) -> Result<(), WebSocketError> {
+        Err(WebSocketError::new(host, REASON.to_owned()))
     }
 }
 

@@ -133,10 +133,7 @@ impl Connector {
                 Ok(directory)
             }
             Err(error) => {
-                // Any other error is an answer of the directory, which shows that the proxy is not needed.
-                let mut proxy_failure = lock(&setup.proxy_failure);
-                proxy_failure.take_if(|_| !is_silence(&error));
-                let error = proxy_failure.clone().unwrap_or(error);
+                let error = with_proxy_failure(error, &mut lock(&setup.proxy_failure));
                 let pause = BACKOFF.0.saturating_mul(1 << self.failures.min(16)).min(BACKOFF.1);
                 self.failures = self.failures.saturating_add(1);
                 self.pause = Some((Instant::now() + pause, error.clone()));
@@ -279,6 +276,19 @@ impl Connector {
     }
 }
 
+/// Combines the error of the direct attempt with the proxy's recorded failure, since either may be the cause.
+fn with_proxy_failure(error: ResolverError, proxy_failure: &mut Option<ResolverError>) -> ResolverError {
+    let ResolverError::Unreachable { reason, .. } = &error else {
+        // Any other error is an answer of the directory, which shows that the proxy is not needed.
+        *proxy_failure = None;
+        return error;
+    };
+    if let Some(ResolverError::Proxy { direct, .. }) = proxy_failure {
+        *direct = Some(reason.clone());
+    }
+    proxy_failure.clone().unwrap_or(error)
+}
+
 /// Dials a directory's hosts over WebSockets. Host names are passed on unresolved, because on some networks
 /// only the proxy can resolve them. Records a failure of the proxy in `setup` as soon as it is known.
 async fn race_websockets(endpoint: &Endpoint, setup: &Setup) -> Option<Directory> {
@@ -307,7 +317,7 @@ async fn dial_websocket(endpoint: Endpoint, service: ServiceAddress) -> Result<D
         Ok(link) => link,
         Err(error) => {
             return Err(match error.proxy_failure() {
-                Some(reason) => ResolverError::Proxy { what, reason: reason.to_owned() },
+                Some(reason) => ResolverError::Proxy { what, reason: reason.to_owned(), direct: None },
                 None => ResolverError::Unreachable { what, reason: error.to_string() },
             });
         }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel::exposed_mode;
-use peerchannel::resolver::{ResolverUri, parse_resolver_uri};
+use peerchannel::resolver::{HostPort, ResolverUri, parse_resolver_uri};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -175,52 +175,62 @@ pub(super) fn secret(path: &Path) -> Finding {
 /// Timeout for resolving one host name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks that a resolver URI is well-formed and that its host names resolve.
+/// Checks that a resolver URI is well-formed and that its host names resolve. A directory's name also passes
+/// if the proxy can reach it.
 pub(super) async fn resolver(uri: &str) -> Finding {
-    let hosts: Vec<String> = match parse_resolver_uri(uri) {
+    let (hosts, is_directory, lacks_key) = match parse_resolver_uri(uri) {
         Err(error) => return Finding::Fail(error.to_string()),
-        Ok(ResolverUri::Static(hosts) | ResolverUri::Dht(hosts)) => {
-            hosts.iter().map(ToString::to_string).collect()
-        }
+        Ok(ResolverUri::Static(hosts) | ResolverUri::Dht(hosts)) => (hosts, false, false),
         Ok(ResolverUri::Service(addresses)) => {
-            if addresses.iter().any(|address| address.proof.is_none()) {
-                return Finding::Warn(format!(
-                    "{uri}: without NODEKEY@ anyone can impersonate the directory; `resolver serve` prints \
-                     its key"
-                ));
-            }
-            let local = addresses.iter().filter(|address| !proxy::resolves(&address.host));
-            let local: Vec<_> = local.map(|address| address.host.to_string()).collect();
-            if local.is_empty() {
-                return Finding::Ok(format!(
-                    "{} is well-formed; its hosts are left to the proxy to resolve",
-                    shortened(uri)
-                ));
-            }
-            local
+            let lacks_key = addresses.iter().any(|address| address.proof.is_none());
+            (addresses.into_iter().map(|address| address.host).collect(), true, lacks_key)
         }
         Ok(_) => return Finding::Ok(format!("{} is well-formed", shortened(uri))),
     };
     // Resolve concurrently, so that one unresponsive DNS server does not delay the other lookups.
-    let mut looking = JoinSet::new();
-    for host in hosts {
-        looking.spawn(async move {
-            match timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(&host)).await {
-                Ok(Ok(_)) => None,
-                Ok(Err(error)) => Some(format!("{host} ({error})")),
-                Err(_) => Some(format!("{host} (no answer)")),
-            }
-        });
-    }
-    let mut unknown: Vec<String> = looking.join_all().await.into_iter().flatten().collect();
-    unknown.sort();
-    if unknown.is_empty() {
+    let looking: JoinSet<_> = hosts.into_iter().map(|host| resolve(host, is_directory)).collect();
+    let resolved = looking.join_all().await;
+    let mut failures: Vec<String> = resolved.iter().filter_map(|host| host.clone().err()).collect();
+    failures.sort();
+    if !failures.is_empty() {
+        Finding::Fail(failures.join("; "))
+    } else if lacks_key {
+        Finding::Warn(format!(
+            "{uri}: without NODEKEY@ anyone can impersonate the directory; `resolver serve` prints its key"
+        ))
+    } else if resolved.contains(&Ok(ResolvedBy::Proxy)) {
+        Finding::Ok(format!(
+            "{} is well-formed; the proxy reaches the hosts that this machine cannot resolve",
+            shortened(uri)
+        ))
+    } else {
         Finding::Ok(format!(
             "{} is well-formed and its hosts resolve; reachability is checked only by joining",
             shortened(uri)
         ))
-    } else {
-        Finding::Fail(format!("no address for {}: check the name and the DNS", unknown.join(", ")))
+    }
+}
+
+#[derive(Clone, PartialEq, Eq)]
+enum ResolvedBy {
+    Machine,
+    Proxy,
+}
+
+/// Resolves a host on this machine. If that fails for a directory, tries to reach it through the proxy.
+async fn resolve(host: HostPort, is_directory: bool) -> Result<ResolvedBy, String> {
+    let cause = match timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(host.to_string())).await {
+        Ok(Ok(_)) => return Ok(ResolvedBy::Machine),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "no answer".to_owned(),
+    };
+    let probed = if is_directory { proxy::probe(&host).await } else { None };
+    match probed {
+        None => Err(format!("no address for {host} ({cause}): check the name and the DNS")),
+        Some(Ok(())) => Ok(ResolvedBy::Proxy),
+        Some(Err(answer)) => Err(format!(
+            "cannot reach {host}: {answer}; without the proxy: the name does not resolve: {cause}"
+        )),
     }
 }
 

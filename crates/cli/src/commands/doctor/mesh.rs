@@ -89,7 +89,7 @@ async fn check_join(mesh: &Mesh, time_limit: Duration) -> Vec<Finding> {
         let named = resolvers.iter().map(|resolver| resolver.found.filter(|_| resolver.error.is_none()));
         let why = match named.max().flatten() {
             None if resolvers.iter().any(|resolver| resolver.proxy_failed) => {
-                "the proxy did not connect this node to the directory, see above"
+                "the directory was reached neither directly nor through the proxy, see above"
             }
             named => why_alone(named),
         };

@@ -122,12 +122,72 @@ fn commands_name_a_refusing_proxy_instead_of_udp_or_dns() {
                 let ran = run(command, "", DOCTOR_LIMIT);
                 let said = ran.stdout + &ran.stderr;
                 assert!(said.contains("in HTTPS_PROXY answered \"407 "), "{args}: {said}");
-                for advice in ["DNS", "does not resolve", "allow UDP", "UDP to", "same credential"] {
+                for advice in ["DNS", "allow UDP", "UDP to", "same credential"] {
                     assert!(!said.contains(advice), "{args}: {said}");
+                }
+                // This machine's failed lookup may only follow the proxy's answer.
+                for (before, _) in said.lines().filter_map(|line| line.split_once("does not resolve")) {
+                    assert!(before.contains("answered \"407 "), "{args}: {said}");
                 }
             });
         }
     });
+}
+
+#[test]
+fn mistyped_name_is_reported_after_the_answer_of_the_proxy() {
+    let Some(mut lab) = lab_with(&["tinyproxy", "microsocks"]) else { return };
+    let office = Office::new(&mut lab);
+    let url = "http://ann:secret@PROXY:3128";
+    let names_both = |text: &str| {
+        let after_answer = text.split_once("in HTTPS_PROXY answered").unwrap_or_default().1;
+        assert!(after_answer.contains("does not resolve"), "{text}");
+    };
+    let node = Proc::start("node", office.command("node", url, Some("typo.test")));
+    names_both(node.wait("resolver_failed", ONLINE).event["detail"].as_str().unwrap());
+
+    let doctor = |uri: &str| {
+        let line = format!("{PEERCHANNEL} doctor --resolver {uri}");
+        let mut command = with_hosts(&office.desk, &office.place, "", &line);
+        command.env("HTTPS_PROXY", office.expand(url));
+        run(command, "", DOCTOR_LIMIT)
+    };
+    let with_key = |host| office.uri.replace(&office.public.ip.to_string(), host);
+    doctor(&with_key("directory.test")).expect(0, &[]);
+    for uri in [with_key("typo.test").as_str(), "service:typo.test:4400"] {
+        let ran = doctor(uri);
+        ran.expect(1, &["1 check failed"]);
+        names_both(&ran.stdout);
+    }
+}
+
+#[test]
+fn node_that_needs_no_proxy_joins_despite_unusable_variables() {
+    let Some(mut lab) = lab_with(&[]) else { return };
+    let (place, public) = (Place::open(), lab.public().unwrap());
+    let (_directory, uri) = service(&public, "--relay-listen 0.0.0.0:443");
+    let [with_udp, without_udp] = [Access::Home, Access::Tcp443].map(|access| lab.host(access).unwrap());
+    let bob = node(&lab.public().unwrap(), &uri);
+    let hosts = format!("{} directory.test", public.ip);
+    let uri = uri.replace(&public.ip.to_string(), "directory.test");
+    for (host, variables) in [
+        (&with_udp, "HTTPS_PROXY=http://[proxy"),
+        (&with_udp, "HTTPS_PROXY=https://proxy.test"),
+        (&with_udp, "HTTPS_PROXY=proxy.test:1"),
+        (&without_udp, "HTTPS_PROXY=http://[proxy"),
+        (&without_udp, "HTTPS_PROXY=proxy.test:1 NO_PROXY=other,*"),
+    ] {
+        let command = |args: &str| {
+            with_hosts(
+                host,
+                &place,
+                &hosts,
+                &format!("env {variables} {PEERCHANNEL} {args} --resolver {uri}"),
+            )
+        };
+        exchange_direct(&mut Proc::start(variables, command("node m --open")), &bob);
+        run(command("doctor"), "", DOCTOR_LIMIT).expect(0, &[]);
+    }
 }
 
 #[test]
@@ -146,34 +206,40 @@ fn failed_dial_through_a_relay_names_the_proxy() {
 }
 
 #[test]
-fn proxy_variables_select_the_same_proxy_as_in_curl() {
+fn proxy_variables_select_the_same_proxy_as_in_curl_except_where_documented() {
+    const UPPER: &str = "upper";
+    const LOWER: &str = "lower";
+    const DIRECT: &str = "direct";
     let Some(mut lab) = lab_with(&["curl"]) else { return };
     let (place, alone) = (Place::open(), lab.unplugged().unwrap());
-    for (host, variables) in [
-        ("192.0.2.7", "HTTPS_PROXY=upper:1"),
-        ("192.0.2.7", "HTTPS_PROXY=upper:1 https_proxy=lower:1"),
-        ("192.0.2.7", "HTTPS_PROXY= https_proxy=lower:1"),
-        ("192.0.2.7", "HTTPS_PROXY=upper:1 https_proxy="),
-        ("192.0.2.7", "HTTPS_PROXY= ALL_PROXY=socks5h://upper:1"),
-        ("192.0.2.7", "all_proxy=lower:1 ALL_PROXY=upper:1"),
-        ("192.0.2.7", "all_proxy=lower:1 HTTPS_PROXY=upper:1"),
-        ("192.0.2.7", "HTTPS_PROXY= http_proxy=lower:1"),
-        ("192.0.2.7", "HTTPS_PROXY=upper:1 NO_PROXY=*"),
-        ("192.0.2.7", "HTTPS_PROXY=upper:1 NO_PROXY=* no_proxy="),
-        ("192.0.2.7", "HTTPS_PROXY=upper:1 NO_PROXY=* no_proxy=other"),
-        ("192.0.2.7", "HTTPS_PROXY=upper:1 NO_PROXY=other,192.0.2.0/24"),
-        ("a.b.test", "HTTPS_PROXY=upper:1 NO_PROXY=other,*"),
-        ("a.b.test", "HTTPS_PROXY=upper:1 NO_PROXY=.B.test"),
-        ("ab.test", "HTTPS_PROXY=upper:1 NO_PROXY=b.test"),
+    for (host, variables, ours, curls) in [
+        ("192.0.2.7", "HTTPS_PROXY=upper:1", UPPER, UPPER),
+        ("192.0.2.7", "HTTPS_PROXY= https_proxy=lower:1", LOWER, LOWER),
+        ("192.0.2.7", "HTTPS_PROXY=upper:1 https_proxy=", UPPER, UPPER),
+        ("192.0.2.7", "HTTPS_PROXY= ALL_PROXY=socks5h://upper:1", UPPER, UPPER),
+        ("192.0.2.7", "all_proxy=lower:1 HTTPS_PROXY=upper:1", UPPER, UPPER),
+        ("192.0.2.7", "HTTPS_PROXY= http_proxy=lower:1", DIRECT, DIRECT),
+        ("192.0.2.7", "HTTPS_PROXY=upper:1 NO_PROXY=*", DIRECT, DIRECT),
+        ("192.0.2.7", "HTTPS_PROXY=upper:1 NO_PROXY=* no_proxy=", DIRECT, DIRECT),
+        ("192.0.2.7", "HTTPS_PROXY=upper:1 NO_PROXY=other,192.0.2.0/24", DIRECT, DIRECT),
+        ("192.0.2.7", "HTTPS_PROXY=upper:1 NO_PROXY=other,*", UPPER, UPPER),
+        ("a.b.test", "HTTPS_PROXY=upper:1 NO_PROXY=.B.test", DIRECT, DIRECT),
+        ("ab.test", "HTTPS_PROXY=upper:1 NO_PROXY=b.test", UPPER, UPPER),
+        // Unlike in curl, upper case takes precedence, and `*` within a list covers names.
+        ("192.0.2.7", "HTTPS_PROXY=upper:1 https_proxy=lower:1", UPPER, LOWER),
+        ("192.0.2.7", "ALL_PROXY=upper:1 all_proxy=lower:1", UPPER, LOWER),
+        ("192.0.2.7", "HTTPS_PROXY=upper:1 NO_PROXY=* no_proxy=other", DIRECT, UPPER),
+        ("a.b.test", "HTTPS_PROXY=upper:1 NO_PROXY=other,*", DIRECT, UPPER),
     ] {
-        let chosen = |line: String| {
+        // Each program names the proxy if it has one, and otherwise only the host. `evidence` shows that it ran.
+        let check = |line: String, evidence: &str, expected: &str| {
             let ran = run(with_hosts(&alone, &place, "", &format!("env {variables} {line}")), "", ONLINE);
             let said = ran.stdout + &ran.stderr;
-            ["upper", "lower"].into_iter().find(|proxy| said.contains(proxy))
+            let direct = said.contains(host).then_some(DIRECT);
+            let chosen = [UPPER, LOWER].into_iter().find(|proxy| said.contains(proxy)).or(direct);
+            assert!(said.contains(evidence) && chosen == Some(expected), "{variables} {line}: {said}");
         };
-        // curl names the proxy that it cannot resolve.
-        let expected = chosen(format!("curl -q -sS https://{host}:4400"));
-        let actual = chosen(format!("{PEERCHANNEL} doctor --resolver service:{host}:4400"));
-        assert_eq!(actual, expected, "{host} with {variables}");
+        check(format!("curl -q -sS https://{host}:4400"), "curl: (", curls);
+        check(format!("{PEERCHANNEL} doctor --resolver service:{host}:4400"), "not checked", ours);
     }
 }
