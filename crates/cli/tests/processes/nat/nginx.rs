@@ -6,7 +6,7 @@ use peerchannel_netlab::{Access, Host};
 
 use super::daemon::{Daemon, lab_with, with_hosts};
 use super::{exchange_direct, node, on, service};
-use crate::common::{ONLINE, Place, Proc, run};
+use crate::common::{ONLINE, PASSWORD, Place, Proc, eventually, run};
 
 /// Starts nginx with the documented `server` block. Both of its sides are limited to TLS 1.2, which is the
 /// default before nginx 1.23.4.
@@ -115,4 +115,52 @@ fn dashboard_is_reachable_from_other_hosts_only_on_request() {
     assert!(get(&outside, &url.replace("127.0.0.1", &address)).contains("main.js"));
     assert!(get(&outside, &url.replace("127.0.0.1", "ops.example.org")).contains("--public-url"));
     assert!(get(&outside, &format!("http://{address}:8080/")).contains("the token is missing"));
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn wrong_passwords_behind_a_trusted_proxy_throttle_only_their_own_network() {
+        /// An address outside the lab's only public /24, which is the unit of throttling.
+        const ELSEWHERE: &str = "198.51.100.7";
+        let Some(mut lab) = lab_with(&["nginx"]) else { return };
+        let (place, public) = (Place::open(), lab.public().unwrap());
+        let [guessers_desk, anns_desk] = [(); 2].map(|()| lab.host(Access::Tcp443).unwrap());
+        let router = guessers_desk.router().unwrap();
+        router.nft(&format!("insert rule ip lab post oifname e0 snat to {ELSEWHERE}")).unwrap();
+        public.ip(&format!("route add {ELSEWHERE} via {}", router.ip)).unwrap();
+        let (_directory, uri) = service(&public, "--relay-listen 127.0.0.1:4443 --trusted-proxy 127.0.0.1");
+        let _nginx = nginx(&public, &place);
+        let start = |label: &str, host: &Host, password: &str| {
+            let file = place.secret(label, password);
+            let args = format!("node m --password-file {} --resolver {uri}", file.display());
+            Proc::start(label, on(host, &args))
+        };
+        let home = lab.host(Access::Home).unwrap();
+        let bob = start("bob", &home, PASSWORD);
+        bob.addr();
+        // Counts the dials of `node` that Bob refused.
+        let at_bob = format!("{}:", home.router().unwrap().ip);
+        let refusals = |node: &Proc, reason: &str| {
+            let mut events = node.all("refused");
+            events.retain(|event| event["addr"].as_str().is_some_and(|addr| addr.starts_with(&at_bob)));
+            events.iter().filter(|event| event["reason"] == reason && event["inbound"] != true).count()
+        };
+
+        // The first 16 failures are free, and the 19th blocks the network for 4 s. The remaining guessers
+        // then take each attempt that the throttle allows. With equal passwords they would form a mesh of
+        // their own, and stop trying.
+        let guessers: Vec<_> = (0..22)
+            .map(|n| start(&format!("guesser{n}"), &guessers_desk, &format!("{PASSWORD} {n}")))
+            .collect();
+        let total = |reason| guessers.iter().map(|guesser| refusals(guesser, reason)).sum::<usize>();
+        eventually("the guessers are throttled", ONLINE, || {
+            total("bad_credential") >= 19 && total("busy") > 0
+        });
+
+        let mut ann = start("ann", &anns_desk, PASSWORD);
+        exchange_direct(&mut ann, &bob);
+        assert_eq!(refusals(&ann, "busy"), 0, "{:?}", ann.all("refused"));
+    }
 }
