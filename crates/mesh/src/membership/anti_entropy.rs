@@ -14,6 +14,7 @@
 //! the tables then costs one new record per member, and causes no new failure reports (docs/protocol.md
 //! section 5.3).
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use peerchannel_wire::limits::POSITIONS_MAX;
@@ -275,6 +276,26 @@ impl Membership {
         marks
     }
 
+    /// Returns the marks of all live members and of the latest departures, as many as one listing holds.
+    /// Returns `None` if the live members do not fit.
+    ///
+    /// A joining node then waits for no more records than that, however many nodes have left in the last
+    /// minute. If it stays, later comparisons bring it the other departures.
+    fn marks_for_joiner(&self, cx: &Context, now: Time, level: u32) -> Option<Marks> {
+        if self.members.alive() >= LISTED {
+            return None;
+        }
+        let mut marks = self.marks(cx, now, level, (None, None));
+        let has_departed = |mark: &MemberMark| mark.status != MemberStatus::Alive;
+        marks.sort_by_cached_key(|(mark, _)| (has_departed(mark), Reverse(self.members.since(mark.node))));
+        if marks.get(LISTED).is_some_and(|(mark, _)| !has_departed(mark)) {
+            return None;
+        }
+        marks.truncate(LISTED);
+        marks.sort_unstable_by_key(|(mark, _)| mark.node);
+        Some(marks)
+    }
+
     /// Returns this node's own mark (version and status). Returns `None` if this node's id is outside the
     /// given id range, or outside the sample of members at sampling level `level`.
     fn own_mark(&self, cx: &Context, level: u32, (from, until): Range) -> Option<MemberMark> {
@@ -344,7 +365,11 @@ impl Membership {
                         self.send_agreement(env, from, level);
                         continue;
                     }
-                    if theirs.count() <= NEARLY_EMPTY && ours.count() as usize > LISTED {
+                    let is_large = ours.count() as usize > LISTED;
+                    let is_for_joiner = is_large && !part && digest.members == PARTIAL;
+                    if is_for_joiner && let Some(marks) = self.marks_for_joiner(env.cx, now, level) {
+                        answer.extend(split_range(&marks, ids));
+                    } else if is_large && theirs.count() <= NEARLY_EMPTY {
                         self.queue_range(env, now, from, level, ids);
                     } else {
                         answer.extend(split_range(&self.marks(env.cx, now, level, ids), ids));

@@ -15,7 +15,6 @@ use super::members::{Change, FACTS_INTERVAL, rank, share_epoch};
 use super::{Env, Membership, MembershipEvent};
 use crate::context::{Context, Leaving, Timer};
 use crate::input::LinkId;
-use crate::links::Links;
 use crate::output::{Event, MemberLoss};
 use crate::time::Time;
 
@@ -74,11 +73,7 @@ impl Membership {
         let news = known.is_none_or(|known| rank(&member) > rank(known));
         let verified = known.is_some_and(|known| known.record == member.record);
         let (is_unknown, is_end) = (known.is_none(), status != MemberStatus::Alive && news);
-        // The initial table includes all departures of the last minute, which can exceed the rate limit.
-        let is_requested = is_end
-            && is_unknown
-            && self.snapshot_from(env.links, from).is_some_and(|snapshot| snapshot.admit_departed(from));
-        if is_end && !is_requested && !self.may_report_departure(env.links, now, from) {
+        if is_end && !self.may_report_departure(env, now, from, is_unknown) {
             return env.cx.overloaded("reports of members that are gone");
         }
         if verified || !self.members.is_news(&member, || env.links.reaches(node)) {
@@ -113,9 +108,17 @@ impl Membership {
 
     /// Returns whether the rate limit admits a neighbor's report that a member left or failed. Dropping a
     /// report is safe: other neighbors send it too, and anti-entropy repairs any remaining loss.
-    fn may_report_departure(&mut self, links: &Links, now: Time, from: LinkId) -> bool {
-        let burst = DEPARTURES_BURST + self.members.len();
-        links.get(from).is_some_and(|link| self.peers.of_mut(link).ends.take(now, burst, DEPARTURES_WINDOW))
+    ///
+    /// The departure of an unknown member removes no member, and a neighbor's table can hold thousands of
+    /// them after many short-lived nodes. They have a separate limit, which admits a full table.
+    fn may_report_departure(&mut self, env: &Env<'_>, now: Time, from: LinkId, is_unknown: bool) -> bool {
+        let Some(link) = env.links.get(from) else { return false };
+        let peer = self.peers.of_mut(link);
+        if is_unknown {
+            peer.unknown_ends.take(now, env.cx.config.members_max.saturating_mul(2), DEPARTURES_WINDOW)
+        } else {
+            peer.ends.take(now, DEPARTURES_BURST + self.members.len(), DEPARTURES_WINDOW)
+        }
     }
 
     fn take_statement(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, member: Member) {

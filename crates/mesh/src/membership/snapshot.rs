@@ -29,13 +29,6 @@ const RETRY: Duration = Duration::from_millis(500);
 /// lists at most 64 members at once and a joining node has few neighbors.
 const MISSING_MAX: usize = 1024;
 
-/// Maximum number of records of departed members that bypass the rate limit while a joining node downloads
-/// its first member table.
-///
-/// A neighbor's table includes the members that left or failed in the last minute. The limit therefore
-/// suffices for a mesh with 16 departures per second.
-const DEPARTED_MAX: usize = 1024;
-
 /// The state of a joining node's download of its first complete member table.
 #[derive(Debug)]
 pub(super) struct Snapshot {
@@ -45,7 +38,6 @@ pub(super) struct Snapshot {
     size: TableSize,
     /// The table size last reported by a neighbor whose table is complete.
     reported: Option<TableSize>,
-    departed: usize,
     /// Members that a neighbor with a complete table has listed, and whose records have not arrived yet.
     missing: BTreeSet<NodeId>,
     /// The sampling level and hash sum last sent by a neighbor whose table is complete.
@@ -93,7 +85,6 @@ impl Snapshot {
             request: None,
             size,
             reported: None,
-            departed: 0,
             missing: BTreeSet::new(),
             expected: None,
         }
@@ -147,15 +138,6 @@ impl Snapshot {
     /// neighbor to list its members.
     pub(super) fn on_size(&mut self, size: TableSize) {
         self.reported = Some(size);
-    }
-
-    /// Returns whether a record of an unknown member that left or failed may bypass the rate limit on
-    /// departure reports. It may if it arrived on the link on which this node requested the member table. At
-    /// most `DEPARTED_MAX` records get this exemption.
-    pub(super) fn admit_departed(&mut self, from: LinkId) -> bool {
-        let admitted = self.awaits(from) && self.departed < DEPARTED_MAX;
-        self.departed += usize::from(admitted);
-        admitted
     }
 
     /// Checks the progress of the member table download, by comparing the size of the local table with the
@@ -272,14 +254,5 @@ mod tests {
         assert_eq!(snapshot.check(Time::ZERO + RETRY, size(69)), Progress::Advancing);
         assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(70)), Progress::Advancing);
         assert_eq!(snapshot.check(Time::ZERO + RETRY * 3, size(71)), Progress::Done);
-    }
-
-    #[test]
-    fn records_of_departed_members_bypass_the_rate_limit_only_in_a_requested_table() {
-        let mut snapshot = Snapshot::new(Time::ZERO, size(2));
-        snapshot.on_requested(Time::ZERO, ESTABLISHED);
-        assert!(!snapshot.admit_departed(ANOTHER.link));
-        let admitted = (0..2 * DEPARTED_MAX).filter(|_| snapshot.admit_departed(ESTABLISHED.link));
-        assert_eq!(admitted.count(), DEPARTED_MAX);
     }
 }

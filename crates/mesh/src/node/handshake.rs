@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use peerchannel_wire::{
-    Connect, ControlFrame, DisconnectReason, LinkPurpose, MemberRecord, MemberStatus, Refuse, RefuseReason,
-    Welcome,
+    AdmissionRefusal, Connect, ControlFrame, DisconnectReason, LinkPurpose, MemberRecord, MemberStatus,
+    Refuse, RefuseReason, Welcome,
 };
 
 use super::Node;
@@ -68,12 +68,17 @@ impl Node {
             (DialPurpose::Direct, Some(node), _) => self.direct.on_dial_refused(&mut direct_env!(self), node),
             (DialPurpose::Direct | DialPurpose::Neighbor, ..) => {}
         }
-        // A member that has left meanwhile is not expected to answer.
+        // A member that has left meanwhile is not expected to answer, nor to know the mesh any longer.
         let left = dial
             .node
             .and_then(|node| self.membership.members().get(node))
             .is_some_and(|member| member.status != MemberStatus::Alive);
-        let expected = left && matches!(failure, DialFailure::Unreachable(_));
+        let expected = left
+            && matches!(
+                failure,
+                DialFailure::Unreachable(_)
+                    | DialFailure::Refused { reason: AdmissionRefusal::UnknownMesh, .. }
+            );
         if failure != DialFailure::Oneself && !expected {
             self.cx.emit(Event::DialFailed { node: dial.node, address, failure });
         }

@@ -21,7 +21,7 @@ const RESOLVE_FIRST: Duration = Duration::from_secs(1);
 
 /// Interval between the first two resolver queries, if the first reply may be incomplete.
 ///
-/// On a LAN, an mDNS responder stays silent for a second after each answer (RFC 6762 section 6). A query
+/// On a LAN, an mDNS responder multicasts at most one answer per second (RFC 6762 section 6). A query
 /// within that second would find nothing new.
 const RESOLVE_AGAIN: Duration = Duration::from_secs(1);
 

@@ -57,6 +57,42 @@ fn many_departed_members_do_not_delay_a_join() {
 }
 
 #[test]
+fn joiner_learns_the_members_without_downloading_all_departures() {
+    let mut world = after_short_joins(200);
+    let last_visitor = node_id(200);
+    let joiner = add(&mut world, vec![0]);
+    assert_members_known(&mut world, joiner, 2, PROMPT);
+    let rows = world.node(joiner).members().count();
+    assert!(rows <= 64, "{rows} records were downloaded");
+    assert!(world.node(joiner).member(last_visitor).is_some(), "the latest departures are included");
+}
+
+#[test]
+fn joiner_that_stays_learns_all_departures_without_overload() {
+    let mut world = after_short_joins(200);
+    let joiners = [(); 2].map(|()| add(&mut world, vec![0]));
+    world.run_for(15 * SECOND);
+    for joiner in joiners {
+        assert!((1..=200).all(|visitor| world.node(joiner).member(node_id(visitor)).is_some()));
+    }
+    for index in 0..world.members.len() {
+        assert!(!world.saw(index, |event| matches!(event, Event::Overloaded(_))), "node {index}");
+    }
+}
+
+#[test]
+fn refusal_by_a_member_that_has_left_is_not_reported() {
+    let mut world = after_short_joins(1);
+    // The visitor has left the mesh, but its process still accepts connections.
+    world.unjoined.insert(1);
+    world.run_for(60 * SECOND);
+    let visitor = Candidate { node: Some(node_id(1)), addresses: vec![address(1)] };
+    world.input(0, Input::Resolved(vec![visitor]));
+    world.run_for(30 * SECOND);
+    assert!(!world.saw(0, |event| matches!(event, Event::DialFailed { .. })));
+}
+
+#[test]
 fn members_known_waits_for_an_established_neighbor() {
     let mut world = grown(10, &Config::default());
     let (first, second) = (10, 11);
