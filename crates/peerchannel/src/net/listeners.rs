@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerchannel_wire::ChannelName;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::exchange::{RequestCounters, RequestQueue, SESSION_LIFETIME};
@@ -48,6 +48,8 @@ pub(crate) struct Listeners {
 struct Tables {
     // Whether the node has left the mesh. New listeners then end immediately.
     closed: bool,
+    // Dropped by `close`, which wakes its receivers.
+    open: watch::Sender<()>,
     // When `expire_sessions` was last called.
     sessions_expired: Option<Instant>,
     // This map and `requests` are keyed by the normalized channel name.
@@ -100,6 +102,14 @@ impl Listeners {
         let tables = std::mem::replace(&mut *self.lock(), Tables { closed: true, ..Tables::default() });
         tables.requests.values().for_each(|queue| queue.close());
         self.expire_sessions();
+    }
+
+    /// Waits until [`close`](Self::close) has been called. Cancel safe.
+    pub(crate) async fn closed(&self) {
+        let open = Some(self.lock()).filter(|tables| !tables.closed).map(|tables| tables.open.subscribe());
+        if let Some(mut open) = open {
+            let _ = open.changed().await;
+        }
     }
 
     /// Invalidates the request sessions in both directions, including those whose admission is in progress.

@@ -50,6 +50,17 @@ async fn responder_can_identify_the_sender_of_a_request_and_reply_to_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leave_after_requests_releases_the_port() {
+    let (ann, bob) = pair("port after requests").await;
+    answer_all(&bob, "c");
+    for _ in 0..2 {
+        within(ask(&ann, &bob)).await.unwrap().unwrap();
+    }
+    within(ann.leave()).await;
+    std::net::UdpSocket::bind(ann.local_address()).expect("no idle session holds the port");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failed_request_returns_its_specific_cause() {
     let (ann, bob) = pair("no answers").await;
     let refused = async || ask_now(&ann, &bob).await.unwrap_err();

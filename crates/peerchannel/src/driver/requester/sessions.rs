@@ -9,7 +9,7 @@ use std::time::Duration;
 use peerchannel_wire::{MemberStatus, NodeId};
 use tokio::sync::mpsc::WeakSender;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::lock;
 use crate::driver::command::{Command, ask};
@@ -145,20 +145,21 @@ impl Sessions {
         let has_ended = pool.reaper.try_join_next().is_some();
         if pool.idle.is_empty() || has_ended {
             pool.reaper = JoinSet::new();
-            pool.reaper.spawn_on(reap(Arc::downgrade(self)), &runtime);
+            pool.reaper.spawn_on(reap(Arc::downgrade(self), self.listeners.clone()), &runtime);
         }
         pool.idle.entry(member).or_default().push((admitted, Instant::now()));
     }
 }
 
-/// Closes sessions that have been idle for too long, until none is left.
-async fn reap(sessions: Weak<Sessions>) {
+/// Closes sessions that have been idle for too long, until none is left. Closes all of them once the mesh is
+/// left, because a session holds the node's port, whose release a leave waits for.
+async fn reap(sessions: Weak<Sessions>, listeners: Arc<Listeners>) {
     loop {
-        sleep(IDLE_MAX).await;
+        let has_left = timeout(IDLE_MAX, listeners.closed()).await.is_ok();
         let Some(sessions) = sessions.upgrade() else { return };
         let mut pool = lock(&sessions.pool);
         pool.idle.retain(|_, idle| {
-            idle.retain(|(_, since)| since.elapsed() < IDLE_MAX);
+            idle.retain(|(_, since)| !has_left && since.elapsed() < IDLE_MAX);
             !idle.is_empty()
         });
         if pool.idle.is_empty() {
