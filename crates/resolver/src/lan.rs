@@ -1,9 +1,12 @@
 //! The LAN resolver: zero-configuration discovery on the local network.
 //!
-//! It uses multicast DNS (RFC 6762) with DNS service discovery (RFC 6763), through the `mdns-sd` crate. Each
-//! registration is one instance of the service type `_peerchannel._udp.local.`, on IPv4 and IPv6 and all
-//! interfaces (the original Peer Channel supported only one link-local scope). An announcement contains a
-//! blinded tag instead of the mesh name, and the node id, which the dialer needs for authentication.
+//! It uses multicast DNS (RFC 6762) with DNS service discovery (RFC 6763). Each registration is one instance
+//! of the service type `_peerchannel._udp.local.`, on IPv4 and IPv6 and all interfaces (the original Peer
+//! Channel supported only one link-local scope). An announcement contains a blinded tag instead of the mesh
+//! name, and the node id, which the dialer needs for authentication.
+//!
+//! `responder` and `browser` are the two halves of the protocol, for this one service type and with bounded
+//! state. `daemon` drives them on a thread.
 //!
 //! Any host on the network can announce any node id. That is harmless, because an impostor without the key
 //! fails the TLS handshake. No queries leave the local network.
@@ -11,45 +14,32 @@
 mod announced;
 mod browser;
 mod cache;
+mod daemon;
+mod link;
 mod own;
+mod packet;
 mod record;
+mod responder;
+mod sockets;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use mdns_sd::ServiceDaemon;
 use peerchannel_wire::MeshKey;
-use tokio::time::{timeout, timeout_at};
+use tokio::time::timeout;
 
-use crate::lan::announced::Announced;
-use crate::lan::browser::{Browser, lock};
-use crate::lan::record::service_of;
-use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
+use crate::lan::daemon::{Daemon, lock};
+use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError};
 
-/// The service type under which nodes announce themselves.
-const SERVICE_TYPE: &str = "_peerchannel._udp.local.";
+/// The UDP port of mDNS (RFC 6762).
+const MDNS_PORT: u16 = 5353;
 
 /// How long a resolve call waits for the first mDNS answer.
 ///
-/// Running nodes answer within 120 ms (RFC 6762 section 6). A node that starts at the same moment needs about
-/// a second to announce itself (measured over a veth pair: 0.9 s).
+/// Running nodes answer within 120 ms (RFC 6762 section 6). The rest covers the repetition of a lost query
+/// after one second.
 const FIRST_ANSWER: Duration = Duration::from_millis(1500);
-
-/// Period after an mDNS query during which more answers are expected.
-///
-/// A resolve call that has already found a node returns when this period ends. The value is twice the random
-/// delay of an mDNS response (RFC 6762 section 6).
-const MORE_ANSWERS: Duration = Duration::from_millis(250);
-
-/// Timeout for sending an mDNS goodbye, the packet that withdraws an announcement. The mDNS daemon's thread
-/// sends it as a single packet.
-const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Maximum number of registrations that one LAN resolver announces. The limit is enough for all meshes of a
-/// process with a few identities. A limit is needed because each registration claims an mDNS name, and the
-/// mDNS daemon must answer other hosts' queries and conflicting claims for every name.
-const REGISTRATIONS_MAX: usize = 256;
 
 /// Options for mDNS discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,7 +62,7 @@ pub struct LanOptions {
 
 impl Default for LanOptions {
     fn default() -> Self {
-        Self { interfaces: Vec::new(), port: mdns_sd::MDNS_PORT, listening: None }
+        Self { interfaces: Vec::new(), port: MDNS_PORT, listening: None }
     }
 }
 
@@ -82,8 +72,9 @@ impl Default for LanOptions {
 /// [`unregister`](Resolver::unregister) and when the resolver is dropped.
 ///
 /// # Limits
-/// Caches 1024 discovered instances, evicting the oldest, and holds 256 registrations. Uses one thread, and
-/// two tasks on the runtime of the first call.
+/// Holds 256 registrations, and caches 1024 discovered instances in at most 6 MB, whatever other hosts send.
+/// A full cache evicts instances of other meshes first, then those of the hosts with the most instances, and
+/// logs a warning. Uses one thread.
 ///
 /// ```no_run
 /// use peerchannel_resolver::{LanOptions, LanResolver, MeshKey, Resolver};
@@ -100,14 +91,7 @@ impl Default for LanOptions {
 #[derive(Debug)]
 pub struct LanResolver {
     options: LanOptions,
-    daemon: Mutex<Option<Daemon>>,
-}
-
-/// The running mDNS daemon (a thread of the `mdns-sd` crate), and the `Browser` that collects the
-/// announcements that it receives.
-struct Daemon {
-    service: ServiceDaemon,
-    browser: Arc<Browser>,
+    daemon: Mutex<Option<Arc<Daemon>>>,
 }
 
 impl LanResolver {
@@ -117,73 +101,29 @@ impl LanResolver {
         Self { options, daemon: Mutex::new(None) }
     }
 
-    /// Runs `act` synchronously with the mDNS daemon, starting the daemon if needed.
-    fn with_daemon<T>(
-        &self,
-        act: impl FnOnce(&Daemon) -> Result<T, ResolverError>,
-    ) -> Result<T, ResolverError> {
+    /// Returns the mDNS daemon, and starts it if needed.
+    fn daemon(&self) -> Result<Arc<Daemon>, ResolverError> {
         let mut daemon = lock(&self.daemon);
-        match &*daemon {
-            Some(daemon) => {
-                daemon.browser.ensure_running(&daemon.service)?;
-                act(daemon)
-            }
-            None => act(daemon.insert(Daemon::start(&self.options)?)),
+        if let Some(daemon) = &*daemon {
+            return Ok(daemon.clone());
         }
-    }
-
-    fn announce(&self, registration: &Registration) -> Result<Lease, ResolverError> {
-        let addresses = Announced::new(&registration.addresses, self.options.listening);
-        let service = service_of(registration, &addresses)?;
-        self.with_daemon(|daemon| {
-            let key = (registration.mesh, registration.node);
-            let mut announced = daemon.browser.announced();
-            if announced.len() >= REGISTRATIONS_MAX && !announced.contains_key(&key) {
-                return Err(ResolverError::BadRequest {
-                    reason: format!("one LAN resolver holds at most {REGISTRATIONS_MAX} registrations"),
-                });
-            }
-            daemon.browser.note_own(&addresses.all());
-            daemon.service.register(service.clone()).map_err(machine)?;
-            announced.insert(key, service);
-            Ok(Lease::PERMANENT)
-        })
+        let started = Daemon::start(&self.options).map_err(|error| ResolverError::Machine {
+            reason: format!("mDNS on UDP port {}: {error}", self.options.port),
+        })?;
+        Ok(daemon.insert(Arc::new(started)).clone())
     }
 
     async fn browse(&self, mesh: MeshKey, max: usize) -> Result<Vec<Found>, ResolverError> {
-        let browser = self.with_daemon(|daemon| {
-            if daemon.browser.others(mesh).is_empty() {
-                daemon.browser.requery(&daemon.service)?;
-            }
-            Ok(daemon.browser.clone())
-        })?;
-        if timeout(FIRST_ANSWER, browser.wait_until(|| !browser.others(mesh).is_empty())).await.is_ok() {
-            // If the last query is recent, more answers may still arrive.
-            let more = browser.asked() + MORE_ANSWERS;
-            let _ = timeout_at(more, browser.wait_until(|| browser.others(mesh).len() >= max)).await;
+        // A caller may poll this future without a runtime, where the timers would panic.
+        if tokio::runtime::Handle::try_current().is_err() {
+            return Err(ResolverError::Machine { reason: "no tokio runtime is running".to_owned() });
         }
-        Ok(sample(browser.others(mesh), max))
-    }
-
-    async fn withdraw(&self, registration: &Registration) -> Result<(), ResolverError> {
-        let goodbye = {
-            let daemon = lock(&self.daemon);
-            let Some(daemon) = &*daemon else { return Ok(()) };
-            let key = (registration.mesh, registration.node);
-            let mut announced = daemon.browser.announced();
-            let Some(service) = announced.get(&key) else { return Ok(()) };
-            let goodbye = daemon.service.unregister(service.get_fullname()).map_err(machine)?;
-            announced.remove(&key);
-            goodbye
-        };
-        // The daemon's thread sends the goodbye regardless. Wait for it, since the process may exit next.
-        let _ = timeout(GOODBYE_TIMEOUT, goodbye.recv_async()).await;
-        Ok(())
-    }
-
-    fn holds(&self, registration: &Registration) -> bool {
-        let key = (registration.mesh, registration.node);
-        lock(&self.daemon).as_ref().is_some_and(|daemon| daemon.browser.announced().contains_key(&key))
+        let daemon = self.daemon()?;
+        daemon.look_up(mesh);
+        if timeout(FIRST_ANSWER, daemon.wait_for(mesh, 1)).await.is_ok() {
+            let _ = timeout(daemon.answers_pending_for(), daemon.wait_for(mesh, max)).await;
+        }
+        Ok(daemon.others(mesh, max))
     }
 }
 
@@ -204,50 +144,20 @@ impl Resolver for LanResolver {
     }
 
     fn register<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
-        Box::pin(async { self.announce(registration) })
+        Box::pin(async { self.daemon()?.register(registration).map(|()| Lease::PERMANENT) })
     }
 
     fn refresh<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
-        let known = self.holds(registration);
+        let known = lock(&self.daemon).as_ref().is_some_and(|daemon| daemon.holds(registration));
         Box::pin(std::future::ready(if known { Ok(Lease::PERMANENT) } else { Err(ResolverError::NotFound) }))
     }
 
     fn unregister<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<(), ResolverError>> {
-        Box::pin(self.withdraw(registration))
+        Box::pin(async {
+            if let Some(daemon) = &*lock(&self.daemon) {
+                daemon.unregister(registration);
+            }
+            Ok(())
+        })
     }
-}
-
-impl Daemon {
-    fn start(options: &LanOptions) -> Result<Self, ResolverError> {
-        let service = ServiceDaemon::new_with_port(options.port).map_err(machine)?;
-        if !options.interfaces.is_empty() {
-            service.disable_interface(mdns_sd::IfKind::All).map_err(machine)?;
-            let names: Vec<&str> = options.interfaces.iter().map(String::as_str).collect();
-            service.enable_interface(names).map_err(machine)?;
-        }
-        let browser = Arc::new(Browser::default());
-        browser.ensure_running(&service)?;
-        Ok(Self { service, browser })
-    }
-}
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        self.browser.stop();
-        // The daemon's thread withdraws all announcements, then exits.
-        if let Err(error) = self.service.shutdown() {
-            tracing::debug!(%error, "the mDNS thread could not be told to end");
-        }
-    }
-}
-
-impl std::fmt::Debug for Daemon {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Daemon").field("browser", &self.browser).finish_non_exhaustive()
-    }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "the shape that map_err wants")]
-fn machine(error: mdns_sd::Error) -> ResolverError {
-    ResolverError::Machine { reason: format!("mDNS: {error}") }
 }

@@ -10,8 +10,7 @@ use serde_json::json;
 use crate::common::cable::Cable;
 use crate::common::{Place, skip, timing};
 
-/// Time limit for discovery. mDNS queries immediately and again after one, two and four seconds (RFC 6762
-/// section 5.2).
+/// Time limit for discovery, which allows for several queries.
 const FOUND: Duration = Duration::from_secs(10);
 
 /// Time limit for delivering a direct message, including the setup of a path to the recipient. The limit is
@@ -84,6 +83,43 @@ fn link_local_mesh_spans_two_networks() {
         let up = nodes[end].all("neighbor_up");
         assert!(up.iter().all(|event| event["addr"].to_string().contains("fe80::")), "{up:?}");
     }
+}
+
+/// Linux lets one socket join a multicast group on only 20 interfaces.
+#[test]
+fn hosts_with_identical_bridges_meet_over_ipv4_link_local() {
+    let cable = match Cable::with_bridges(24) {
+        Ok(cable) => cable,
+        Err(why) => return skip("hosts_with_identical_bridges_meet_over_ipv4_link_local", &why),
+    };
+    for (host, address) in ["169.254.7.1/16", "169.254.7.2/16"].into_iter().enumerate() {
+        cable.ip(host, &["address", "add", address, "dev", "cable"]);
+    }
+    assert_hosts_meet(&cable, "0.0.0.0:0");
+}
+
+#[test]
+fn hosts_on_different_networks_meet_over_ipv6_link_local() {
+    const TEST: &str = "hosts_on_different_networks_meet_over_ipv6_link_local";
+    if !std::path::Path::new("/proc/net/if_inet6").exists() {
+        return skip(TEST, "no IPv6 here");
+    }
+    let cable = match Cable::with_bridges(2) {
+        Ok(cable) => cable,
+        Err(why) => return skip(TEST, &why),
+    };
+    // With the default route, a bridge stands for a Wi-Fi network that the other host is not on.
+    (0..2).for_each(|host| cable.ip(host, &["route", "add", "default", "dev", "br-0"]));
+    assert_hosts_meet(&cable, "[::]:0");
+}
+
+fn assert_hosts_meet(cable: &Cable, listen: &str) {
+    let place = Place::open();
+    let [mut ann, bob] =
+        [(0, "ann"), (1, "bob")].map(|(host, name)| cable.node(host, name, &place, &["--listen", listen]));
+    ann.wait_from(0, "member_up", FOUND, |event| event["node"] == bob.id());
+    ann.send(&json!({ "cmd": "direct", "to": bob.id(), "payload": "over the cable" }));
+    bob.wait_from(0, "direct", SENT, |event| event["payload"] == "over the cable");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Selection of the addresses at which this node can be dialed.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
 
@@ -14,14 +15,28 @@ const OUTSIDE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
 /// Interface name prefixes of Docker, Podman, libvirt, LXC, CNI plugins, VirtualBox, VMware and Hyper-V.
-const HOST_INTERNAL: [&str; 11] =
-    ["docker", "br-", "podman", "virbr", "lxcbr", "lxdbr", "cni", "flannel", "vboxnet", "vmnet", "vEthernet"];
+const HOST_INTERNAL: [&str; 13] = [
+    "docker",
+    "br-",
+    "veth",
+    "podman",
+    "virbr",
+    "vnet",
+    "lxcbr",
+    "lxdbr",
+    "cni",
+    "flannel",
+    "vboxnet",
+    "vmnet",
+    "vEthernet",
+];
 
 /// Returns the addresses to advertise. These are the configured addresses if there are any, or else the bound
 /// address, or else the interface addresses with the bound port.
 ///
 /// Link-local addresses are used only if there are no routable ones, as on a direct cable between two
-/// machines. Loopback is the last resort.
+/// machines. The addresses of container bridges do not count as routable for that. Loopback is the last
+/// resort.
 pub(crate) fn advertised(given: &[SocketAddr], listening: SocketAddr) -> Vec<SocketAddr> {
     if !given.is_empty() {
         return given.iter().copied().take(NODE_ADDRESSES_MAX).collect();
@@ -136,13 +151,12 @@ pub(crate) fn with_scope_ids(peer_addresses: &[SocketAddr]) -> Vec<SocketAddr> {
         return peer_addresses.to_vec();
     }
     let links = interfaces().into_iter().filter(|interface| !interface.is_loopback());
-    let mut links: Vec<u32> = links
+    // Container bridges come last, because many of them would fill the list.
+    let links: BTreeSet<(Rank, u32)> = links
         .filter(|link| link.ip().is_ipv6() && Scope::of(link.ip()) == Scope::Link)
-        .filter_map(|link| link.index)
+        .filter_map(|link| Some((Rank::of(&link.name, link.is_oper_up(), false), link.index?)))
         .collect();
-    links.sort_unstable();
-    links.dedup();
-    expand_scope_ids(peer_addresses, &links)
+    expand_scope_ids(peer_addresses, &links.into_iter().map(|(_, index)| index).collect::<Vec<_>>())
 }
 
 fn expand_scope_ids(peer_addresses: &[SocketAddr], links: &[u32]) -> Vec<SocketAddr> {
@@ -187,16 +201,21 @@ pub(crate) async fn is_free(address: SocketAddr) {
 fn of_interfaces(mut ranked: Vec<(Rank, IpAddr)>, listening: SocketAddr) -> Vec<SocketAddr> {
     // Sort for a deterministic order. Within a rank IPv4 comes first, as most meshes are on one network.
     ranked.sort_unstable();
-    let mut ips: Vec<IpAddr> = Vec::new();
-    for (_, ip) in ranked {
-        if !ips.contains(&ip) {
-            ips.push(ip);
+    ranked.retain(|(_, ip)| !ip.is_unspecified() && (ip.is_ipv4() || listening.is_ipv6()));
+    let is_external = |rank: Rank| rank < Rank::HostInternal;
+    let widest = ranked.iter().map(|(_, ip)| Scope::of(*ip)).max();
+    let widest_external =
+        ranked.iter().filter(|(rank, _)| is_external(*rank)).map(|(_, ip)| Scope::of(*ip)).max();
+    let mut chosen = Vec::new();
+    for (rank, ip) in ranked {
+        let (scope, address) = (Some(Scope::of(ip)), SocketAddr::new(ip, listening.port()));
+        let is_cable = is_external(rank) && scope == Some(Scope::Link) && scope == widest_external;
+        if (scope == widest || is_cable) && !chosen.contains(&address) {
+            chosen.push(address);
         }
     }
-    ips.retain(|ip| !ip.is_unspecified() && (ip.is_ipv4() || listening.is_ipv6()));
-    let widest = ips.iter().map(|ip| Scope::of(*ip)).max();
-    let chosen = ips.into_iter().filter(|ip| Some(Scope::of(*ip)) == widest);
-    chosen.map(|ip| SocketAddr::new(ip, listening.port())).take(NODE_ADDRESSES_MAX).collect()
+    chosen.truncate(NODE_ADDRESSES_MAX);
+    chosen
 }
 
 #[cfg(test)]
@@ -250,6 +269,22 @@ mod tests {
         check(&ips, "0.0.0.0:4000", &["169.254.1.1:4000"]);
         check(&ips, "[::]:4000", &["169.254.1.1:4000", "[fe80::1]:4000"]);
         check(&["fe80::1", "127.0.0.1"], "0.0.0.0:4000", &["127.0.0.1:4000"]);
+    }
+
+    #[test]
+    fn cable_is_advertised_before_container_bridges() {
+        let check = |interfaces: &[(&str, &str)], expected: &[&str]| {
+            let ranked =
+                interfaces.iter().map(|(name, ip)| (Rank::of(name, true, false), ip.parse().unwrap()));
+            let addresses = of_interfaces(ranked.collect(), "[::]:1".parse().unwrap());
+            assert_eq!(addresses.iter().map(|it| it.ip().to_string()).collect::<Vec<_>>(), expected);
+        };
+        let docker =
+            [("lo", "127.0.0.1"), ("docker0", "172.17.0.1"), ("docker0", "fe80::2"), ("veth1", "fe80::3")];
+        let cable = [("eth0", "169.254.1.1"), ("eth0", "fe80::1")];
+        check(&docker, &["172.17.0.1"]);
+        check(&[&docker[..], &cable].concat(), &["169.254.1.1", "fe80::1", "172.17.0.1"]);
+        check(&[&docker[..], &cable, &[("wlan0", "192.0.2.7")]].concat(), &["192.0.2.7", "172.17.0.1"]);
     }
 
     #[test]

@@ -5,7 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 use peerchannel_wire::{RelayAddress, is_dialable};
 
-/// A node's addresses in one mDNS announcement, grouped by the type of DNS record that carries them.
+use crate::lan::link::{Interfaces, LinkId, is_link_local};
+
+/// A node's addresses in its mDNS announcements, grouped by the type of DNS record that carries them.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Announced {
     /// The addresses that are announced as A and AAAA records. They all have the same port. Each address is
@@ -17,25 +19,24 @@ pub(super) struct Announced {
 }
 
 impl Announced {
-    pub(super) fn new(registered: &[SocketAddr], listening: Option<SocketAddr>) -> Self {
-        let Some(listening) = listening else { return Self::choose(registered, None, &[]) };
-        let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-        Self::choose(
-            registered,
-            Some(listening),
-            &interfaces.iter().map(if_addrs::Interface::ip).collect::<Vec<_>>(),
-        )
-    }
-
-    fn choose(registered: &[SocketAddr], listening: Option<SocketAddr>, interfaces: &[IpAddr]) -> Self {
+    /// Selects the addresses of a node that is registered with `registered` and bound to `listening`.
+    ///
+    /// An interface's link-local addresses are announced if it has no others, whatever addresses the
+    /// machine's other interfaces have.
+    pub(super) fn new(
+        registered: &[SocketAddr],
+        listening: Option<SocketAddr>,
+        interfaces: &Interfaces,
+    ) -> Self {
         let (mut registered, _relays) = RelayAddress::split(registered);
         registered.retain(is_dialable);
         registered.truncate(NODE_ADDRESSES_MAX);
         let records: Vec<SocketAddr> = match listening {
             Some(listening) if listening.ip().is_unspecified() => {
-                let served = interfaces.iter().filter(|ip| ip.is_ipv4() || listening.is_ipv6());
+                let served = interfaces.addresses().iter().filter(|ip| ip.is_ipv4() || listening.is_ipv6());
+                let is_useful = |ip| is_routable(ip) || interfaces.is_on_unconfigured_interface(ip);
                 let own = served.map(|ip| SocketAddr::new(*ip, listening.port()));
-                own.filter(|address| is_routable(address.ip()) || registered.contains(address)).collect()
+                own.filter(|address| is_useful(address.ip()) || registered.contains(address)).collect()
             }
             Some(listening) => vec![listening],
             None => Vec::new(),
@@ -49,16 +50,15 @@ impl Announced {
         Self { records, further: registered }
     }
 
-    pub(super) fn all(&self) -> Vec<SocketAddr> {
-        [&self.records[..], &self.further].concat()
+    /// Returns the addresses of the A or AAAA records on one link.
+    pub(super) fn on(&self, link: LinkId, interfaces: &Interfaces) -> Vec<IpAddr> {
+        let ips = self.records.iter().map(SocketAddr::ip);
+        ips.filter(|ip| interfaces.is_valid_on(link, *ip)).take(NODE_ADDRESSES_MAX).collect()
     }
 }
 
 const fn is_routable(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
-        IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
-    }
+    !ip.is_loopback() && !is_link_local(ip)
 }
 
 #[cfg(test)]
@@ -71,15 +71,40 @@ mod tests {
 
     #[test]
     fn wildcard_listener_announces_every_interface() {
-        let bridges = (0..20).map(|bridge| IpAddr::from([172, 17 + bridge, 0, 1]));
-        let interfaces: Vec<IpAddr> =
-            bridges.chain([[192, 168, 178, 10], [127, 0, 0, 1]].map(IpAddr::from)).collect();
+        let bridges: Vec<String> = (17..37).map(|net| format!("172.{net}.0.1")).collect();
+        let mut all: Vec<(u32, &str)> = (3..).zip(bridges.iter().map(String::as_str)).collect();
+        all.extend([(2, "192.168.178.10"), (1, "127.0.0.1")]);
         let relay = RelayAddress::new(at("192.0.2.7:4400")).unwrap().to_entry();
-        let announced = Announced::choose(&[at("203.0.113.1:9"), relay], Some(at("[::]:4000")), &interfaces);
+        let announced =
+            Announced::new(&[at("203.0.113.1:9"), relay], Some(at("[::]:4000")), &Interfaces::of(&all));
         assert_eq!(
             (announced.records.len(), announced.records.last()),
             (21, Some(&at("192.168.178.10:4000")))
         );
         assert_eq!(announced.further, [at("203.0.113.1:9")]);
+    }
+
+    #[test]
+    fn link_local_addresses_are_announced_only_on_their_unconfigured_interface() {
+        let (wifi, bridge, cable, second_cable) = (2, 3, 4, 5);
+        let interfaces = Interfaces::of(&[
+            (wifi, "192.168.1.7"),
+            (wifi, "fe80::2"),
+            (bridge, "172.17.0.1"),
+            (bridge, "fe80::3"),
+            (cable, "169.254.1.1"),
+            (cable, "fe80::4"),
+            (second_cable, "fe80::5"),
+        ]);
+        let announced = Announced::new(&[at("192.168.1.7:4000")], Some(at("[::]:4000")), &interfaces);
+        let check = |index: u32, expected: &[&str]| {
+            let links = interfaces.links().filter(|link| link.index == index);
+            let ips = links.flat_map(|link| announced.on(link, &interfaces));
+            assert_eq!(ips.map(|ip| ip.to_string()).collect::<Vec<_>>(), expected);
+        };
+        check(wifi, &["192.168.1.7"]);
+        check(bridge, &["172.17.0.1"]);
+        check(cable, &["169.254.1.1", "fe80::4"]);
+        check(second_cable, &["fe80::5"]);
     }
 }

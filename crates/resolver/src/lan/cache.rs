@@ -1,56 +1,161 @@
 //! A bounded cache of discovered mDNS instances, by name.
+//!
+//! Any host can announce unlimited names. Hosts therefore take turns, both in what a full cache retains and
+//! in what a lookup returns, so that a host with many instances cannot displace a host with few.
 
-use std::hash::RandomState;
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
 
-use lru::LruCache;
+use peerchannel_wire::NodeId;
+use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
+use rand::seq::SliceRandom as _;
 
-use crate::lan::record::Tag;
+use crate::lan::link::{LinkId, is_link_local};
+use crate::lan::packet::HOST_TTL;
+use crate::lan::record::{InstanceName, Tag};
 use crate::resolver::Found;
 
-/// Maximum number of cached mDNS service instances, each of which is one node's announcement. The limit is
-/// four times the number of nodes at a large LAN party.
-///
-/// Any host can announce unlimited names, which could fill the cache. A full cache therefore evicts the
-/// oldest instance instead of rejecting new ones.
+/// Maximum number of cached instances: four times the number of nodes at a large LAN party.
 pub(super) const INSTANCES_MAX: usize = 1024;
 
-/// A cache of discovered mDNS service instances, keyed by instance name. When it is full, the instance that
-/// was added first is evicted.
-#[derive(Debug)]
+/// Number of instances that remain after a full cache has evicted some. Evicting a batch amortizes its sort.
+const INSTANCES_RETAINED: usize = INSTANCES_MAX / 8 * 7;
+
+/// Maximum number of links on which one instance's addresses are cached (a guess). Further links are ignored.
+const LINKS_MAX: usize = 8;
+
+/// Minimum remaining lifetime of an instance that a query lists as known (RFC 6762 section 7.1).
+const FRESH: Duration = Duration::from_secs(HOST_TTL as u64 / 2);
+
+/// The instances that other processes have announced.
+#[derive(Debug, Default)]
 pub(super) struct Cache {
-    // Anyone on the network chooses the names, so the hasher must resist hash flooding.
-    instances: LruCache<String, (Tag, Found), RandomState>,
+    // Any host chooses the names, so the hasher must resist hash flooding, as the default one does.
+    entries: HashMap<InstanceName, Entry>,
 }
 
-impl Default for Cache {
-    fn default() -> Self {
-        Self { instances: LruCache::unbounded_with_hasher(RandomState::new()) }
-    }
+/// One announcement of an instance on one link.
+#[derive(Debug)]
+pub(super) struct Sighting {
+    pub(super) tag: Tag,
+    pub(super) node: Option<NodeId>,
+    /// The source address of the packet.
+    pub(super) host: IpAddr,
+    pub(super) link: LinkId,
+    pub(super) addresses: Vec<SocketAddr>,
+    pub(super) further: Vec<SocketAddr>,
+    pub(super) expires: Instant,
+}
+
+#[derive(Debug)]
+struct Entry {
+    tag: Tag,
+    node: Option<NodeId>,
+    host: IpAddr,
+    further: Vec<SocketAddr>,
+    // Invariant: 1 to `LINKS_MAX` elements, for different links.
+    links: Vec<OnLink>,
+}
+
+#[derive(Debug)]
+struct OnLink {
+    link: LinkId,
+    addresses: Vec<SocketAddr>,
+    expires: Instant,
 }
 
 impl Cache {
-    /// Adds or updates an instance. An update does not postpone its eviction.
-    pub(super) fn insert(&mut self, name: &str, tag: Tag, found: Found) {
-        if let Some(instance) = self.instances.peek_mut(name) {
-            *instance = (tag, found);
-            return;
+    /// Adds or updates an instance, and returns the number of instances that were evicted for it. Instances
+    /// of meshes that are not `wanted` are evicted first.
+    pub(super) fn insert(&mut self, name: InstanceName, sighting: Sighting, wanted: &[Tag]) -> usize {
+        let is_full = self.entries.len() >= INSTANCES_MAX && !self.entries.contains_key(&name);
+        let evicted = if is_full { self.evict(wanted) } else { 0 };
+        let Sighting { tag, node, host, link, addresses, further, mut expires } = sighting;
+        let mut links = self.entries.remove(&name).map(|entry| entry.links).unwrap_or_default();
+        if let Some(at) = links.iter().position(|known| known.link == link) {
+            let known = links.swap_remove(at);
+            // The short lifetime of a unicast answer does not shorten that of a multicast one.
+            if known.addresses == addresses {
+                expires = expires.max(known.expires);
+            }
         }
-        if self.instances.len() >= INSTANCES_MAX {
-            self.instances.pop_lru();
+        if links.len() < LINKS_MAX {
+            links.push(OnLink { link, addresses, expires });
         }
-        self.instances.put(name.to_owned(), (tag, found));
+        self.entries.insert(name, Entry { tag, node, host, further, links });
+        evicted
     }
 
-    /// Removes an mDNS service instance that its node has withdrawn, or whose TTL has expired.
-    pub(super) fn remove(&mut self, name: &str) {
-        self.instances.pop(name);
+    /// Removes an instance that its node has withdrawn.
+    pub(super) fn remove(&mut self, name: &InstanceName) {
+        self.entries.remove(name);
     }
 
-    /// Returns the instances of one mesh, ordered by name.
-    pub(super) fn found(&self, tag: Tag) -> Vec<Found> {
-        let mut instances: Vec<_> = self.instances.iter().filter(|(_, (other, _))| *other == tag).collect();
-        instances.sort_unstable_by_key(|(name, _)| *name);
-        instances.into_iter().map(|(_, (_, found))| found.clone()).collect()
+    /// Removes the addresses that have expired, or whose link no longer `exists`.
+    pub(super) fn expire(&mut self, now: Instant, exists: impl Fn(LinkId) -> bool) {
+        self.entries.retain(|_, entry| {
+            entry.links.retain(|known| now < known.expires && exists(known.link));
+            !entry.links.is_empty()
+        });
+    }
+
+    pub(super) fn contains(&self, name: &InstanceName) -> bool {
+        self.entries.contains_key(name)
+    }
+
+    /// Returns the instances that need not answer a query on `link`.
+    pub(super) fn fresh_on(&self, link: LinkId, now: Instant) -> impl Iterator<Item = &InstanceName> {
+        let is_fresh = move |known: &OnLink| known.link == link && known.expires > now + FRESH;
+        self.entries.iter().filter(move |(_, entry)| entry.links.iter().any(is_fresh)).map(|(name, _)| name)
+    }
+
+    /// Returns a random sample of at most `max` instances of one mesh, without the nodes that are `excluded`.
+    pub(super) fn sample(&self, tag: Tag, max: usize, excluded: &[NodeId]) -> Vec<Found> {
+        let is_match =
+            |entry: &&Entry| entry.tag == tag && !entry.node.is_some_and(|node| excluded.contains(&node));
+        let mut entries: Vec<_> = self.entries.values().filter(is_match).collect();
+        entries.shuffle(&mut rand::rng());
+        let mut turns = Turns::default();
+        let mut entries: Vec<_> = entries.into_iter().map(|entry| (turns.take(entry.host), entry)).collect();
+        entries.sort_by_key(|(turn, _)| *turn);
+        entries.iter().take(max).map(|(_, entry)| entry.found()).collect()
+    }
+
+    fn evict(&mut self, wanted: &[Tag]) -> usize {
+        let mut entries: Vec<_> = self.entries.drain().collect();
+        let mut turns = Turns::default();
+        entries.sort_by_cached_key(|(_, entry)| (!wanted.contains(&entry.tag), turns.take(entry.host)));
+        let evicted = entries.len().saturating_sub(INSTANCES_RETAINED);
+        self.entries.extend(entries.into_iter().take(INSTANCES_RETAINED));
+        evicted
+    }
+}
+
+impl Entry {
+    fn found(&self) -> Found {
+        let mut on_links: Vec<_> = self.links.iter().flat_map(|known| &known.addresses).collect();
+        // Loopback is the shortest path, and is announced only on this machine.
+        on_links.sort_by_key(|address| (!address.ip().is_loopback(), is_link_local(address.ip()), **address));
+        let mut addresses = Vec::new();
+        for address in on_links.into_iter().chain(&self.further) {
+            if addresses.len() < NODE_ADDRESSES_MAX && !addresses.contains(address) {
+                addresses.push(*address);
+            }
+        }
+        Found { node: self.node, addresses }
+    }
+}
+
+/// Numbers each host's instances from 1. Sorting by that number interleaves the hosts.
+#[derive(Default)]
+struct Turns(HashMap<IpAddr, usize>);
+
+impl Turns {
+    fn take(&mut self, host: IpAddr) -> usize {
+        let turn = self.0.entry(host).or_default();
+        *turn += 1;
+        *turn
     }
 }
 
@@ -60,49 +165,74 @@ mod tests {
 
     use super::*;
 
+    const LIFETIME: Duration = Duration::from_secs(120);
+
     fn tag(byte: u8) -> Tag {
         Tag::of(MeshKey::from_bytes([byte; 32]))
     }
 
-    fn at(port: u16) -> Found {
-        Found::at(([127, 0, 0, 1], port).into())
+    fn name(number: usize) -> InstanceName {
+        InstanceName::from_label(number.to_string().as_bytes())
+    }
+
+    fn address(host: u32) -> SocketAddr {
+        (std::net::Ipv4Addr::from(0x0a00_0001 + host), 4000).into()
+    }
+
+    fn sighting(mesh: u8, host: u32) -> Sighting {
+        Sighting {
+            tag: tag(mesh),
+            node: None,
+            host: address(host).ip(),
+            link: LinkId::v4(1),
+            addresses: vec![address(host)],
+            further: Vec::new(),
+            expires: Instant::now() + LIFETIME,
+        }
+    }
+
+    fn found(cache: &Cache, mesh: u8) -> Vec<Found> {
+        cache.sample(tag(mesh), 16, &[])
     }
 
     #[test]
     fn cache_reflects_updated_and_removed_announcements() {
         let mut cache = Cache::default();
-        cache.insert("a", tag(1), at(1));
-        cache.insert("a", tag(1), at(2));
-        cache.insert("b", tag(2), at(3));
-        assert_eq!(cache.found(tag(1)), [at(2)]);
-        cache.remove("a");
-        cache.remove("a");
-        assert_eq!(cache.found(tag(1)), []);
-        assert_eq!(cache.found(tag(2)), [at(3)]);
+        cache.insert(name(1), sighting(1, 1), &[]);
+        cache.insert(name(1), sighting(1, 2), &[]);
+        cache.insert(name(2), sighting(2, 3), &[]);
+        assert_eq!(found(&cache, 1), [Found::at(address(2))]);
+        cache.remove(&name(1));
+        assert_eq!(found(&cache, 1), []);
+        assert_eq!(found(&cache, 2), [Found::at(address(3))]);
     }
 
     #[test]
-    fn flooded_cache_stays_bounded_and_accepts_new_names() {
+    fn addresses_of_several_links_are_merged_until_they_expire_or_their_link_is_gone() {
         let mut cache = Cache::default();
-        for i in 0..3 * INSTANCES_MAX {
-            cache.insert(&i.to_string(), tag(1), at(1));
+        for index in 0..20 {
+            cache.insert(name(1), Sighting { link: LinkId::v4(index), ..sighting(1, index) }, &[]);
         }
-        cache.insert("new", tag(2), at(2));
-        assert_eq!(cache.instances.len(), INSTANCES_MAX);
-        assert_eq!(cache.found(tag(2)), [at(2)]);
+        assert_eq!(found(&cache, 1)[0].addresses.len(), LINKS_MAX);
+        cache.expire(Instant::now(), |link| link.index == 3);
+        assert_eq!(found(&cache, 1), [Found::at(address(3))]);
+        cache.expire(Instant::now() + LIFETIME, |_| true);
+        assert_eq!(found(&cache, 1), []);
     }
 
     #[test]
-    fn full_cache_evicts_its_oldest_entry_even_if_it_was_announced_again() {
-        let mut cache = Cache::default();
-        cache.insert("first", tag(2), at(1));
-        cache.insert("second", tag(2), at(2));
-        for i in 2..INSTANCES_MAX {
-            cache.insert(&i.to_string(), tag(1), at(1));
-        }
-        cache.insert("first", tag(2), at(3));
-        assert_eq!(cache.found(tag(2)).len(), 2);
-        cache.insert("last", tag(1), at(1));
-        assert_eq!(cache.found(tag(2)), [at(2)]);
+    fn flood_stays_bounded_and_displaces_no_other_host() {
+        let check = |flood: &dyn Fn(u32) -> Sighting| {
+            let (mut cache, mut evicted) = (Cache::default(), 0);
+            cache.insert(name(0), sighting(1, 0), &[tag(1)]);
+            for number in 1..=10_000 {
+                evicted += cache.insert(name(number as usize), flood(number), &[tag(1)]);
+                assert!(cache.entries.len() <= INSTANCES_MAX);
+            }
+            assert_eq!(evicted + cache.entries.len(), 10_001);
+            assert!(found(&cache, 1).contains(&Found::at(address(0))));
+        };
+        check(&|_| sighting(1, 1));
+        check(&|host| sighting(2, host));
     }
 }

@@ -4,8 +4,6 @@
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::resolver::Found;
-
 /// Maximum number of this process's announced addresses to remember (a guess). Former addresses are kept too,
 /// because mDNS caches still hold them after a network change.
 const REMEMBERED_MAX: usize = 1024;
@@ -15,22 +13,16 @@ const REMEMBERED_MAX: usize = 1024;
 pub(super) struct OwnAddresses(VecDeque<(IpAddr, u16)>);
 
 impl OwnAddresses {
-    pub(super) fn add(&mut self, addresses: &[SocketAddr]) {
-        for address in addresses.iter().map(|address| (address.ip(), address.port())) {
+    pub(super) fn add(&mut self, addresses: impl Iterator<Item = SocketAddr>) {
+        for address in addresses.map(|address| (address.ip(), address.port())) {
             self.0.retain(|known| *known != address);
             self.0.push_front(address);
         }
         self.0.truncate(REMEMBERED_MAX);
     }
 
-    /// Returns the addresses in `found` that this process has not announced, or `None` if there are none.
-    ///
-    /// `found` is an mDNS announcement under one of this process's own instance names. Any address in it that
-    /// this process did not announce therefore belongs to another process with the same identity. The result
-    /// omits the node id, because a node refuses to dial its own id.
-    pub(super) fn foreign(&self, found: &Found) -> Option<Found> {
-        let mut addresses = found.addresses.clone();
+    /// Removes the addresses that this process has announced from `addresses`.
+    pub(super) fn remove_from(&self, addresses: &mut Vec<SocketAddr>) {
         addresses.retain(|address| !self.0.contains(&(address.ip(), address.port())));
-        (!addresses.is_empty()).then_some(Found { node: None, addresses })
     }
 }

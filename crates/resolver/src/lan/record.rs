@@ -1,18 +1,16 @@
-//! Conversion between a node's registration and the DNS-SD service instance that announces it by mDNS.
+//! The DNS-SD service instance that announces a node on one link, and the contents of its TXT record.
 //!
-//! An instance is named `<instance>._peerchannel._udp.local.`. Its SRV, A and AAAA records hold the node's
-//! first address, and all other addresses with the same port. Its TXT record holds `v=1`, the mesh tag in
-//! `m=`, the node id in `n=`, and the addresses with other ports in `a=`.
+//! An instance is named `<name>._peerchannel._udp.local.`. Its SRV, A and AAAA records hold the node's
+//! addresses on the link, which share one port. Its TXT record holds `v=1`, the mesh tag in `m=`, the node id
+//! in `n=`, and further addresses in `a=`.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 
-use mdns_sd::{ResolvedService, ScopedIp, ServiceInfo};
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 use peerchannel_wire::{MeshKey, NodeId, is_dialable};
+use simple_dns::rdata::TXT;
 
-use crate::lan::SERVICE_TYPE;
-use crate::lan::announced::Announced;
-use crate::resolver::{Found, Registration, ResolverError};
+use crate::lan::link::LinkId;
 
 const VERSION: &str = "1";
 
@@ -41,39 +39,88 @@ impl Tag {
     }
 }
 
-/// Builds the DNS-SD instance for a registration.
-pub(super) fn service_of(
-    registration: &Registration,
-    addresses: &Announced,
-) -> Result<ServiceInfo, ResolverError> {
-    let Some(port) = addresses.records.first().map(SocketAddr::port) else {
-        return Err(ResolverError::BadRequest { reason: "no address can be dialed".to_owned() });
-    };
-    let ips: Vec<IpAddr> = addresses.records.iter().map(SocketAddr::ip).collect();
-    let mut properties = vec![
-        ("v", VERSION.to_owned()),
-        ("m", Tag::of(registration.mesh).to_text()),
-        ("n", registration.node.to_string()),
-    ];
-    let further = further_addresses(&addresses.further);
-    if !further.is_empty() {
-        properties.push(("a", further));
+/// The first label of an instance's DNS name, in lower case.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct InstanceName(Box<[u8]>);
+
+impl InstanceName {
+    /// Derives a name that is unique per node and mesh, and reveals neither.
+    pub(super) fn of(mesh: MeshKey, node: NodeId) -> Self {
+        let mut hasher = blake3::Hasher::new_derive_key("peerchannel/1 lan instance");
+        hasher.update(mesh.as_bytes()).update(node.as_bytes());
+        Self::from_label(data_encoding::HEXLOWER.encode(&hasher.finalize().as_bytes()[..10]).as_bytes())
     }
-    let instance = instance_of(registration);
-    let host = format!("{instance}.local.");
-    let mut service =
-        ServiceInfo::new(SERVICE_TYPE, &instance, &host, ips.as_slice(), port, properties.as_slice())
-            .map_err(|error| ResolverError::BadRequest { reason: format!("mDNS: {error}") })?;
-    // The name is a hash of node id and mesh, and therefore unique, so probing is unnecessary.
-    service.set_requires_probe(false);
-    Ok(service)
+
+    pub(super) fn from_label(label: &[u8]) -> Self {
+        Self(label.to_ascii_lowercase().into())
+    }
+
+    pub(super) fn label(&self) -> &[u8] {
+        &self.0
+    }
 }
 
-/// Derives an instance name that is unique per node and mesh, and reveals neither.
-fn instance_of(registration: &Registration) -> String {
-    let mut hasher = blake3::Hasher::new_derive_key("peerchannel/1 lan instance");
-    hasher.update(registration.mesh.as_bytes()).update(registration.node.as_bytes());
-    data_encoding::HEXLOWER.encode(&hasher.finalize().as_bytes()[..10])
+/// The records of one node in one mesh, as announced on one link.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Instance {
+    pub(super) name: InstanceName,
+    pub(super) properties: Properties,
+    pub(super) port: u16,
+    pub(super) ips: Vec<IpAddr>,
+}
+
+impl Instance {
+    /// Returns the dialable addresses of the SRV, A and AAAA records. A link-local IPv6 address gets the
+    /// scope of `link`.
+    pub(super) fn addresses(&self, link: LinkId) -> Vec<SocketAddr> {
+        let scoped = |ip: &IpAddr| match ip {
+            IpAddr::V6(ip) if ip.is_unicast_link_local() => {
+                SocketAddrV6::new(*ip, self.port, 0, link.index).into()
+            }
+            ip => SocketAddr::new(*ip, self.port),
+        };
+        self.ips.iter().map(scoped).filter(is_dialable).take(NODE_ADDRESSES_MAX).collect()
+    }
+}
+
+/// The contents of an instance's TXT record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Properties {
+    pub(super) tag: Tag,
+    pub(super) node: NodeId,
+    pub(super) further: Vec<SocketAddr>,
+}
+
+impl Properties {
+    /// Builds the TXT record, without the addresses that do not fit into one string.
+    pub(super) fn to_txt(&self) -> simple_dns::Result<TXT<'static>> {
+        let further = further_addresses(&self.further);
+        let all = [
+            ("v", VERSION.to_owned()),
+            ("m", self.tag.to_text()),
+            ("n", self.node.to_string()),
+            ("a", further),
+        ];
+        let mut present = all.iter().filter(|(_, value)| !value.is_empty());
+        present.try_fold(TXT::new(), |txt, (key, value)| txt.with_attribute(key, Some(value.as_bytes())))
+    }
+
+    /// Parses a TXT record. Returns `None` if it is invalid or has another version.
+    pub(super) fn parse(txt: &TXT<'_>) -> Option<Self> {
+        let value = |wanted: &[u8]| {
+            let (_, value) = txt.iter_raw().find(|(key, _)| key.eq_ignore_ascii_case(wanted))?;
+            str::from_utf8(value?).ok()
+        };
+        if value(b"v") != Some(VERSION) {
+            return None;
+        }
+        let further = value(b"a").unwrap_or_default().split(',').filter_map(|text| text.parse().ok());
+        Some(Self {
+            tag: Tag::parse(value(b"m")?)?,
+            node: value(b"n")?.parse().ok()?,
+            further: further.filter(is_dialable).take(NODE_ADDRESSES_MAX).collect(),
+        })
+    }
 }
 
 fn further_addresses(addresses: &[SocketAddr]) -> String {
@@ -91,44 +138,14 @@ fn further_addresses(addresses: &[SocketAddr]) -> String {
     text
 }
 
-/// Parses a received announcement. Returns `None` if it is invalid.
-pub(super) fn parse(service: &ResolvedService) -> Option<(Tag, Found)> {
-    if service.get_property_val_str("v") != Some(VERSION) {
-        return None;
-    }
-    let tag = Tag::parse(service.get_property_val_str("m")?)?;
-    let node: NodeId = service.get_property_val_str("n")?.parse().ok()?;
-    let mut addresses: Vec<SocketAddr> =
-        service.addresses.iter().map(|ip| socket_of(ip, service.port)).filter(is_dialable).collect();
-    // The set has no order: loopback first (the shortest way, and only announced on this
-    // machine), link-local last (it needs a scope), the rest by address.
-    addresses.sort_by_key(|a| (rank(&a.ip()), *a));
-    let further = service.get_property_val_str("a").unwrap_or_default().split(',');
-    for address in further.filter_map(|text| text.parse::<SocketAddr>().ok()).filter(is_dialable) {
-        if !addresses.contains(&address) {
-            addresses.push(address);
-        }
-    }
-    addresses.truncate(NODE_ADDRESSES_MAX);
-    (!addresses.is_empty()).then_some((tag, Found { node: Some(node), addresses }))
-}
-
-/// Builds a socket address. A link-local address gets the scope of the interface that received it.
-fn socket_of(ip: &ScopedIp, port: u16) -> SocketAddr {
-    match ip {
-        ScopedIp::V6(v6) if v6.addr().is_unicast_link_local() => {
-            SocketAddrV6::new(*v6.addr(), port, 0, v6.scope_id().index).into()
-        }
-        other => SocketAddr::new(other.to_ip_addr(), port),
-    }
-}
-
-const fn rank(ip: &IpAddr) -> u8 {
-    match ip {
-        ip if ip.is_loopback() => 0,
-        IpAddr::V4(ip) if ip.is_link_local() => 2,
-        IpAddr::V6(ip) if ip.is_unicast_link_local() => 2,
-        _ => 1,
+#[cfg(test)]
+impl Instance {
+    /// Builds the instance of a numbered node in the mesh with the key `[mesh; 32]`, at 192.0.2.7:4000.
+    pub(super) fn numbered(mesh: u8, number: usize) -> Self {
+        let mesh = MeshKey::from_bytes([mesh; 32]);
+        let node = NodeId::from_bytes(*blake3::hash(&number.to_be_bytes()).as_bytes());
+        let properties = Properties { tag: Tag::of(mesh), node, further: Vec::new() };
+        Self { name: InstanceName::of(mesh, node), properties, port: 4000, ips: vec![[192, 0, 2, 7].into()] }
     }
 }
 
@@ -138,91 +155,63 @@ mod tests {
 
     use super::*;
 
-    fn service_of(registration: &Registration) -> Result<ServiceInfo, ResolverError> {
-        super::service_of(registration, &Announced::new(&registration.addresses, None))
-    }
-
-    fn registration(addresses: &[&str]) -> Registration {
-        Registration {
-            mesh: MeshKey::from_bytes([1; 32]),
-            node: NodeId::from_bytes([2; 32]),
-            addresses: addresses.iter().map(|a| a.parse().unwrap()).collect(),
-        }
-    }
-
-    #[test]
-    fn announcement_round_trips() {
-        let registration =
-            registration(&["192.0.2.7:4000", "[2001:db8::7]:4000", "198.51.100.1:9", "0.0.0.0:4"]);
-        let service = service_of(&registration).unwrap().as_resolved_service();
-        let (tag, found) = parse(&service).unwrap();
-        assert_eq!(tag, Tag::of(registration.mesh));
-        assert_eq!(found.node, Some(registration.node));
-        assert_eq!(found.addresses, registration.addresses[..3]);
+    fn parse(properties: &[(&str, &str)]) -> Option<Properties> {
+        let add =
+            |txt: TXT<'static>, (key, value): &(&str, &str)| txt.with_attribute(key, Some(value.as_bytes()));
+        Properties::parse(&properties.iter().try_fold(TXT::new(), add).unwrap())
     }
 
     #[test]
     fn mdns_instance_name_and_mesh_tag_do_not_reveal_the_node_id_or_mesh_key() {
-        let service = service_of(&registration(&["192.0.2.7:4000"])).unwrap();
-        assert!(!service.get_fullname().contains("0202"), "{}", service.get_fullname());
-        let key = data_encoding::HEXLOWER.encode(&[1; 32]);
-        assert_ne!(service.get_property_val_str("m"), Some(&key[..32]));
+        let mesh = MeshKey::from_bytes([1; 32]);
+        let name = InstanceName::of(mesh, NodeId::from_bytes([2; 32]));
+        assert!(!name.label().windows(4).any(|digits| digits == b"0202"), "{name:?}");
+        assert_ne!(Tag::of(mesh).to_text(), "01".repeat(16));
     }
 
     #[test]
-    fn nothing_is_announced_without_a_usable_address() {
-        let error = service_of(&registration(&["0.0.0.0:4000"])).unwrap_err();
-        assert!(matches!(error, ResolverError::BadRequest { .. }));
-    }
-
-    #[test]
-    fn invalid_announcement_is_ignored() {
-        let node = "02".repeat(32);
-        let tag = "ab".repeat(16);
-        let check = |properties: &[(&str, &str)], port: u16, good: bool| {
-            let service =
-                ServiceInfo::new(SERVICE_TYPE, "x", "x.local.", "192.0.2.7", port, properties).unwrap();
-            assert_eq!(parse(&service.as_resolved_service()).is_some(), good, "{properties:?}");
+    fn invalid_properties_are_ignored() {
+        let (tag, node) = ("ab".repeat(16), "02".repeat(32));
+        let check = |properties: &[(&str, &str)], good: bool| {
+            assert_eq!(parse(properties).is_some(), good, "{properties:?}");
         };
-        check(&[("v", "1"), ("m", &tag), ("n", &node)], 5, true);
-        check(&[("v", "1"), ("m", &tag), ("n", &node), ("a", "x,,:5,0.0.0.0:1")], 5, true);
-        check(&[("v", "2"), ("m", &tag), ("n", &node)], 5, false);
-        check(&[("v", "1"), ("m", "abc"), ("n", &node)], 5, false);
-        check(&[("v", "1"), ("m", &tag), ("n", "me")], 5, false);
-        check(&[("v", "1"), ("m", &tag)], 5, false);
-        check(&[("v", "1"), ("m", &tag), ("n", &node)], 0, false);
-        check(&[], 5, false);
+        check(&[("v", "1"), ("m", &tag), ("n", &node)], true);
+        check(&[("v", "1"), ("m", &tag), ("n", &node), ("a", "x,,:5,0.0.0.0:1")], true);
+        check(&[("v", "2"), ("m", &tag), ("n", &node)], false);
+        check(&[("v", "1"), ("m", "abc"), ("n", &node)], false);
+        check(&[("v", "1"), ("m", &tag), ("n", "me")], false);
+        check(&[("v", "1"), ("m", &tag)], false);
+        check(&[], false);
+    }
+
+    #[test]
+    fn link_local_address_gets_the_scope_of_its_link() {
+        let ips = ["fe80::1", "2001:db8::7", "::"].map(|ip| ip.parse().unwrap()).into();
+        let addresses = Instance { ips, ..Instance::numbered(1, 1) }.addresses(LinkId::v4(5));
+        let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+        assert_eq!(addresses, ["[fe80::1%5]:4000", "[2001:db8::7]:4000"]);
     }
 
     proptest! {
         #[test]
         fn arbitrary_announcement_yields_only_dialable_addresses(
-            properties in prop::collection::vec(("[vmna]", "[ -~]{0,80}"), 0..6),
             further in "[0-9a-f:.,\\[\\]%]{0,120}",
             port: u16,
             ip: [u8; 4],
         ) {
             let (tag, node) = ("ab".repeat(16), "02".repeat(32));
-            let mut valid = vec![("v", "1"), ("m", tag.as_str()), ("n", node.as_str()), ("a", &further)];
-            let random = properties.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-            for properties in [std::mem::take(&mut valid), random] {
-                let ip = IpAddr::from(ip);
-                let service = ServiceInfo::new(SERVICE_TYPE, "x", "x.local.", ip, port, properties.as_slice());
-                let Ok(service) = service else { continue };
-                if let Some((_, found)) = parse(&service.as_resolved_service()) {
-                    prop_assert!((1..=NODE_ADDRESSES_MAX).contains(&found.addresses.len()));
-                    prop_assert!(found.addresses.iter().all(is_dialable));
-                }
-            }
+            let properties = parse(&[("v", "1"), ("m", &tag), ("n", &node), ("a", &further)]).unwrap();
+            prop_assert!(properties.further.iter().all(is_dialable));
+            let instance = Instance { port, ips: vec![ip.into()], ..Instance::numbered(1, 1) };
+            prop_assert!(instance.addresses(LinkId::v4(1)).iter().all(is_dialable));
         }
     }
 
     #[test]
     fn announcement_omits_addresses_that_do_not_fit_in_one_txt_string() {
-        let addresses: Vec<String> = (1..=16).map(|i| format!("[2001:db8:1:2:3:4:5:{i:x}]:{i}")).collect();
-        let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
-        let service = service_of(&registration(&addresses)).unwrap().as_resolved_service();
-        let (_, found) = parse(&service).unwrap();
-        assert!((2..16).contains(&found.addresses.len()), "{}", found.addresses.len());
+        let further = (1..=16).map(|i| format!("[2001:db8:1:2:3:4:5:{i:x}]:{i}").parse().unwrap()).collect();
+        let properties = Properties { further, ..Instance::numbered(1, 1).properties };
+        let parsed = Properties::parse(&properties.to_txt().unwrap()).unwrap();
+        assert!((2..16).contains(&parsed.further.len()), "{}", parsed.further.len());
     }
 }

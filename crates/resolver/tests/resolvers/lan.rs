@@ -1,6 +1,8 @@
 //! Tests of node discovery by mDNS, on the loopback interface and across two network namespaces.
 #![cfg(target_os = "linux")]
 
+mod isolated;
+
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -18,8 +20,7 @@ fn on(interface: &str) -> LanResolver {
     LanResolver::new(options)
 }
 
-/// Test timeout: five times the expected discovery time. mDNS queries immediately, and again after one, two
-/// and four seconds (RFC 6762 section 5.2).
+/// Test timeout, which allows for many queries on a busy machine.
 const HANG: Duration = Duration::from_secs(50);
 
 /// Resolves until the condition holds.

@@ -46,6 +46,20 @@ impl Cable {
         Ok(line)
     }
 
+    /// Creates two hosts on a cable that has only IPv6 link-local addresses. Each host also has `bridges`
+    /// isolated networks, with the same addresses on both, and with lower interface indexes than the cable.
+    pub(crate) fn with_bridges(bridges: usize) -> Result<Self, String> {
+        let cable = Self::hosts(2)?;
+        for (end, number) in cable.ends.iter().flat_map(|end| (0..bridges).map(move |number| (end, number))) {
+            let [bridge, container] = ["br-", "veth"].map(|prefix| format!("{prefix}{number}"));
+            ip(&["-n", end, "link", "add", &bridge, "up", "type", "veth", "peer", "name", &container])?;
+            ip(&["-n", end, "link", "set", &container, "up"])?;
+            ip(&["-n", end, "address", "add", &format!("172.17.{number}.1/24"), "dev", &bridge])?;
+        }
+        cable.join("cable", 0, 1)?;
+        Ok(cable)
+    }
+
     /// Creates two hosts (0 and 1), each behind a home NAT, and a public host (2) at [`HUB`](Self::HUB).
     pub(crate) fn homes() -> Result<Self, String> {
         let homes = Self::hosts(5)?;
