@@ -84,6 +84,11 @@ impl Inbox {
         if self.arrivals_first { arrival().or_else(command) } else { command().or_else(arrival) }
     }
 
+    /// Closes the arrival channel and drops its contents. A link that waits there would hold the node's port.
+    pub(super) fn discard_arrivals(&mut self) {
+        self.arrivals = mpsc::channel(1).1;
+    }
+
     /// Returns whether the last handle has been dropped and all its commands were received.
     pub(super) const fn is_abandoned(&self) -> bool {
         self.is_abandoned

@@ -435,6 +435,7 @@ impl Driver {
         self.discovery.shut_down().await;
         self.network.shut_down().await;
         drop((self.links, self.cx.entry));
+        self.inbox.discard_arrivals();
         // The application receives `Left` even if an unresponsive neighbor made the leave time out.
         if self.shutdown.is_graceful() {
             self.cx.registry.event(MeshEvent::Left);
