@@ -102,6 +102,10 @@ impl Notes {
                     Refusal::Oneself | Refusal::DuplicateNeighbor | Refusal::LeavingMesh | Refusal::WrongNode(_),
                 ..
             } => return None,
+            // A node that was dialed by its id was listed for this mesh, so it has left since.
+            MeshEvent::Refused { reason: Refusal::UnknownMesh, node: Some(_), .. } if self.admitted => {
+                return None;
+            }
             // Nothing is lost: messages that overflowed the hold-back buffer are fetched again.
             MeshEvent::Overloaded("hold-back") => return None,
             MeshEvent::Unreachable { node, address, .. }
@@ -405,5 +409,15 @@ mod tests {
         assert!(!text.contains(WRONG_PASSWORD) && text.contains("192.0.2.1"), "{text}");
         let mut newcomer = Notes::default();
         assert!(newcomer.of(&refused([192, 0, 2, 1])).unwrap().contains(WRONG_PASSWORD));
+    }
+
+    #[test]
+    fn refusal_by_a_node_that_has_just_left_is_not_reported() {
+        let refused = |node| MeshEvent::Refused { node, address: None, reason: Refusal::UnknownMesh };
+        assert!(Notes::default().of(&refused(Some(node(1)))).is_some(), "this node was never admitted");
+        let mut notes = Notes::default();
+        notes.of(&MeshEvent::Online);
+        assert_eq!(notes.of(&refused(Some(node(1)))), None);
+        assert!(notes.of(&refused(None)).is_some(), "a configured address may be wrong");
     }
 }
