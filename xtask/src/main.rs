@@ -55,6 +55,9 @@ usage: cargo xtask COMMAND
                                  durable publish and replay beside NATS JetStream (needs nats-server),
                                  or the message store beside fjall
   bench cursor [--quick]         the size and the cost of a cursor after a million publishers
+  bench one-shot [publish|request|members]... [--calls N] [--archive] [--password] [--command FILE]
+                                 500 calls in a row on the default resolver, in network namespaces
+                                 (needs root); --check as above
   bench python [--quick]         the Python package beside eclipse-zenoh and nats-py (needs nats-server
                                  and openssl); --check as above
   bench wire [FILTER]            encoding and decoding (criterion)
