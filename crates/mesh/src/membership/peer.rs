@@ -84,14 +84,20 @@ impl Membership {
         self.answer_pending_probes(env, node);
     }
 
+    /// Requests the first member table on another link, if it was requested on link `id`. That link accepts
+    /// no more frames, but may take a second to close.
+    pub(crate) fn on_link_ending(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        if self.snapshot.as_mut().is_some_and(|snapshot| snapshot.on_link_closed(id)) {
+            self.request_table_again(env, now);
+        }
+    }
+
     /// Handles a closed link. If the link broke rather than closing gracefully, its peer is suspected of
     /// having failed.
     pub(crate) fn on_member_unlinked(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, closed: &Closed) {
         self.peers.remove(id);
         self.gossip.remove(id);
-        if self.snapshot.as_mut().is_some_and(|snapshot| snapshot.on_link_closed(id)) {
-            self.request_table_again(env, now);
-        }
+        self.on_link_ending(env, now, id);
         let suspected = closed.broke && self.suspect(env, now, closed.peer);
         if !suspected && env.links.up_to(closed.peer).is_none() {
             self.members.set_linked(closed.peer, false);

@@ -67,6 +67,7 @@ impl Node {
             return self.direct.override_farewell(&mut self.cx, id, farewell);
         };
         self.direct.finish_link(&mut self.cx, id, farewell);
+        self.membership.on_link_ending(&mut membership_env!(self), now, id);
         if was_present {
             self.after_link_down(now, id);
         }
@@ -113,6 +114,7 @@ impl Node {
         self.publish.remove_link_from_calls(&mut publish_env!(self), now, id);
         self.broadcast.cancel_uploads(&mut broadcast_env!(self), now, id);
         self.direct.on_disconnect(&mut direct_env!(self), now, id, disconnect.reason);
+        self.membership.on_link_ending(&mut membership_env!(self), now, id);
         if !pending {
             self.end_draining(now, id);
         }

@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0xe21d6abaac8e054f),
-    (2, 14, 0x30bfc76513a4126a),
-    (3, 20, 0xa9f1d32419cee919),
-    (4, 32, 0x46f75996dee00c5f),
+    (1, 5, 0x5e57dfd28be7abe3),
+    (2, 14, 0xb49c43eacb7c543e),
+    (3, 20, 0xe85192dad6b78dc5),
+    (4, 32, 0x5dc3ec2f48095252),
 ];
 
 #[test]

@@ -36,6 +36,21 @@ fn joiner_requests_the_member_table_again_when_a_duplicate_link_closes() {
 }
 
 #[test]
+fn crossing_dials_do_not_delay_a_join_after_many_departures() {
+    let mut world = after_short_joins(70);
+    for round in 0..64 {
+        let joiner = add(&mut world, vec![]);
+        let (first, second) = if round % 2 == 0 { (0, joiner) } else { (joiner, 0) };
+        dial(&mut world, first, second);
+        world.run_for(DELAY * (round / 4) / 4);
+        dial(&mut world, second, first);
+        assert_members_known(&mut world, joiner, 2, PROMPT);
+        world.with(joiner, Node::leave);
+        world.run_for(SECOND / 5);
+    }
+}
+
+#[test]
 fn nodes_that_start_together_learn_the_members_before_the_timeout() {
     for size in 3..=8 {
         let mut world = World::new(0, &Config::default());
