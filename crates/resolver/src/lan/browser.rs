@@ -23,10 +23,6 @@ const QUERY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Time after a query in which answers are expected: twice their random delay (RFC 6762 section 6).
 const ANSWERS_WITHIN: Duration = Duration::from_millis(250);
 
-/// Time after the first answer to a one-shot query in which the others are expected (a guess). They have no
-/// random delay. Later answers are cached for the next lookup.
-const UNICAST_SPREAD: Duration = Duration::from_millis(30);
-
 /// Time for which any host's query serves the lookups of a mesh with cached instances (a guess). Answers are
 /// multicast, so the number of queries need not grow with the number of nodes (RFC 6762 section 7.3).
 const QUERY_SHARED_FOR: Duration = Duration::from_secs(10);
@@ -50,8 +46,6 @@ pub(super) struct Browser {
     wanted: Vec<Tag>,
     /// When this process last sent a query.
     asked: Option<Instant>,
-    /// Whether that query was also sent as a one-shot query.
-    asked_one_shot: bool,
     /// When any process last sent a query.
     observed: Option<Instant>,
     due: Option<Instant>,
@@ -126,10 +120,9 @@ impl Browser {
         if self.due.take_if(|due| *due <= now).is_none() {
             return;
         }
-        self.asked_one_shot = self.initial_queries_left > 0;
         for link in interfaces.links() {
             let query = packet::browse_query(self.cache.fresh_on(link, now));
-            if self.asked_one_shot {
+            if self.initial_queries_left > 0 {
                 transmits.push(Destination::OneShot(link), query.clone());
             }
             transmits.push(Destination::Group(link), query);
@@ -159,9 +152,7 @@ impl Browser {
 
     /// Returns how long a lookup that has just found a node should wait for more.
     pub(super) fn answers_pending_for(&self, now: Instant) -> Duration {
-        let remaining =
-            self.asked.map_or(Duration::ZERO, |asked| (asked + ANSWERS_WITHIN).duration_since(now));
-        if self.asked_one_shot { remaining.min(UNICAST_SPREAD) } else { remaining }
+        self.asked.map_or(Duration::ZERO, |asked| (asked + ANSWERS_WITHIN).duration_since(now))
     }
 
     pub(super) const fn poll_timeout(&self) -> Option<Instant> {
@@ -217,7 +208,6 @@ mod tests {
         let both = [Destination::OneShot(LINK), Destination::Group(LINK)];
         browser.look_up(start, tag(), false);
         assert_eq!(sent(&mut browser, start), both);
-        assert_eq!(browser.answers_pending_for(start), UNICAST_SPREAD);
         browser.look_up(start, tag(), false);
         assert_eq!(sent(&mut browser, start + SECOND / 2), []);
         assert_eq!(sent(&mut browser, start + SECOND), both);
