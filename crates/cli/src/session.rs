@@ -2,6 +2,7 @@
 
 pub(crate) mod hint;
 
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use peerchannel::{
@@ -110,7 +111,10 @@ async fn join_with(
     let join = prepare(mesh, options, stop).await?.role(role);
     let slow = async {
         sleep(SLOW_JOIN_NOTICE_DELAY).await;
-        tell(slow_step);
+        // This shows progress to a person. Under cron, any output of a successful command is mailed.
+        if std::io::stderr().is_terminal() {
+            tell(slow_step);
+        }
         std::future::pending::<()>().await;
     };
     let mesh = tokio::select! {
