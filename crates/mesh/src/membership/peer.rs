@@ -32,8 +32,10 @@ pub(crate) struct Peer {
     /// If so, the neighbor is closer to the established members than this node is. This node can then expect
     /// a complete member table from the neighbor, even if the neighbor is itself still joining.
     pub(super) sent_baseline: bool,
-    /// Rate limit on the neighbor's reports of departed members.
+    /// Rate limit on the neighbor's reports that known members have departed.
     pub(super) ends: TokenBucket,
+    /// Rate limit on the neighbor's records of departed members that this node never knew.
+    pub(super) unknown_ends: TokenBucket,
     /// Rate limit on the neighbor's doubts, which ask members to prove that they are alive.
     pub(super) doubt_limit: TokenBucket,
     /// Rate limit on the neighbor's probes, which ask whether any node has a link to a member that may have
@@ -82,14 +84,20 @@ impl Membership {
         self.answer_pending_probes(env, node);
     }
 
+    /// Requests the first member table on another link, if it was requested on link `id`. That link accepts
+    /// no more frames, but may take a second to close.
+    pub(crate) fn on_link_ending(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        if self.snapshot.as_mut().is_some_and(|snapshot| snapshot.on_link_closed(id)) {
+            self.request_table_again(env, now);
+        }
+    }
+
     /// Handles a closed link. If the link broke rather than closing gracefully, its peer is suspected of
     /// having failed.
     pub(crate) fn on_member_unlinked(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, closed: &Closed) {
         self.peers.remove(id);
         self.gossip.remove(id);
-        if self.snapshot.as_mut().is_some_and(|snapshot| snapshot.on_link_closed(id)) {
-            self.request_table_again(env, now);
-        }
+        self.on_link_ending(env, now, id);
         let suspected = closed.broke && self.suspect(env, now, closed.peer);
         if !suspected && env.links.up_to(closed.peer).is_none() {
             self.members.set_linked(closed.peer, false);
