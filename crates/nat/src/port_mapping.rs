@@ -30,11 +30,6 @@ const RETRY: Duration = Duration::from_secs(120);
 const PCP_TIMEOUT: Duration = Duration::from_secs(1);
 const UPNP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeouts for asking the gateway to remove a port mapping. They bound how long that request delays
-/// shutdown. A permanent mapping gets longer, because it does not expire.
-const RELEASE_TIMEOUT: Duration = Duration::from_millis(150);
-const PERMANENT_RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
-
 type BoxError = Box<dyn Error + Send + Sync>;
 
 /// A port that the NAT gateway forwards.
@@ -76,11 +71,16 @@ impl fmt::Display for MappingProtocol {
 #[derive(Debug)]
 pub struct PortMapper {
     mapping: watch::Receiver<Option<Mapping>>,
-    stop: oneshot::Sender<()>,
+    /// Dropped to make the task release its leases.
+    stop: Option<oneshot::Sender<()>>,
     task: JoinSet<()>,
 }
 
 impl PortMapper {
+    /// Maximum time that removing the port mapping takes: 750 ms, which fits into the 2 s in which a node
+    /// leaves its mesh.
+    pub const CLOSE_TIMEOUT: Duration = Duration::from_millis(750);
+
     /// Starts a background task that asks the NAT gateway to forward `port`. The task asks again whenever
     /// `network` signals a change of the local network. Must be called within a tokio runtime.
     #[must_use]
@@ -93,9 +93,9 @@ impl PortMapper {
                 () = maintain(port, &mut leases, &report, network) => {}
                 _ = stopped => {}
             }
-            leases.release().await;
+            let _ = timeout(Self::CLOSE_TIMEOUT, leases.release()).await;
         });
-        Self { mapping, stop, task }
+        Self { mapping, stop: Some(stop), task }
     }
 
     /// Returns a receiver that tracks the current mapping.
@@ -104,12 +104,16 @@ impl PortMapper {
         self.mapping.clone()
     }
 
-    /// Asks the gateway to remove the port mapping, and waits at most 150 ms, or 3 s if the mapping is
-    /// permanent. Dropping the future leaves the mapping in place, as dropping the `PortMapper` does.
-    pub async fn close(self) {
-        let Self { stop, mut task, .. } = self;
-        drop(stop);
-        let _ = task.join_next().await;
+    /// Starts removing the port mapping in the background, so that a later [`close`](Self::close) waits less.
+    pub fn start_closing(&mut self) {
+        self.stop = None;
+    }
+
+    /// Asks the gateway to remove the port mapping, and waits at most [`CLOSE_TIMEOUT`](Self::CLOSE_TIMEOUT).
+    /// Dropping the future leaves the mapping in place, as dropping the `PortMapper` does.
+    pub async fn close(mut self) {
+        self.start_closing();
+        let _ = self.task.join_next().await;
     }
 }
 
@@ -125,7 +129,7 @@ async fn maintain(
             Some(mapping) => Some(mapping),
             None => match leases.obtain(port).await {
                 Ok(mapping) => {
-                    let permanent = leases.has_permanent();
+                    let permanent = leases.upnp.is_permanent();
                     tracing::info!(event = "port_mapped", external = %mapping.external, protocol = %mapping.protocol, permanent, "port mapped");
                     Some(mapping)
                 }
@@ -145,22 +149,22 @@ async fn maintain(
     }
 }
 
-/// The leases that must be released. There are two only if PCP succeeded after a permanent UPnP lease could
-/// not be renewed.
+/// The leases that must be renewed or released. A PCP lease takes precedence.
 #[derive(Default)]
 struct Leases {
     pcp: Option<PortMapping>,
-    upnp: Option<upnp::Lease>,
+    upnp: upnp::Leases,
 }
 
 impl Leases {
     async fn obtain(&mut self, port: NonZeroU16) -> Result<Mapping, BoxError> {
+        let _ = timeout(UPNP_TIMEOUT, self.upnp.release_moved()).await;
         let (local, gateway) = spawn_blocking(default_route).await??;
         let pcp_error = match within(PCP_TIMEOUT, self.obtain_by_pcp(local, gateway, port)).await {
             Ok(mapping) => return Ok(mapping),
             Err(error) => error,
         };
-        within(UPNP_TIMEOUT, upnp::Lease::obtain(SocketAddr::from((local, port.get())), &mut self.upnp))
+        within(UPNP_TIMEOUT, self.upnp.obtain(SocketAddr::from((local, port.get()))))
             .await
             .and_then(|external| dialable(external, MappingProtocol::Upnp))
             .map_err(|error| format!("PCP and NAT-PMP at {gateway}: {pcp_error}; UPnP: {error}").into())
@@ -189,43 +193,35 @@ impl Leases {
     /// release.
     async fn renew(&mut self) -> Option<Mapping> {
         let renewal = async {
-            match (&mut self.pcp, &self.upnp) {
-                (Some(lease), _) => {
+            match &mut self.pcp {
+                Some(lease) => {
                     lease.renew().await?;
                     pcp_mapping(lease).await
                 }
-                (None, Some(lease)) => dialable(lease.renew().await?, MappingProtocol::Upnp),
-                (None, None) => Err("no lease".into()),
+                None => dialable(self.upnp.renew().await?, MappingProtocol::Upnp),
             }
         };
         let mapping = within(UPNP_TIMEOUT, renewal).await.ok();
         if mapping.is_none() {
-            (self.pcp, self.upnp) = (None, self.upnp.take().filter(upnp::Lease::is_permanent));
+            self.pcp = None;
+            self.upnp.retire();
         }
         mapping
     }
 
-    /// Asks the gateway to remove the mappings, and waits for a limited time.
+    /// Asks the gateway to remove the mappings.
     async fn release(self) {
-        let limit = if self.has_permanent() { PERMANENT_RELEASE_TIMEOUT } else { RELEASE_TIMEOUT };
-        let release = async {
-            if let Some(lease) = self.upnp {
-                lease.release().await;
-            }
+        let pcp = async {
             if let Some(lease) = self.pcp {
                 drop(lease.try_drop().await);
             }
         };
-        let _ = timeout(limit, release).await;
+        tokio::join!(pcp, self.upnp.release());
     }
 
     fn renew_after(&self) -> Duration {
         let seconds = self.pcp.as_ref().map_or(LEASE_SECONDS, |lease| lease.lifetime().min(LEASE_SECONDS));
         Duration::from_secs(u64::from(seconds / 2)).max(RENEW_MIN)
-    }
-
-    fn has_permanent(&self) -> bool {
-        self.upnp.as_ref().is_some_and(upnp::Lease::is_permanent)
     }
 }
 

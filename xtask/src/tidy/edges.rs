@@ -55,7 +55,7 @@ const TABLE: &[Allowed] = &[
     Allowed {
         package: "peerchannel-netlab",
         normal: &["peerchannel", "peerchannel-content", "peerchannel-resolver-service"],
-        dev: &[],
+        dev: &["peerchannel-nat"],
         never: &[],
     },
     Allowed {

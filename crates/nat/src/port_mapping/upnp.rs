@@ -1,155 +1,168 @@
 //! Port mapping by UPnP IGD (the services `WANIPConnection` 1 and 2).
 //!
-//! Some gateways grant only permanent leases, which outlive a crashed node. Before it maps a port, a node
-//! therefore removes the permanent mappings that earlier nodes on its host left behind. Not every gateway
-//! protects one host's mapping from another host, so the node also checks the gateway's table before it
-//! overwrites a mapping or removes a permanent one.
+//! Some gateways grant only permanent leases, which outlive a crashed node. A node therefore retains each
+//! permanent lease until it is released. Before it maps a port, it also removes the permanent mappings that
+//! earlier nodes on its host left behind.
+
+mod lease;
+mod table;
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 use igd_next::PortMappingProtocol::UDP;
 use igd_next::aio::Gateway;
 use igd_next::aio::tokio::{Tokio, search_gateway};
 use igd_next::{AddPortError, PortMappingEntry, RequestError, SearchOptions};
-use tokio::time::timeout;
+use tokio::task::JoinSet;
 
+use self::lease::Lease;
 use super::{BoxError, LEASE_SECONDS};
 
-/// The description by which nodes recognize their mappings in the gateway's table.
-const DESCRIPTION: &str = "peerchannel";
+/// The description by which nodes recognize their mappings in the gateway's table. It must differ from any
+/// name that a user would give to a manual forward. Timed leases have it too, because a gateway may ignore
+/// the duration.
+const DESCRIPTION: &str = "peerchannel-autoremove";
 
 /// The lease duration that means "permanent".
 const PERMANENT: u32 = 0;
 
-/// The UPnP error that some gateways return for a timed lease, instead of `OnlyPermanentLeasesSupported`.
+/// UPnP error codes that some gateways return instead of the more specific ones.
 const INVALID_ARGS: u16 = 402;
+const NO_SUCH_ENTRY: u16 = 714;
 
 /// Number of external ports that are tried if the preferred ones are unavailable (a guess).
 const ALTERNATIVE_PORTS: u8 = 8;
 
-/// Limits on reading the gateway's table, which takes one request per entry (guesses). Entries beyond them
-/// are not removed, and only the gateway protects them.
-const ENTRIES_MAX: u32 = 1024;
-const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of unreleased permanent leases (a guess). Beyond it, the oldest is dropped with a warning.
+const PERMANENT_LEASES_MAX: usize = 64;
 
-/// A mapping that the gateway has granted, or that is being requested.
-pub(super) struct Lease {
-    gateway: Box<Gateway<Tokio>>,
-    local: SocketAddr,
-    external_port: u16,
-    seconds: u32,
+/// The part of the time for closing in which a release checks the port's owner. The rest is for the removal.
+const CLOSING_CHECK_TIMEOUT: Duration = super::PortMapper::CLOSE_TIMEOUT.checked_div(3).expect("3 is not 0");
+
+/// A node's leases on UPnP gateways.
+#[derive(Default)]
+pub(super) struct Leases {
+    /// The granted lease that is being renewed.
+    current: Option<Lease>,
+    /// Every permanent lease that a gateway may hold, oldest first. This includes a permanent `current`.
+    permanent: Vec<Lease>,
 }
 
-impl Lease {
-    /// Finds the gateway and maps a port to `local`.
-    ///
-    /// Returns the external address, and stores the lease in `slot`. A permanent lease is stored before it is
-    /// requested, so that the caller can release it even if this future is dropped or the answer is lost.
-    pub(super) async fn obtain(local: SocketAddr, slot: &mut Option<Self>) -> Result<SocketAddr, BoxError> {
+impl Leases {
+    /// Finds the gateway, maps a port to `local`, and returns the external address.
+    pub(super) async fn obtain(&mut self, local: SocketAddr) -> Result<SocketAddr, BoxError> {
         let mut options = SearchOptions::default();
         options.bind_addr = SocketAddr::new(local.ip(), 0);
-        let gateway = Box::new(search_gateway(options).await?);
+        let gateway = Arc::new(search_gateway(options).await?);
         let external_ip = gateway.get_external_ip().await?;
-        let table = remove_abandoned(&gateway, local.ip(), list(&gateway).await).await;
-        let lease = |external_port, seconds| Self { gateway: gateway.clone(), local, external_port, seconds };
+        let granted = self.request(&gateway, local).await?;
+        self.permanent.retain(|lease| !lease.shares_port_with(&granted));
+        if granted.is_permanent() {
+            self.retain(granted.clone());
+        }
+        Ok(SocketAddr::new(external_ip, self.current.insert(granted).external_port()))
+    }
+
+    /// Renews the current lease, and returns the external address.
+    pub(super) async fn renew(&mut self) -> Result<SocketAddr, BoxError> {
+        self.current.as_mut().ok_or("no lease")?.renew().await
+    }
+
+    /// Stops renewing the current lease. A timed one is left to expire.
+    pub(super) fn retire(&mut self) {
+        self.current = None;
+    }
+
+    /// Releases the permanent leases of this host's former addresses, and retains those for which that fails.
+    pub(super) async fn release_moved(&mut self) {
+        let moved = self.permanent.iter().filter(|lease| lease.has_moved()).cloned();
+        let mut releases = release_each(moved, table::READ_TIMEOUT);
+        while let Some(release) = releases.join_next().await {
+            if let Ok(Some(released)) = release {
+                self.permanent.retain(|lease| !lease.is_same_mapping(&released));
+            }
+        }
+    }
+
+    /// Asks the gateways to remove all mappings.
+    pub(super) async fn release(self) {
+        let timed = self.current.filter(|lease| !lease.is_permanent());
+        let mut releases = release_each(self.permanent.into_iter().chain(timed), CLOSING_CHECK_TIMEOUT);
+        while releases.join_next().await.is_some() {}
+    }
+
+    /// Returns whether the current lease is permanent.
+    pub(super) fn is_permanent(&self) -> bool {
+        self.current.as_ref().is_some_and(Lease::is_permanent)
+    }
+
+    async fn request(&mut self, gateway: &Arc<Gateway<Tokio>>, local: SocketAddr) -> Result<Lease, BoxError> {
+        let table = remove_abandoned(gateway, local.ip(), table::list(gateway).await).await;
+        let lease = |external_port, seconds| Lease::new(gateway.clone(), local, external_port, seconds);
 
         let inherited = table.iter().find(|entry| forwards_to(entry, local) && is_permanent_of_a_node(entry));
         if let Some(entry) = inherited {
-            *slot = Some(lease(entry.external_port, PERMANENT));
-            return Ok(SocketAddr::new(external_ip, entry.external_port));
+            return Ok(lease(entry.external_port, PERMANENT));
         }
         let mut refusal = AddPortError::PortInUse;
         for port in candidate_ports(local, &table) {
             let timed = lease(port, LEASE_SECONDS);
             let added = match timed.add().await {
-                Err(error) if rejects_timed_lease(&error) => slot.insert(lease(port, PERMANENT)).add().await,
-                added => added.map(|()| *slot = Some(timed)),
+                Err(error) if rejects_timed_lease(&error) => self.add_permanent(lease(port, PERMANENT)).await,
+                added => added.map(|()| timed),
             };
             match added {
-                Ok(()) => return Ok(SocketAddr::new(external_ip, port)),
-                Err(error) if is_refusal(&error) => (*slot, refusal) = (None, error),
-                Err(error) => return Err(error.into()),
-            }
-            if matches!(refusal, AddPortError::SamePortValuesRequired) {
-                let port = local.port();
-                return Err(
-                    format!("port {port} is unavailable, and the gateway maps no other port to it").into()
-                );
+                Err(AddPortError::SamePortValuesRequired) => {
+                    let port = local.port();
+                    return Err(format!(
+                        "port {port} is unavailable, and the gateway maps no other port to it"
+                    )
+                    .into());
+                }
+                Err(error) if is_refusal(&error) => refusal = error,
+                added => return Ok(added?),
             }
         }
         // A gateway of version 2 can choose the port, which helps if it allows only a narrow range.
         if !gateway.control_schema.contains_key("AddAnyPortMapping") {
             return Err(refusal.into());
         }
-        let port = gateway.add_any_port(UDP, local, LEASE_SECONDS, DESCRIPTION).await?;
-        *slot = Some(lease(port, LEASE_SECONDS));
-        Ok(SocketAddr::new(external_ip, port))
+        Ok(lease(gateway.add_any_port(UDP, local, LEASE_SECONDS, DESCRIPTION).await?, LEASE_SECONDS))
     }
 
-    /// Extends the lease, or restores the mapping if the gateway has lost it. Returns the external address.
-    pub(super) async fn renew(&self) -> Result<SocketAddr, BoxError> {
-        if bind_fails(SocketAddr::new(self.local.ip(), 0), ErrorKind::AddrNotAvailable) {
-            self.release().await;
-            return Err("the local address has changed".into());
+    /// Requests a permanent lease. It is retained first, so that it is released even if this future is
+    /// dropped or the answer is lost.
+    async fn add_permanent(&mut self, lease: Lease) -> Result<Lease, AddPortError> {
+        let is_new = !self.permanent.iter().any(|retained| retained.is_same_mapping(&lease));
+        if is_new {
+            self.retain(lease.clone());
         }
-        match self.entry().await {
-            Some(entry) if !forwards_to(&entry, self.local) => return Err(AddPortError::PortInUse.into()),
-            Some(entry) if self.is_permanent() && entry.lease_duration == PERMANENT => {}
-            _ => self.add().await?,
+        let added = lease.add().await;
+        if is_new && added.as_ref().is_err_and(is_refusal) {
+            self.permanent.pop();
         }
-        Ok(SocketAddr::new(self.gateway.get_external_ip().await?, self.external_port))
+        added.map(|()| lease)
     }
 
-    /// Asks the gateway to remove the mapping.
-    pub(super) async fn release(&self) {
-        if self.is_permanent() && !self.is_held().await {
-            return;
+    fn retain(&mut self, lease: Lease) {
+        if self.permanent.len() == PERMANENT_LEASES_MAX {
+            let port = self.permanent.remove(0).external_port();
+            tracing::warn!(
+                port,
+                "a permanent port mapping could not be released and may remain on its gateway"
+            );
         }
-        if let Err(error) = self.gateway.remove_port(UDP, self.external_port).await {
-            tracing::debug!(%error, port = self.external_port, "the NAT gateway did not remove the mapping");
-        }
-    }
-
-    pub(super) const fn is_permanent(&self) -> bool {
-        self.seconds == PERMANENT
-    }
-
-    async fn add(&self) -> Result<(), AddPortError> {
-        self.gateway.add_port(UDP, self.external_port, self.local, self.seconds, DESCRIPTION).await
-    }
-
-    /// Returns whether the external port still belongs to this lease. A restarted gateway may have reassigned
-    /// it.
-    async fn is_held(&self) -> bool {
-        match self.entry().await {
-            Some(entry) => forwards_to(&entry, self.local),
-            // A gateway that lists nothing reveals another owner by refusing the mapping.
-            None => self.add().await.is_ok(),
-        }
-    }
-
-    async fn entry(&self) -> Option<PortMappingEntry> {
-        list(&self.gateway).await.into_iter().find(|entry| entry.external_port == self.external_port)
+        self.permanent.push(lease);
     }
 }
 
-/// Returns the UDP mappings that the gateway lists.
-async fn list(gateway: &Gateway<Tokio>) -> Vec<PortMappingEntry> {
-    let mut table = Vec::new();
-    let read = async {
-        for index in 0..ENTRIES_MAX {
-            // Gateways differ in the error that marks the end of the table.
-            let Ok(entry) = gateway.get_generic_port_mapping_entry(index).await else { return true };
-            table.extend((entry.protocol == UDP).then_some(entry));
-        }
-        false
-    };
-    if timeout(LIST_TIMEOUT, read).await != Ok(true) {
-        tracing::debug!(entries = table.len(), "the NAT gateway's table was read only in part");
-    }
-    table
+/// Releases leases concurrently, so that an unreachable gateway delays no other. Each task returns its lease
+/// if the mapping is gone.
+fn release_each(leases: impl Iterator<Item = Lease>, check_timeout: Duration) -> JoinSet<Option<Lease>> {
+    leases.map(|lease| async move { lease.release(check_timeout).await.then_some(lease) }).collect()
 }
 
 /// Removes the permanent mappings of nodes that no longer run at `host`, and returns the remaining entries.
@@ -181,8 +194,10 @@ fn candidate_ports(local: SocketAddr, table: &[PortMappingEntry]) -> Vec<u16> {
         // Ports from 32768 are rarely those of a service.
         u16::from_be_bytes([hash.as_bytes()[0] | 0x80, hash.as_bytes()[1]])
     });
-    let is_own =
-        |entry: &PortMappingEntry| forwards_to(entry, local) && entry.port_mapping_description == DESCRIPTION;
+    let is_own = |entry: &PortMappingEntry| {
+        forwards_to(entry, local)
+            && (entry.lease_duration != PERMANENT || entry.port_mapping_description == DESCRIPTION)
+    };
     let is_free = |port: &u16| table.iter().filter(|entry| entry.external_port == *port).all(is_own);
     std::iter::once(local.port()).chain(alternatives).filter(is_free).collect()
 }

@@ -24,6 +24,12 @@ const ARGUMENTS: [&str; 8] = [
     "NewLeaseDuration",
 ];
 
+/// The action that reads one entry of the table.
+pub(crate) const READ: &str = "GetGenericPortMappingEntry";
+
+/// A description that makes its entry invalid XML, because the gateway does not escape it.
+pub(crate) const UNPARSABLE: &str = "<";
+
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Quirks {
     /// The error code for a timed lease, if the gateway grants only permanent ones.
@@ -34,8 +40,6 @@ pub(crate) struct Quirks {
     pub(crate) overwrites: bool,
     /// Whether `GetGenericPortMappingEntry` is unsupported.
     pub(crate) hides_table: bool,
-    /// The delay between changing the table and answering.
-    pub(crate) delay: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +57,16 @@ struct State {
     quirks: Quirks,
     table: Mutex<Table>,
     refusals: Mutex<Vec<u16>>,
+    /// The actions that were requested, oldest first.
+    requests: Mutex<Vec<String>>,
+    /// The action that is executed but never answered, unless it is refused.
+    stalled_action: Mutex<Option<&'static str>>,
+    /// The connections that wait for such an answer.
+    stalled: Mutex<Vec<TcpStream>>,
+    /// The action whose next request fails with error 501.
+    failing_action: Mutex<Option<&'static str>>,
+    /// Whether connections are closed without a request being executed.
+    is_down: AtomicBool,
     is_stopped: AtomicBool,
 }
 
@@ -89,6 +103,24 @@ impl Gateway {
         self.0.table.lock().unwrap()
     }
 
+    /// Makes the gateway too slow to confirm `action` within any timeout.
+    pub(crate) fn stall(&self, action: &'static str) {
+        *self.0.stalled_action.lock().unwrap() = Some(action);
+    }
+
+    pub(crate) fn fail_next(&self, action: &'static str) {
+        *self.0.failing_action.lock().unwrap() = Some(action);
+    }
+
+    pub(crate) fn set_down(&self, is_down: bool) {
+        self.0.is_down.store(is_down, Ordering::Relaxed);
+    }
+
+    /// Returns how often `action` was requested.
+    pub(crate) fn count(&self, action: &str) -> usize {
+        self.0.requests.lock().unwrap().iter().filter(|request| *request == action).count()
+    }
+
     pub(crate) fn has_refused_with(&self, code: u16) -> bool {
         self.0.refusals.lock().unwrap().contains(&code)
     }
@@ -113,12 +145,18 @@ impl State {
         };
         let mut request = String::new();
         reader.take(header("content-length").unwrap_or("0").parse()?).read_to_string(&mut request)?;
-        let (status, body) =
-            match header("soapaction").and_then(|action| action.trim_matches('"').split_once('#')) {
-                Some((_, action)) => self.respond(action, &request),
-                None if head.first().is_some_and(|line| line.contains("/device")) => (200, device()),
-                None => (200, actions()),
-            };
+        let action = header("soapaction").and_then(|action| action.trim_matches('"').rsplit('#').next());
+        let is_stalled = action.is_some() && action == *self.stalled_action.lock().unwrap();
+        let (status, body) = match action {
+            Some(_) if self.is_down.load(Ordering::Relaxed) => return Ok(()),
+            Some(action) => self.respond(action, &request),
+            None if head.first().is_some_and(|line| line.contains("/device")) => (200, device()),
+            None => (200, actions()),
+        };
+        if is_stalled && status == 200 {
+            self.stalled.lock().unwrap().push(stream.try_clone()?);
+            return Ok(());
+        }
         Ok(write!(
             stream,
             "HTTP/1.1 {status} \r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
@@ -136,9 +174,7 @@ impl State {
                 (500, element("Fault/detail/UPnPError", &error))
             }
         };
-        if status == 200 && !action.starts_with("Get") {
-            thread::sleep(self.quirks.delay);
-        }
+        self.requests.lock().unwrap().push(action.into());
         (status, element("Envelope/Body", &body))
     }
 
@@ -147,9 +183,12 @@ impl State {
         let text =
             |name: &str| request.split_once(&format!("<{name}>")).unwrap().1.split_once('<').unwrap().0;
         let number = |name: &str| text(name).parse::<u16>().unwrap();
+        if self.failing_action.lock().unwrap().take_if(|failing| *failing == action).is_some() {
+            return Err(501);
+        }
         match action {
             "GetExternalIPAddress" => Ok(element("NewExternalIPAddress", "203.0.113.9")),
-            "GetGenericPortMappingEntry" if !self.quirks.hides_table => {
+            READ if !self.quirks.hides_table => {
                 let (port, entry) = table.iter().nth(number("NewPortMappingIndex").into()).ok_or(713_u16)?;
                 let Entry { target, description, seconds } = entry;
                 let values: [&dyn ToString; 8] =

@@ -238,8 +238,8 @@ impl Node {
         self.local.state().local_address
     }
 
-    /// Closes every connection and the port, which takes a fraction of a second. Leave the meshes first, or
-    /// the other members see this node as crashed.
+    /// Closes every connection and the port, which takes a fraction of a second. Meanwhile a port mapping is
+    /// released, for at most 750 ms. Leave the meshes first, or the other members see this node as crashed.
     ///
     /// Dropping the future defers the remaining shutdown until the last handle is dropped.
     pub async fn close(&self) {

@@ -93,6 +93,8 @@ impl Driver {
         if !self.shutdown.start(timeout) {
             return;
         }
+        #[cfg(feature = "port-mapping")]
+        self.shutdown.schedule_unmapping(&self.cx.node);
         // The anchors are stored one last time while this node still has neighbors.
         if let Some(mut anchors) = self.anchors.take() {
             anchors.store(&self.cx, &mut self.tasks);

@@ -12,6 +12,9 @@ use crate::platform::addresses;
 /// the default `leave_timeout`, a process can exit within 2 s of a shutdown request.
 const LEAVE_GRACE: Duration = Duration::from_millis(800);
 
+#[cfg(feature = "port-mapping")]
+const _: () = assert!(peerchannel_nat::PortMapper::CLOSE_TIMEOUT.as_millis() < LEAVE_GRACE.as_millis());
+
 /// The part of [`LEAVE_GRACE`] that is reserved for closing the node's connections.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -49,6 +52,15 @@ impl Shutdown {
         true
     }
 
+    /// Schedules the release of the node's port mapping, so that it has all of [`LEAVE_GRACE`] even if the
+    /// leave is slow. It starts no earlier, because a custodian may be connected through the mapping.
+    #[cfg(feature = "port-mapping")]
+    pub(super) fn schedule_unmapping(&self, node: &LocalNode) {
+        if let Some(started) = self.started.filter(|_| self.owns_node) {
+            node.unmap_port_at(started + self.leave_timeout);
+        }
+    }
+
     /// Records that the core has finished leaving.
     pub(super) const fn note_core_left(&mut self) {
         self.core_left = true;
@@ -80,12 +92,13 @@ impl Shutdown {
     /// Drops the driver's reference to the node, and first closes the node if this mesh owns it. After a
     /// graceful leave, also waits until the closed node's port at `address` can be bound again.
     pub(super) async fn release_node(&self, node: LocalNode, address: SocketAddr) {
-        let deadline = self.started.map_or_else(
-            || Instant::now() + CLOSE_TIMEOUT,
-            |started| started + self.leave_timeout + LEAVE_GRACE,
-        );
+        let now = Instant::now();
+        let leave_deadline = self.started.map(|started| started + self.leave_timeout + LEAVE_GRACE);
+        let deadline = leave_deadline.unwrap_or(now + CLOSE_TIMEOUT);
         if self.owns_node {
-            let _ = timeout_at(deadline, node.close()).await;
+            // The first future takes over the release, so the deadline for closing does not cancel it.
+            let unmapped = timeout_at(leave_deadline.unwrap_or(now + LEAVE_GRACE), node.unmap_port());
+            let _ = tokio::join!(biased; unmapped, timeout_at(deadline, node.close()));
         }
         let owns_port = node.state().owns_port;
         drop(node);

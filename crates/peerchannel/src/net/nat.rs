@@ -78,6 +78,14 @@ impl Nat {
         }
     }
 
+    /// Starts releasing the mapped port in the background, if there is one.
+    #[cfg(feature = "port-mapping")]
+    pub(super) fn start_unmapping(&self) {
+        if let Some(mapper) = self.mapper.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
+            mapper.start_closing();
+        }
+    }
+
     /// Releases the mapped port, if there is one.
     #[cfg(feature = "port-mapping")]
     pub(super) async fn unmap_port(&self) {

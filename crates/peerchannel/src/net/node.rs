@@ -55,13 +55,7 @@ impl LocalNode {
             tokio::time::sleep(RELAY_FLUSH).await;
         }
         state.shut_down_tasks().await;
-        let unmapped = async {
-            #[cfg(feature = "port-mapping")]
-            if let Some(nat) = &state.nat {
-                nat.unmap_port().await;
-            }
-        };
-        tokio::join!(state.endpoint.close(), unmapped);
+        tokio::join!(state.endpoint.close(), self.unmap_port());
         if let Some(nat) = &state.nat {
             nat.traversal.close();
         }
@@ -75,6 +69,27 @@ impl LocalNode {
             state.nat.as_ref().zip(std::num::NonZeroU16::new(state.local_address.port()))
         {
             state.spawn(nat.map_port(port, state.network.subscribe()));
+        }
+    }
+
+    /// Starts releasing the port mapping at `time`, unless the node closes earlier.
+    #[cfg(feature = "port-mapping")]
+    pub(crate) fn unmap_port_at(&self, time: tokio::time::Instant) {
+        let state = self.owner.state.clone();
+        self.owner.state.spawn(async move {
+            tokio::time::sleep_until(time).await;
+            if let Some(nat) = &state.nat {
+                nat.start_unmapping();
+            }
+        });
+    }
+
+    /// Releases the port mapping, if there is one.
+    #[cfg_attr(not(feature = "port-mapping"), allow(clippy::unused_async, reason = "nothing is mapped"))]
+    pub(crate) async fn unmap_port(&self) {
+        #[cfg(feature = "port-mapping")]
+        if let Some(nat) = &self.owner.state.nat {
+            nat.unmap_port().await;
         }
     }
 
