@@ -44,18 +44,18 @@ fn check(quirks: Quirks, test: impl AsyncFnOnce(&Host, &Gateway) + Send + 'stati
     }
 }
 
-/// The socket and the port mapper of a node. Dropping it is a crash.
+/// The socket and the port mapper of a node.
 struct Node {
     mapper: PortMapper,
     network: watch::Sender<u64>,
-    _socket: UdpSocket,
+    socket: UdpSocket,
 }
 
 impl Node {
     fn start(port: u16) -> Self {
         let (network, changes) = watch::channel(0);
         let socket = UdpSocket::bind(("0.0.0.0", port)).unwrap();
-        Self { mapper: PortMapper::start(port.try_into().unwrap(), changes), network, _socket: socket }
+        Self { mapper: PortMapper::start(port.try_into().unwrap(), changes), network, socket }
     }
 
     /// Starts a node and waits for its mapping.
@@ -75,6 +75,18 @@ impl Node {
         let port = self.port();
         self.network.send_replace(0);
         until("another mapping", || self.port() != port).await;
+    }
+
+    /// Stops the node without releasing its mapping, and returns the external port.
+    async fn crash(self) -> Option<u16> {
+        let (port, local) = (self.port(), self.socket.local_addr().unwrap());
+        drop(self);
+        // A child process of another test holds a copy of the socket between its fork and its exec. Binding
+        // to check for that could create another copy, so the kernel's list of sockets is read instead.
+        let address = format!(" 00000000:{:04X} ", local.port());
+        let sockets = || std::fs::read_to_string("/proc/thread-self/net/udp").unwrap();
+        until("the socket to close", || !sockets().contains(&address)).await;
+        port
     }
 
     /// Closes the port mapper. No timeout expires meanwhile.
@@ -266,7 +278,7 @@ fn only_mappings_of_crashed_local_nodes_are_removed() {
         gateway.table().clone_from(&expected);
         let _running = Node::mapped(5000).await;
         for port in [5001, 5002, 5003, 5003] {
-            assert_eq!(Node::mapped(port).await.port(), Some(port));
+            assert_eq!(Node::mapped(port).await.crash().await, Some(port));
         }
         expected.extend([5000, 5003].map(|port| (port, entry((host.ip, port), NODE))));
         assert_eq!(*gateway.table(), expected);
@@ -295,7 +307,7 @@ fn taken_port_is_avoided_and_restarts_reuse_one_mapping() {
     ] {
         check(quirks, async |_, gateway| {
             *gateway.table() = foreign_table();
-            let port = Node::mapped(PORT).await.port();
+            let port = Node::mapped(PORT).await.crash().await;
             assert_ne!(port, Some(PORT));
             let restarted = Node::mapped(PORT).await;
             assert_eq!(restarted.port(), port);
