@@ -1,48 +1,93 @@
-//! An error-checking mutex, which knows the thread that holds it.
+//! An error-checking mutex, which refuses a lock that could deadlock.
 //!
 //! The application's filters run under the core's lock. A filter that calls back into its mesh would wait for
-//! that lock forever.
+//! that lock forever, and so could filters of several meshes that call into each other's.
 
+use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
 use std::ptr;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The value of `holder` while the mutex is unlocked. No thread has this token.
-const UNLOCKED: usize = 0;
+/// The address of a mutex, which cannot move while it is locked.
+type Id = usize;
 
-/// A mutex that detects recursive locking, and ignores poisoning.
+thread_local! {
+    /// The mutex that this thread locked last, among those that it holds.
+    static INNERMOST: Cell<Option<Id>> = const { Cell::new(None) };
+    /// Whether [`NESTINGS`] may have an edge from a mutex that this thread holds.
+    static HAS_NESTED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The wait-for graph. Only a thread that holds one mutex and asks for another touches it.
+static NESTINGS: Mutex<Vec<Nesting>> = Mutex::new(Vec::new());
+
+/// The holder of `outer` may wait for `inner`, until it unlocks `outer`. These edges never form a cycle.
+#[derive(PartialEq)]
+struct Nesting {
+    outer: Id,
+    inner: Id,
+}
+
+/// A mutex that detects recursive and cyclic locking, and ignores poisoning. A thread must unlock several of
+/// them in the reverse order of locking.
 pub(super) struct CheckedMutex<T> {
     value: Mutex<T>,
-    // Relaxed ordering suffices: a thread only compares this with its own token, which no other thread writes.
-    holder: AtomicUsize,
 }
 
 /// The lock on a [`CheckedMutex`].
 pub(super) struct Guard<'a, T> {
     value: MutexGuard<'a, T>,
-    holder: &'a AtomicUsize,
+    outer: Option<Id>,
 }
 
 impl<T> CheckedMutex<T> {
     pub(super) const fn new(value: T) -> Self {
-        Self { value: Mutex::new(value), holder: AtomicUsize::new(UNLOCKED) }
+        Self { value: Mutex::new(value) }
     }
 
     /// Waits for the lock.
     ///
     /// # Panics
-    /// If the calling thread holds it already. In a filter, the panic is contained and reported like any other.
+    /// Unless the mutex [admits](Self::admit_caller) the caller. In a filter, the panic is contained and
+    /// reported like any other.
     pub(super) fn lock(&self) -> Guard<'_, T> {
-        assert!(!self.is_locked_by_caller(), "a filter cannot call into its own mesh: do that in a task");
+        assert!(self.admit_caller(), "a filter cannot call into this mesh without a deadlock: use a task");
         let value = self.value.lock().unwrap_or_else(PoisonError::into_inner);
-        self.holder.store(thread_token(), Ordering::Relaxed);
-        Guard { value, holder: &self.holder }
+        Guard { value, outer: INNERMOST.replace(Some(self.id())) }
     }
 
-    pub(super) fn is_locked_by_caller(&self) -> bool {
-        self.holder.load(Ordering::Relaxed) == thread_token()
+    /// Returns whether the calling thread can lock this mutex without a deadlock. If so, that remains true
+    /// for as long as the thread keeps the locks that it has now.
+    pub(super) fn admit_caller(&self) -> bool {
+        INNERMOST.get().is_none_or(|outer| Nesting { outer, inner: self.id() }.add())
     }
+
+    fn id(&self) -> Id {
+        ptr::from_ref(self).addr()
+    }
+}
+
+impl Nesting {
+    /// Adds this edge to the graph. Returns false instead if it would close a cycle.
+    fn add(self) -> bool {
+        let mut nestings = nestings();
+        if leads_to(&nestings, self.inner, self.outer) {
+            return false;
+        }
+        if !nestings.contains(&self) {
+            nestings.push(self);
+        }
+        HAS_NESTED.set(true);
+        true
+    }
+}
+
+fn nestings() -> MutexGuard<'static, Vec<Nesting>> {
+    NESTINGS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn leads_to(nestings: &[Nesting], from: Id, to: Id) -> bool {
+    from == to || nestings.iter().any(|edge| edge.outer == from && leads_to(nestings, edge.inner, to))
 }
 
 impl<T> Deref for Guard<'_, T> {
@@ -61,14 +106,12 @@ impl<T> DerefMut for Guard<'_, T> {
 
 impl<T> Drop for Guard<'_, T> {
     fn drop(&mut self) {
-        self.holder.store(UNLOCKED, Ordering::Relaxed);
+        let unlocked = INNERMOST.replace(self.outer);
+        if HAS_NESTED.get() {
+            nestings().retain(|edge| Some(edge.outer) != unlocked);
+            HAS_NESTED.set(self.outer.is_some());
+        }
     }
-}
-
-/// Returns a number that no other running thread has. Unlike a `ThreadId`, it fits into an atomic.
-fn thread_token() -> usize {
-    thread_local!(static TOKEN: u8 = const { 0 });
-    TOKEN.with(|token| ptr::from_ref(token).addr())
 }
 
 #[cfg(test)]
@@ -83,10 +126,31 @@ mod tests {
         let mutex = CheckedMutex::new(1);
         let mut guard = mutex.lock();
         assert!(catch_unwind(|| drop(mutex.lock())).is_err());
-        assert!(mutex.is_locked_by_caller());
-        thread::scope(|scope| assert!(!scope.spawn(|| mutex.is_locked_by_caller()).join().unwrap()));
+        assert!(!mutex.admit_caller());
+        thread::scope(|scope| assert!(scope.spawn(|| mutex.admit_caller()).join().unwrap()));
         *guard = 2;
         drop(guard);
         assert_eq!(*mutex.lock(), 2);
+    }
+
+    #[test]
+    fn cycle_is_refused_only_while_its_locks_are_held() {
+        let [first, second, third] = &[(); 3].map(CheckedMutex::new);
+        let third_admits_first = || {
+            let ask = || {
+                let _third = third.lock();
+                first.admit_caller()
+            };
+            thread::scope(|scope| scope.spawn(ask).join().unwrap())
+        };
+        let outer = first.lock();
+        let inner = second.lock();
+        assert!(!first.admit_caller() && third.admit_caller());
+        assert!(!third_admits_first());
+        drop(inner);
+        assert!(third_admits_first());
+        drop(outer);
+        let _second = second.lock();
+        assert!(first.admit_caller());
     }
 }

@@ -167,9 +167,9 @@ impl DriverHandle {
         }
     }
 
-    /// Returns whether the caller runs under the core's lock, as a filter does.
+    /// Returns whether the caller is a filter that could deadlock if it took the core's lock.
     pub(crate) fn is_reentered(&self) -> bool {
-        self.shared().core.upgrade().is_some_and(|core| core.is_locked_by_caller())
+        self.shared().core.upgrade().is_some_and(|core| !core.admit_caller())
     }
 
     fn is_background(&self, channel: &ChannelName) -> bool {
@@ -193,9 +193,12 @@ impl DriverHandle {
     }
 
     /// Returns a member's display name. Returns `None` if the name is unknown but may still arrive, and an
-    /// empty name if it will never arrive.
+    /// empty name if it will never arrive. No name is known to a filter that cannot take the core's lock.
     pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {
         let Some(core) = self.shared().core.upgrade() else { return Some(MemberName::default()) };
+        if !core.admit_caller() {
+            return None;
+        }
         core.name_of(node).or_else(|| (!core.members_complete()).then(MemberName::default))
     }
 

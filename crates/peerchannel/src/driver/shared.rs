@@ -213,9 +213,9 @@ impl SharedCore {
         self.published.notified().await;
     }
 
-    /// Returns whether the calling thread holds the core's lock.
-    pub(super) fn is_locked_by_caller(&self) -> bool {
-        self.state.is_locked_by_caller()
+    /// See [`CheckedMutex::admit_caller`].
+    pub(super) fn admit_caller(&self) -> bool {
+        self.state.admit_caller()
     }
 
     fn lock_now(&self) -> Guard<'_, State> {

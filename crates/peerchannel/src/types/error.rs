@@ -269,8 +269,9 @@ pub enum PublishError {
     #[error(transparent)]
     Header(#[from] peerchannel_wire::HeaderError),
     /// The call came from a [`Filter`](crate::Filter) of the same mesh, or from other code that runs under
-    /// the mesh's lock.
-    #[error("a filter cannot publish in its own mesh: pass the message to a task that publishes it")]
+    /// the mesh's lock. Or it came from a filter of another mesh while this mesh's filter was calling into
+    /// that one, directly or through further meshes.
+    #[error("a filter cannot publish in its own mesh, or in a cycle of meshes: pass the message to a task")]
     Reentrant,
 }
 

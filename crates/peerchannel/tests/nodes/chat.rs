@@ -245,8 +245,7 @@ async fn filter_drops_messages_and_its_panic_is_contained() {
     assert_eq!(bob.stats().await.unwrap().filter_panics, 1);
 }
 
-/// The test runs on a single thread, so that the driver runs only while the test awaits a call.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn filter_can_publish_only_in_another_mesh() {
     let (ann, bob) = pair("reentrant").await;
     let other = join("bridged").await.unwrap();
@@ -273,6 +272,57 @@ async fn filter_can_publish_only_in_another_mesh() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn filters_that_publish_in_each_others_mesh_do_not_deadlock() {
+    let meshes = [join("east").await.unwrap(), join("west").await.unwrap()];
+    let both_locked = std::sync::Arc::new(std::sync::Barrier::new(2));
+    let (results, mut reported) = tokio::sync::mpsc::unbounded_channel();
+    for (mesh, other) in meshes.iter().zip(meshes.iter().rev()) {
+        let (copies, both_locked, results) = (other.channel("copies"), both_locked.clone(), results.clone());
+        let filter = move |message: &peerchannel::FilterView<'_>| {
+            both_locked.wait();
+            let _ = results.send(copies.publish_now(&Bytes::new(), message.payload).err());
+            Verdict::LocalAndRemote
+        };
+        mesh.channel("c").set_filter(filter).await.unwrap();
+    }
+    for channel in meshes.each_ref().map(|mesh| mesh.channel("c")) {
+        std::thread::spawn(move || channel.publish_now(&Bytes::new(), &"hello".into()).map(drop));
+    }
+    assert_eq!(within(reported.recv()).await, Some(Some(PublishError::Reentrant)));
+    assert_eq!(within(reported.recv()).await, Some(None));
+    for mesh in meshes {
+        mesh.leave().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn filter_can_take_a_request() {
+    let (ann, bob) = pair("requests in a filter").await;
+    let mut requests = bob.channel("ask").requests();
+    let (taken, mut reported) = tokio::sync::mpsc::unbounded_channel();
+    let filter = move |_: &peerchannel::FilterView<'_>| {
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        if let Poll::Ready(Some(request)) = std::pin::pin!(requests.next()).poll(&mut context) {
+            let _ = taken.send(request);
+        }
+        Verdict::LocalAndRemote
+    };
+    bob.channel("c").set_filter(filter).await.unwrap();
+    let answer = async {
+        while reported.is_empty() {
+            bob.channel("c").publish("run the filter").await.unwrap();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        reported.recv().await.unwrap().reply("pong").await.unwrap();
+    };
+    let asking = ann.channel("ask").request(bob.node_id(), "ping").into_future();
+    let (reply, ()) = within(async { tokio::join!(asking, answer) }).await;
+    assert_eq!(reply.unwrap(), "pong");
+    bob.leave().await;
+}
+
+/// The test runs on a single thread, so that the driver runs only while the test awaits a call.
+#[tokio::test]
 async fn new_filter_applies_to_later_publishes() {
     let ann = join("new filter").await.unwrap();
     let chat = ann.channel("c");

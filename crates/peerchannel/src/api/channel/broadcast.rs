@@ -168,8 +168,8 @@ impl Channel {
 
     /// Publishes like [`publish_keyed`](Self::publish_keyed), but from synchronous code such as a language
     /// binding. It needs no runtime context, and briefly takes the mesh's lock. A [`Filter`](crate::Filter)
-    /// runs under that lock, so it cannot publish in its own mesh. It may publish in another mesh, unless a
-    /// filter of that mesh publishes in this one: the two could then wait for each other's lock.
+    /// runs under that lock, so it cannot publish in its own mesh. It may publish in another mesh. If
+    /// filters of several meshes publish in a cycle at the same time, the call that closes the cycle fails.
     ///
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
     /// while other publishers wait, and always with an outbox. Fall back to `publish_keyed` in that case.
@@ -302,7 +302,7 @@ impl Channel {
     }
 
     /// Returns the channel's name, if it is valid, `payload` is within the handle's size limit, and the
-    /// caller is not a filter.
+    /// caller is not a filter that could deadlock.
     fn check_publish(&self, payload: &Bytes) -> Result<&ChannelName, PublishError> {
         let channel = self.name.as_ref().map_err(Clone::clone)?;
         if payload.len() > self.largest {

@@ -163,6 +163,8 @@ impl Requests {
     ///
     /// At most 64 requests totaling 32 MiB may be pending at a time. One member may have at most 16 of them,
     /// totaling 16 MiB. Further ones are refused as busy.
+    ///
+    /// A request that is taken inside a [`Filter`](crate::Filter) of this mesh has an empty `name`.
     pub async fn next(&mut self) -> Option<IncomingRequest> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
