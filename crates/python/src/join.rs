@@ -44,6 +44,7 @@ pub(crate) fn join(py: Python<'_>, options: Bound<'_, PyDict>) -> PyResult<Pendi
     };
     Ok(Pending::spawn(runtime, async move {
         let join = tokio::task::spawn_blocking(start).await??;
+        let _forks = runtime.ports().delay_forks().await;
         Ok(Mesh::new(runtime, join.await?, has_store))
     }))
 }

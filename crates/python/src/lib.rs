@@ -9,6 +9,7 @@
 //! * No lock is held while Python code runs, because that code may switch threads.
 
 mod failure;
+mod fork;
 mod runtime;
 
 mod pending;
@@ -47,6 +48,7 @@ mod _native {
         channel::{Channel, Published},
         failure::begin_exit,
         files::Files,
+        fork::{Pause, before_fork},
         group::{Consumer, Job},
         join::join,
         log::Log,

@@ -17,6 +17,7 @@ use crate::arguments::{Count, Options, Payload, Seconds};
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::files::{Exchanges, Files};
+use crate::fork::Port;
 use crate::group::{Consumer, Consumers};
 use crate::leave::Ledger;
 use crate::lock;
@@ -60,6 +61,8 @@ pub(crate) struct Joined {
     first_events: Mutex<Option<Events>>,
     members_known: OnceCell<()>,
     is_left: AtomicBool,
+    /// `None` once the node has released its port.
+    port: Mutex<Option<Port>>,
 }
 
 impl Joined {
@@ -80,10 +83,13 @@ impl Joined {
     }
 
     /// Leaves within 3 s, and returns the number of messages that may be lost.
-    async fn leave(&self) -> u64 {
+    async fn leave(&self, runtime: &Runtime) -> u64 {
         let _ = tokio::time::timeout(ANSWER_WAIT, self.settle()).await;
         self.is_left.store(true, Ordering::Relaxed);
+        let forks = runtime.ports().delay_forks().await;
         let uncommitted = self.ledger.leave(&self.mesh).await;
+        *lock(&self.port) = None;
+        drop(forks);
         // This returns at once now, and logs the workers that did not close in time.
         self.consumers.close().await;
         self.exchanges.clear();
@@ -95,6 +101,7 @@ impl Joined {
 impl Mesh {
     pub(crate) fn new(runtime: &'static Runtime, mesh: peerchannel::Mesh, has_store: bool) -> Self {
         let first_events = Mutex::new(Some(mesh.events()));
+        let port = Mutex::new(Some(runtime.ports().add(mesh.local_address())));
         let ledger = Ledger::new(has_store.then(|| mesh.events()));
         Self {
             mesh_name: mesh.mesh_name().to_string(),
@@ -114,6 +121,7 @@ impl Mesh {
                     first_events,
                     members_known: OnceCell::new(),
                     is_left: AtomicBool::new(false),
+                    port,
                 }),
             ),
         }
@@ -291,7 +299,7 @@ impl Mesh {
         let leaving = {
             let _context = runtime.enter();
             // Not aborted with its `Pending`: a cancellation must not leave the mesh joined.
-            tokio::spawn(async move { joined.leave().await })
+            tokio::spawn(async move { joined.leave(runtime).await })
         };
         Ok(Pending::inline(runtime, async { Ok(leaving.await?) }))
     }

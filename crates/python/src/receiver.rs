@@ -4,6 +4,9 @@
 //! Python runs signal handlers, which may raise, at the start of a Python function, after a call of a native
 //! one, and at a backward jump. It does not run them after a `for` statement has fetched a value. Items
 //! therefore reach Python only through the iterator [`Reading`], and never as the result of a call or a wait.
+//!
+//! The application itself may read through a native function, such as `next`. To narrow the window that this
+//! opens, [`Reading`] runs the handlers that became due while it took an item, and keeps the item if one raises.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -40,6 +43,8 @@ struct Shared {
     /// Items that left `source` but did not reach the application, at most one per reader. Locked after
     /// `source`. It never holds an item that a cursor counts.
     returned: Mutex<VecDeque<Item>>,
+    /// Whether a cursor counts the items as they leave `source`. It cannot be moved back.
+    has_cursor: bool,
     readers: Arc<Readers>,
     /// A waker that wakes every task in `readers`. It is needed because the underlying stream stores only one
     /// waker.
@@ -74,6 +79,7 @@ impl Receiver {
         let readers = Arc::new(Readers(Arc::default()));
         let shared = Shared {
             runtime,
+            has_cursor: matches!(&source, Source::Messages(messages) if messages.has_cursor()),
             source: Mutex::new(source),
             returned: Mutex::default(),
             waker: readers.clone().into(),
@@ -151,24 +157,24 @@ impl Reading {
 
     fn __next__<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
         let shared = self.shared.get()?;
-        // Made before the poll, so that no wakeup is missed.
-        let woken = shared.readers.0.clone().notified_owned();
-        let Poll::Ready(item) = shared.poll() else {
-            return self.wait(woken).into_bound_py_any(py).map(Some);
+        let item = match shared.poll() {
+            Poll::Ready(item) => item,
+            Poll::Pending => {
+                // The second poll finds an item that arrived before this registration.
+                let woken = shared.readers.0.clone().notified_owned();
+                let Poll::Ready(item) = shared.poll() else {
+                    return self.wait(woken).into_bound_py_any(py).map(Some);
+                };
+                item
+            }
         };
-        let spare = item.spare();
-        match item.to_python(py) {
-            Ok(end) if end.is_none() => Ok(None),
-            Ok(report) if self.only_messages && !report.is_instance_of::<Message>() => {
-                Err(messages_lost(&report)?)
-            }
-            Ok(item) => Ok(Some(item)),
-            Err(error) => {
-                if let Some(spare) = spare {
-                    shared.put_back(spare);
-                }
-                Err(error)
-            }
+        let item = shared.convert(py, item)?;
+        if item.is_none() {
+            Ok(None)
+        } else if self.only_messages && !item.is_instance_of::<Message>() {
+            Err(messages_lost(&item)?)
+        } else {
+            Ok(Some(item))
         }
     }
 }
@@ -194,6 +200,23 @@ fn messages_lost(report: &Bound<'_, PyAny>) -> PyResult<PyErr> {
 }
 
 impl Shared {
+    /// Converts an item for Python, and puts it back if a signal handler raises.
+    fn convert<'py>(&self, py: Python<'py>, item: Item) -> PyResult<Bound<'py, PyAny>> {
+        let spare = item.spare();
+        let object = item.to_python(py).inspect_err(|_| {
+            if let Some(spare) = spare {
+                self.put_back(spare);
+            }
+        })?;
+        if !self.has_cursor
+            && let Err(error) = py.check_signals()
+        {
+            self.put_back(Item::Converted(object.unbind()));
+            return Err(error);
+        }
+        Ok(object)
+    }
+
     fn put_back(&self, item: Item) {
         let source = lock(&self.source);
         if !matches!(*source, Source::Closed(_)) {

@@ -13,6 +13,7 @@ use tokio::runtime::{Builder, EnterGuard};
 use tokio::task::JoinHandle;
 
 use crate::failure::Failure;
+use crate::fork::Ports;
 use crate::lock;
 
 /// Maximum number of worker threads (a guess). One interpreter cannot keep more threads busy, and a host may
@@ -26,6 +27,7 @@ static CURRENT: Mutex<Option<&'static Runtime>> = Mutex::new(None);
 pub(crate) struct Runtime {
     tokio: tokio::runtime::Runtime,
     inherited: AtomicBool,
+    ports: Ports,
     /// An unused socket that is registered with the runtime; see [`runtime_marker`].
     #[cfg(target_os = "linux")]
     marker: tokio::net::UnixDatagram,
@@ -41,6 +43,11 @@ impl Runtime {
         let runtime = Self::start()
             .map_err(|error| Failure::new("Error", format!("cannot start the network threads: {error}")))?;
         Ok(current.insert(Box::leak(Box::new(runtime))))
+    }
+
+    /// Returns this process's runtime, if it has started.
+    pub(crate) fn started(_: Python<'_>) -> Option<&'static Self> {
+        *lock(&CURRENT)
     }
 
     fn start() -> io::Result<Self> {
@@ -59,11 +66,20 @@ impl Runtime {
             },
             tokio,
             inherited: AtomicBool::new(false),
+            ports: Ports::default(),
         })
     }
 
     pub(crate) fn enter(&self) -> EnterGuard<'_> {
         self.tokio.enter()
+    }
+
+    pub(crate) const fn ports(&self) -> &Ports {
+        &self.ports
+    }
+
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.tokio.block_on(future)
     }
 
     /// Runs `future` on the runtime's threads until it ends or the returned future is dropped.

@@ -36,8 +36,15 @@ def forking(script):
     return lambda source: script(textwrap.dedent(PRELUDE) + textwrap.dedent(source))
 
 
+@pytest.fixture(params=["/proc/self", "/missing"], ids=["proc", "portable"])
+def anywhere(request, forking):
+    """Runs a program with `/proc`, and as on a system without it."""
+    setup = f"peerchannel._descriptors._PROC = {request.param!r}\n"
+    return lambda source: forking(setup + textwrap.dedent(source))
+
+
 @pytest.mark.parametrize("option", ["store", "outbox"])
-def test_the_parent_rejoins_while_pool_workers_live(forking, option):
+def test_the_parent_rejoins_while_pool_workers_live(anywhere, option):
     source = f"""
         files["{option}"] = files.pop("store")
         mesh = blocking.join(**local(**files))
@@ -46,7 +53,7 @@ def test_the_parent_rejoins_while_pool_workers_live(forking, option):
             blocking.join(**local(listen=mesh.local_address, **files)).leave()
             print(pool.map(abs, [-1, -2]))
     """
-    assert outcome(forking(source)) == (0, "[1, 2]\n", "")
+    assert outcome(anywhere(source)) == (0, "[1, 2]\n", "")
 
 
 def test_a_killed_parent_restarts_while_its_child_lives(forking, join, tmp_path):
@@ -99,7 +106,7 @@ def test_a_child_releases_tcp_sockets_and_keeps_the_programs_descriptors(forking
     assert status == 0, stderr
 
 
-def test_a_child_releases_the_lock_of_a_download(forking):
+def test_a_child_releases_the_lock_of_a_download(anywhere):
     source = """
         mesh = blocking.join(**local())
         receiving = mesh.files(folder="inbox")
@@ -119,7 +126,7 @@ def test_a_child_releases_the_lock_of_a_download(forking):
         in_child(check)
         os._exit(0)
     """
-    assert outcome(forking(source)) == (0, "", "")
+    assert outcome(anywhere(source)) == (0, "", "")
 
 
 def test_a_child_that_exits_through_with_blocks_does_not_disturb_the_parent(forking):
@@ -134,3 +141,77 @@ def test_a_child_that_exits_through_with_blocks_does_not_disturb_the_parent(fork
                 print("locked")
     """
     assert outcome(forking(source)) == (0, "parent\nlocked\n", "")
+
+
+def test_a_child_tells_the_librarys_locks_and_sockets_from_similar_ones(anywhere):
+    source = """
+        mesh = blocking.join(**local())
+        mesh.files(folder="inbox")
+        os.makedirs("inbox/.peerchannel-versions", exist_ok=True)
+        own = open("inbox/.my-app.lock", "w")
+        versions = open("inbox/.peerchannel-versions/.lock", "w")
+        fcntl.flock(own, fcntl.LOCK_EX), fcntl.flock(versions, fcntl.LOCK_EX)
+        left = blocking.join(**local())
+        left.leave()
+        successor = socket.socket(type=socket.SOCK_DGRAM)
+        successor.bind(("127.0.0.1", int(left.local_address.split(":")[1])))
+        socket.setdefaulttimeout(PATIENCE)
+
+        def check():
+            assert os.path.abspath(own.name) in open_files()
+            assert os.path.abspath(versions.name) not in open_files()
+            assert sockets("udp") == {f"socket:[{os.fstat(successor.fileno()).st_ino}]"}
+            assert socket.getdefaulttimeout() == PATIENCE
+
+        in_child(check)
+        assert os.get_blocking(successor.fileno())
+    """
+    assert outcome(anywhere(source)) == (0, "", "")
+
+
+def test_a_child_releases_a_port_that_the_runtime_does_not_watch(forking):
+    source = """
+        import contextlib, glob, select
+        mesh = blocking.join(**local())
+
+        def numbers(name):
+            paths = filter(os.path.exists, glob.glob("/proc/self/fd/*"))
+            return [int(os.path.basename(path)) for path in paths if os.readlink(path) == name]
+
+        [port] = sockets("udp")
+        with select.epoll.fromfd(os.dup(numbers("anon_inode:[eventpoll]")[0])) as epoll:
+            for number in numbers(port):
+                with contextlib.suppress(FileNotFoundError):
+                    epoll.unregister(number)
+
+        def check():
+            assert not sockets("udp")
+
+        in_child(check)
+        os._exit(0)
+    """
+    assert outcome(forking(source)) == (0, "", "")
+
+
+def test_joins_and_leaves_wait_for_a_fork(script):
+    # A hook that is registered before the package's runs after it, just before the fork.
+    hook = "import os; os.register_at_fork(before=lambda: race())\n"
+    source = """
+        import warnings
+        warnings.simplefilter("ignore", DeprecationWarning)  # fork with threads
+        mesh = blocking.join(**local())
+        calls = [mesh.leave, lambda: blocking.join(**local())]
+        racing = [threading.Thread(target=call) for call in calls]
+
+        def race():
+            for thread in racing:
+                thread.start()
+                thread.join(1)
+            print([thread.is_alive() for thread in racing])
+
+        if os.fork() == 0:
+            os._exit(0)
+        for thread in racing:
+            thread.join()
+    """
+    assert outcome(script(source, before_imports=hook)) == (0, "[True, True]\n", "")

@@ -18,11 +18,13 @@ ann.wait_members(timeout=PATIENCE), bob.wait_members(timeout=PATIENCE)
 """
 
 
-@pytest.fixture(params=["patch-first", "import-first"])
+@pytest.fixture(params=["patch-first", "import-first", "relayed"])
 def patched(request, script):
     def patched(source, *arguments, setup=PAIR):
         source = setup + textwrap.dedent(source)
-        if request.param == "patch-first":
+        if request.param == "relayed":
+            source = "del peerchannel._native.Wakeups.fileno  # as on Windows\n" + source
+        if request.param != "import-first":
             return script(source, *arguments, before_imports=PATCH)
         # gevent warns because asyncio has imported `ssl`.
         return script(PATCH + source, *arguments, flags=("-u", "-Wignore:Monkey-patching"))
@@ -183,3 +185,105 @@ def test_the_parents_greenlets_stay_dormant_in_a_child(patched):
             print(os.waitpid(child, 0)[1])
     """
     assert outcome(patched(source)) == (0, "parent\n0\n", "")
+
+
+def test_exit_from_a_signal_handler_during_a_callback_ends_the_program(patched):
+    source = """
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+        bob.channel("c").subscribe().listen(lambda _: signal.raise_signal(signal.SIGTERM))
+        ann.channel("c").publish("x")
+        time.sleep(5)
+    """
+    assert outcome(patched(source)) == (7, "", "")
+
+
+@pytest.mark.parametrize("patch", ["", PATCH], ids=["threads", "greenlets"])
+def test_a_later_exit_handler_can_wait_for_listeners(script, patch):
+    handler = """
+        import atexit
+        atexit.register(lambda: print([listener.wait(timeout=5) for listener in listeners]))
+    """
+    source = """
+        mesh, busy = blocking.join(**local(echo=True, leave_timeout=0)), threading.Event()
+
+        def wait_forever(message):
+            busy.set()
+            mesh.channel("silent").subscribe().receive()
+
+        listeners = [
+            mesh.channel(name).subscribe().listen(wait_forever, concurrency=2) for name in "ab"
+        ]
+        mesh.channel("a").publish("x")
+        busy.wait()
+    """
+    status, stdout, stderr = outcome(
+        script(source, before_imports=patch + textwrap.dedent(handler))
+    )
+    assert (status, stdout) == (0, "[None, None]\n"), stderr
+    assert "Traceback" not in stderr
+
+
+def test_native_threads_leave_no_event_loop_open(script):
+    source = """
+        mesh = blocking.join(**local(echo=True, leave_timeout=0))
+
+        def use():
+            called = threading.Event()
+            # The patched `sleep` gives the listener's thread a hub.
+            with mesh.channel("c").subscribe().listen(lambda _: (time.sleep(0.001), called.set())):
+                mesh.channel("c").publish("x")
+                called.wait()
+            threading.Thread(target=mesh.members).start()
+            eventually(lambda: threading.active_count() == threads)
+            return len(os.listdir("/dev/fd"))
+
+        import gc
+        gc.disable()
+        threads = threading.active_count()
+        counts = [use() for _ in range(10)]
+        assert counts[-1] < counts[0] + 9, counts
+    """
+    status, _, stderr = outcome(
+        script(source, before_imports=PATCH.replace("()", "(thread=False)"))
+    )
+    assert (status, "Traceback" in stderr) == (0, False), stderr
+
+
+def test_idle_greenlets_are_not_resumed(patched):
+    source = """
+        import greenlet
+        mesh = blocking.join(**local())
+        waiting = [gevent.spawn(mesh.channel("c").subscribe().receive) for _ in range(10)]
+        time.sleep(0.5)
+        resumed = set()
+        greenlet.settrace(lambda _, switch: resumed.add(switch[1]))
+        time.sleep(0.6)
+        greenlet.settrace(None)
+        assert resumed.isdisjoint(waiting)
+    """
+    status, _, stderr = outcome(patched(source, setup=""))
+    assert status == 0, stderr
+
+
+def test_a_wakeup_that_a_signal_handler_interrupts_is_repeated(patched):
+    source = """
+        mesh = blocking.join(**local(echo=True, leave_timeout=0))
+        waiting = gevent.spawn(mesh.channel("c").subscribe().receive)
+        time.sleep(0.05)
+        [waiters] = peerchannel._hub._waiters.values()
+        take = waiters.source.take
+
+        def interrupted():
+            if tokens := take():
+                waiters.source.take = take
+                raise KeyboardInterrupt
+            return tokens
+
+        waiters.source.take = interrupted
+        try:
+            mesh.channel("c").publish("kept")
+            time.sleep(PATIENCE)
+        except KeyboardInterrupt:
+            print(waiting.get(timeout=PATIENCE).text)
+    """
+    assert outcome(patched(source, setup=""))[:2] == (0, "kept\n")

@@ -1,12 +1,14 @@
 """An exception from a signal handler never takes an item from a receiver."""
 
+import _thread
+import operator
 import signal
 import sys
 from contextlib import contextmanager, suppress
 from itertools import count
 
 import pytest
-from support import PATIENCE, eventually, take
+from support import PATIENCE, eventually, outcome, take
 
 import peerchannel
 from peerchannel import Gap, MessagesLost, TimedOut
@@ -166,3 +168,34 @@ def test_real_signals_in_a_loop(join):
         signal.signal(signal.SIGALRM, previous)
     assert received == list(range(total))
     assert interruptions > 0
+
+
+@pytest.mark.parametrize("only_messages", [False, True])
+def test_a_signal_that_arrives_while_an_item_is_taken_leaves_it_in_place(ann, bob, only_messages):
+    inbox = bob.channel("c").subscribe()
+    publisher(ann)("kept")
+    reading = inbox._native.read(None, only_messages)
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            # Python runs no handler between these native calls.
+            list(map(operator.call, [_thread.interrupt_main, reading.__next__]))
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    assert inbox.receive(timeout=5).text == "kept"
+
+
+def test_exit_from_a_signal_handler_during_an_asyncio_callback_ends_the_program(script):
+    source = """
+        async def main():
+            mesh = await peerchannel.join(**local(echo=True, leave_timeout=0))
+            inbox = mesh.channel("c").subscribe()
+            inbox.listen(lambda _: signal.raise_signal(signal.SIGTERM))
+            await mesh.channel("c").publish("x")
+            await asyncio.sleep(5)
+
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+        asyncio.run(main())
+    """
+    status, _, stderr = outcome(script(source))
+    assert status == 7, stderr

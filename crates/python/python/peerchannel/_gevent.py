@@ -9,20 +9,11 @@ from _queue import SimpleQueue
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from ._native import Pending, Wakeups
-
 _T = TypeVar("_T")
 _R = TypeVar("_R")
 
 # Items that `relay` passes between threads at once.
 _BATCH_ITEMS = 64
-
-# Seconds after which a waiting greenlet polls without a wakeup. If a signal handler raises in the
-# watcher's callback, wakeups are lost and gevent stops the watcher.
-_RETRY_INTERVAL = 0.25
-
-# The event mask of a watcher for readability.
-_READ = 1
 
 
 def is_patched(module: str) -> bool:
@@ -33,11 +24,26 @@ def is_patched(module: str) -> bool:
 
 def can_switch() -> bool:
     """Whether a wait should yield to other greenlets. The hub cannot, as in a signal handler."""
-    if not (is_patched("socket") or is_patched("threading")):
+    if (hub := _existing_hub()) is None:
         return False
     import gevent
 
-    return gevent.getcurrent() is not gevent.get_hub()
+    return gevent.getcurrent() is not hub
+
+
+def release_hub() -> None:
+    """Closes the event loop of a native thread that is ending, which gevent leaves open."""
+    if (hub := _existing_hub()) is not None:
+        hub.destroy(destroy_loop=True)
+
+
+def _existing_hub() -> Any:
+    """Returns this thread's hub in a patched program. Without one, it has no other greenlets."""
+    if not (is_patched("socket") or is_patched("threading")):
+        return None
+    from gevent._hub_local import get_hub_if_exists
+
+    return get_hub_if_exists()
 
 
 def timeouts() -> tuple[type[BaseException], ...]:
@@ -67,72 +73,6 @@ def sleep(seconds: float) -> None:
     import gevent
 
     gevent.sleep(seconds, ref=False)
-
-
-def finish(operation: Pending[_T]) -> _T:
-    """Polls an operation until it ends."""
-    import gevent.event
-
-    hub, woken = gevent.get_hub(), gevent.event.Event()
-    waiters = _waiters.get(hub) or _Waiters(hub)
-    try:
-        waiters.events[id(operation)] = woken
-        while isinstance(result := operation.poll(waiters.wakeups), Pending):
-            waiters.wait(woken)
-        return result
-    finally:
-        waiters.events.pop(id(operation), None)
-        if not waiters.events:
-            waiters.close()
-        operation.cancel()
-
-
-def abandon_waiters() -> None:
-    """Never resumes the greenlets that now wait in `finish`, as a fork or exit does to threads."""
-    if _waiters:
-        import gevent
-
-        hub = gevent.get_hub()
-        if waiters := _waiters.pop(hub, None):
-            waiters.is_abandoned = True
-            # Deferred, because a child shares its parent's event loop until gevent resets it.
-            hub.loop.run_callback(waiters.close)
-
-
-class _Waiters:
-    """The greenlets of one hub that wait for an operation. It exists only while there are any."""
-
-    def __init__(self, hub: Any) -> None:
-        self.wakeups = Wakeups()
-        self.events: dict[int, Any] = {}
-        self.is_abandoned = False
-        self._hub = hub
-        self._watcher = hub.loop.io(self.wakeups.fileno(), _READ)
-        _waiters[hub] = self
-
-    def wait(self, woken: Any) -> None:
-        if not self._watcher.active:
-            self._watcher.start(self._wake)
-        woken.wait(_RETRY_INTERVAL)
-        woken.clear()
-        while self.is_abandoned:
-            self._hub.switch()
-
-    def close(self) -> None:
-        if _waiters.get(self._hub) is self:
-            del _waiters[self._hub]
-        watcher, self._watcher = self._watcher, None
-        if watcher is not None:
-            watcher.stop()
-            watcher.close()
-
-    def _wake(self) -> None:
-        for token in self.wakeups.take():
-            if woken := self.events.get(token):
-                woken.set()
-
-
-_waiters: dict[Any, _Waiters] = {}
 
 
 def offload(function: Callable[..., _R], *arguments: object) -> _R:

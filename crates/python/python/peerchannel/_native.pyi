@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from datetime import datetime
+from ipaddress import IPv4Address, IPv6Address
 from types import GenericAlias
 from typing import Any, Generic, Literal, Self, TypeVar, final
 
@@ -38,6 +39,7 @@ __all__ = [
     "Log",
     "Mesh",
     "Message",
+    "Pause",
     "Pending",
     "Published",
     "Reading",
@@ -47,6 +49,7 @@ __all__ = [
     "Wakeups",
     "WorkQueue",
     "after_fork",
+    "before_fork",
     "begin_exit",
     "join",
     "runtime_marker",
@@ -57,6 +60,7 @@ _T_co = TypeVar("_T_co", covariant=True)
 VERSION: str
 
 def join(options: dict[str, Any]) -> Pending[Mesh]: ...
+def before_fork() -> Pause | None: ...
 def after_fork() -> None: ...
 def runtime_marker() -> int | None: ...
 def begin_exit() -> None: ...
@@ -135,6 +139,12 @@ class Pending(Generic[_T_co]):
     def poll(self, wakeups: Wakeups) -> _T_co | Self: ...
     def wait(self) -> _T_co: ...
     def cancel(self) -> None: ...
+
+@final
+class Pause:
+    @property
+    def addresses(self) -> list[tuple[IPv4Address | IPv6Address, int]]: ...
+    def end(self) -> None: ...
 
 @final
 class Wakeups:

@@ -7,7 +7,7 @@ import sys
 import threading
 from contextlib import suppress
 
-from . import _gevent, _native
+from . import _gevent, _hub, _native
 from ._descriptors import Descriptors
 from ._errors import LeaveError
 from ._options import Seconds
@@ -31,6 +31,7 @@ class _Process:
         # With their leave timeouts. Holding them keeps garbage collection from losing messages.
         self.meshes: dict[_native.Mesh, Seconds | None] = {}
         self.descriptors = Descriptors()
+        self.is_exiting = False
         self._log = _native.Log()
         self._starting = threading.RLock()
         # Held by the log thread while it runs handlers, which may themselves join or leave a mesh.
@@ -83,6 +84,11 @@ def descriptors() -> Descriptors:
     return _current.descriptors
 
 
+def is_exiting() -> bool:
+    """Whether interpreter exit has begun to leave the meshes."""
+    return _current.is_exiting
+
+
 def joining() -> None:
     """Forwards the library's log, at the level that the `peerchannel` logger has now."""
     _current.start_log()
@@ -113,14 +119,15 @@ def left(mesh: _native.Mesh, uncommitted: int) -> LeaveError | None:
 
 
 def _leave_all() -> None:
+    _current.is_exiting = True
     _native.begin_exit()
-    _gevent.abandon_waiters()
     meshes = dict(_current.meshes)
     if not isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
         with suppress(KeyboardInterrupt):
             # All are started first, so that their timeouts overlap.
             for flush in [mesh.flush(timeout) for mesh, timeout in meshes.items()]:
                 finish(flush)
+    _hub.end_waiters()
     with suppress(KeyboardInterrupt):
         # These waits do not yield, because a greenlet that still uses a mesh would raise `Closed`.
         for mesh, leave in [(mesh, mesh.leave()) for mesh in meshes]:
@@ -133,7 +140,7 @@ def _after_fork() -> None:
     global _current
     inherited, _current = _current, _Process()
     _native.after_fork()
-    _gevent.abandon_waiters()
+    _hub.after_fork()
     inherited.descriptors.after_fork_in_child()
 
 

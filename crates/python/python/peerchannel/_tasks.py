@@ -2,11 +2,21 @@
 
 import asyncio
 import inspect
+import signal
 from asyncio import CancelledError
 from collections.abc import Awaitable, Callable, Coroutine
+from traceback import walk_tb
 from typing import Any, TypeAlias, TypeVar
 
-__all__ = ["Callback", "Workers", "call", "check_callback", "interruptions", "new_lock"]
+__all__ = [
+    "Callback",
+    "Workers",
+    "call",
+    "check_callback",
+    "interruptions",
+    "must_exit",
+    "new_lock",
+]
 
 _T = TypeVar("_T")
 _R = TypeVar("_R")
@@ -21,6 +31,13 @@ _running: set[asyncio.Task[None]] = set()
 def interruptions() -> tuple[type[BaseException], ...]:
     """Returns the exceptions after which a `with` block does not wait for unfinished work."""
     return (KeyboardInterrupt, CancelledError)
+
+
+def must_exit(request: SystemExit) -> bool:
+    """Whether a worker must pass a `SystemExit` on, because a signal handler raised it."""
+    handlers = map(signal.getsignal, signal.valid_signals())
+    codes = {getattr(handler, "__code__", None) for handler in handlers}
+    return any(frame.f_code in codes for frame, _ in walk_tb(request.__traceback__))
 
 
 def new_lock() -> asyncio.Lock:

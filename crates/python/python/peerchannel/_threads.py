@@ -11,7 +11,7 @@ from functools import partial
 from time import monotonic
 from typing import TypeAlias, TypeVar
 
-from . import _gevent
+from . import _gevent, _hub
 from ._native import Pending
 
 __all__ = [
@@ -21,6 +21,7 @@ __all__ = [
     "check_callback",
     "finish",
     "interruptions",
+    "must_exit",
     "new_lock",
     "next_slice",
 ]
@@ -38,7 +39,7 @@ _NO_COROUTINES = "peerchannel.blocking cannot run a coroutine: use a plain funct
 
 def finish(operation: Pending[_T]) -> _T:
     """Blocks until an operation ends."""
-    return _gevent.finish(operation) if _gevent.can_switch() else operation.wait()
+    return _hub.finish(operation) if _gevent.can_switch() else operation.wait()
 
 
 def next_slice() -> float:
@@ -51,6 +52,14 @@ def next_slice() -> float:
 def interruptions() -> tuple[type[BaseException], ...]:
     """Returns the exceptions after which a `with` block does not wait for unfinished work."""
     return (KeyboardInterrupt, *_gevent.interruptions())
+
+
+def must_exit(request: SystemExit) -> bool:
+    """Whether a worker must pass a `SystemExit` on, because a signal handler may have raised it.
+
+    Handlers run in the main thread, and so in any of its greenlets.
+    """
+    return _gevent.is_patched("threading")
 
 
 def new_lock() -> AbstractContextManager[object, None]:
@@ -90,7 +99,9 @@ class Workers:
             if _gevent.is_patched("threading"):
                 _gevent.spawn(partial(self._run, ended), name)
             else:
-                threading.Thread(target=self._run, args=(ended,), name=name, daemon=True).start()
+                threading.Thread(
+                    target=self._run_thread, args=(ended,), name=name, daemon=True
+                ).start()
 
     def is_current(self) -> bool:
         """Whether the caller is one of the workers."""
@@ -105,6 +116,12 @@ class Workers:
 
     def cancel(self) -> None:
         """Does nothing, because a thread cannot be interrupted."""
+
+    def _run_thread(self, ended: threading.Event) -> None:
+        try:
+            self._run(ended)
+        finally:
+            _gevent.release_hub()
 
     def _run(self, ended: threading.Event) -> None:
         self._local.is_worker = True

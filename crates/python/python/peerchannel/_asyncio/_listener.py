@@ -8,8 +8,8 @@ from typing import Any, Self
 
 from .._errors import ForkError, MessagesLost, TimedOut
 from .._options import Seconds
-from .._process import logger
-from .._tasks import Callback, Workers, call, check_callback, interruptions, new_lock
+from .._process import is_exiting, logger
+from .._tasks import Callback, Workers, call, check_callback, interruptions, must_exit, new_lock
 
 # The extension module has the same limit.
 _CONCURRENCY_MAX = 65535
@@ -63,6 +63,7 @@ class Listener:
         """Waits until the listener has ended and its callbacks have returned.
 
         If a callback ended the listener with `SystemExit`, this call raises that exception.
+        Under gevent, the main greenlet raises it instead.
 
         Raises:
             TimedOut: The listener still runs.
@@ -109,10 +110,15 @@ class Listener:
             raise
         except ForkError:
             pass  # Unlike a thread, a greenlet survives a fork.
+        except SystemExit as request:
+            if must_exit(request):
+                raise
+            # Interpreter exit ends threads in this way.
+            if not is_exiting():
+                self._fatal = self._fatal or request
         except BaseException as fatal:
             self._fatal = self._fatal or fatal
-            if not isinstance(fatal, SystemExit):
-                logger.exception("%r has ended", self)
+            logger.exception("%r has ended", self)
         finally:
             self.stop()
 

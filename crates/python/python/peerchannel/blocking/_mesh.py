@@ -92,7 +92,6 @@ def join(
         store = Store(store)
     options = dict(locals())
     _process.joining()
-    joining = _native.join(options)
     descriptors = _process.descriptors()
     if (folder := store.path if store else outbox) is not None:
         descriptors.add_store(folder)
@@ -100,7 +99,7 @@ def join(
         descriptors.add_identity(identity)
     if state_folder is not None:
         descriptors.add_state_folder(state_folder)
-    native = finish(joining)
+    native = finish(_native.join(options))
     _process.joined(native, leave_timeout)
     return Mesh(native, leave_timeout)
 
@@ -238,9 +237,9 @@ class Mesh:
             FileError: The folder cannot be created.
             ValueError: This node already exchanges files in the channel.
         """
-        native = self._native.files(channel, folder, max_size)
         if folder is not None:
             _process.descriptors().add_download_folder(folder)
+        native = self._native.files(channel, folder, max_size)
         return Files(native, channel, has_folder=folder is not None)
 
     def work_queue(self, channel: str) -> WorkQueue:

@@ -32,6 +32,8 @@ class Receiver(Generic[_T]):
         self, native: _native.Receiver[Any], subject: str, wrap: Callable[[Any], _T] | None = None
     ) -> None:
         self._native = native
+        # Without a deadline, a reading has no state, so one serves every call.
+        self._untimed = native.read(None, self._only_messages)
         self._subject = subject
         self._wrap = wrap
         self._slice_ends = 0.0
@@ -70,9 +72,12 @@ class Receiver(Generic[_T]):
         # Yielding first means that a cancellation finds no item in hand.
         if monotonic() >= self._slice_ends:
             self._slice_ends = next_slice()
+        reading = self._untimed
+        if timeout is not None:
+            reading = self._native.read(timeout, self._only_messages)
         # Any call lets Python run a signal handler. Between taking an item and returning it, this
         # method and its callers therefore make no call, except one that is undone if it raises.
-        for item in self._native.read(timeout, self._only_messages):
+        for item in reading:
             if item.__class__ is Pending:
                 finish(item)
             elif self._wrap is None:
