@@ -1,8 +1,8 @@
 //! Portable file operations, which behave the same on Unix and Windows.
 //!
 //! Windows can sync a file only through a handle with write access. Depending on the file system, Windows
-//! also refuses to replace an open file, or keeps the name of an open file that was removed. In unit tests,
-//! this module enforces these Windows rules on Linux too.
+//! also refuses to replace an open file, or keeps the name of an open file that was removed. macOS renames
+//! a folder only if it is writable. In unit tests, this module enforces these rules on Linux too.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -86,6 +86,11 @@ pub(crate) fn nanos(time: SystemTime) -> Option<i64> {
     }
 }
 
+/// Returns the current time in nanoseconds since the Unix epoch.
+pub(crate) fn now() -> i64 {
+    nanos(SystemTime::now()).unwrap_or_default()
+}
+
 /// Returns the paths in `folder` at which a received file called `name` may be stored, in order of
 /// preference: `a.txt`, `a (2).txt`, and so on.
 pub(crate) fn paths(folder: &Path, name: &str) -> impl Iterator<Item = PathBuf> {
@@ -159,32 +164,25 @@ pub(crate) fn move_into(folder: &Path, from: &Path, info: &Info) -> io::Result<P
     Ok(path)
 }
 
-/// Moves the closed file or folder `from` to `to`, without following a link there. If either of them is a
-/// folder, whatever was at `to` ends up at the unused path `replaced`.
-///
-/// The name `to` exists throughout, unless a folder is involved and the system cannot exchange two names.
-pub(crate) fn swap_in(from: &Path, to: &Path, replaced: &Path) -> io::Result<()> {
-    if !to.symlink_metadata().is_ok_and(|old| old.is_dir() || from.is_dir()) {
-        return rename(from, to);
-    }
-    match exchange(from, to) {
-        Ok(()) => rename(from, replaced),
-        Err(error) if is_unsupported(&error) => {
-            rename(to, replaced)?;
-            rename(from, to).inspect_err(|_| _ = rename(replaced, to))
-        }
-        Err(error) => Err(error),
-    }
+/// Exchanges the names of two closed files or folders atomically.
+pub(crate) fn exchange(a: &Path, b: &Path) -> io::Result<()> {
+    let modes = [a, b].map(make_renamable);
+    #[cfg(all(test, target_os = "linux"))]
+    [a, b].into_iter().for_each(tests::assert_renamable);
+    let exchanged = exchange_names(a, b);
+    let paths = if exchanged.is_ok() { [b, a] } else { [a, b] };
+    paths.into_iter().zip(modes).for_each(|(path, mode)| restore_mode(path, mode));
+    exchanged
 }
 
 #[cfg(any(target_os = "linux", target_vendor = "apple"))]
-fn exchange(a: &Path, b: &Path) -> io::Result<()> {
+fn exchange_names(a: &Path, b: &Path) -> io::Result<()> {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     Ok(renameat_with(CWD, a, CWD, b, RenameFlags::EXCHANGE)?)
 }
 
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
-fn exchange(_: &Path, _: &Path) -> io::Result<()> {
+fn exchange_names(_: &Path, _: &Path) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
@@ -237,10 +235,39 @@ pub(crate) fn at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
+/// Renames a closed file or folder, even a read-only one.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     #[cfg(all(test, target_os = "linux"))]
     [from, to].into_iter().for_each(tests::assert_closed);
-    fs::rename(from, to)
+    let mode = make_renamable(from);
+    #[cfg(all(test, target_os = "linux"))]
+    tests::assert_renamable(from);
+    let renamed = fs::rename(from, to);
+    restore_mode(if renamed.is_ok() { to } else { from }, mode);
+    renamed
+}
+
+/// Makes a read-only folder writable for its owner, and returns the mode that it had.
+#[cfg(unix)]
+fn make_renamable(path: &Path) -> Option<u32> {
+    const OWNER_WRITE: u32 = 0o200;
+    let folder = path.symlink_metadata().ok().filter(Metadata::is_dir)?;
+    let mode = std::os::unix::fs::MetadataExt::mode(&folder) & 0o7777;
+    (mode & OWNER_WRITE == 0).then(|| {
+        try_set_mode(path, mode | OWNER_WRITE);
+        mode
+    })
+}
+
+#[cfg(not(unix))]
+const fn make_renamable(_: &Path) -> Option<u32> {
+    None
+}
+
+fn restore_mode(path: &Path, mode: Option<u32>) {
+    if let Some(mode) = mode {
+        try_set_mode(path, mode);
+    }
 }
 
 /// Removes a closed temporary file, if it exists.
@@ -263,7 +290,7 @@ fn sync_folder(folder: &File) -> io::Result<()> {
 }
 
 /// Returns whether `error` means that the file system lacks an operation, such as syncing a folder.
-fn is_unsupported(error: &io::Error) -> bool {
+pub(crate) fn is_unsupported(error: &io::Error) -> bool {
     // `ENOTSUP` differs from `EOPNOTSUPP` only on Apple's systems.
     const ENOTSUP: i32 = 45;
     matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::InvalidInput)
@@ -304,6 +331,26 @@ mod tests {
 
     pub(super) fn assert_writable(mut file: &File) {
         assert!(file.write(&[]).is_ok(), "Windows syncs only handles with write access");
+    }
+
+    pub(super) fn assert_renamable(path: &Path) {
+        let folder = path.symlink_metadata().ok().filter(Metadata::is_dir);
+        let mode = folder.as_ref().and_then(mode_of);
+        assert!(mode.is_none_or(|mode| mode & 0o200 != 0), "macOS renames only writable folders");
+    }
+
+    #[test]
+    fn read_only_folders_are_renamed_and_keep_their_modes() {
+        let folder = tempfile::tempdir().unwrap();
+        let [a, b, c] = ["a", "b", "c"].map(|name| folder.path().join(name));
+        for (path, mode) in [(&a, 0o555), (&b, 0o500)] {
+            create_folder(path).unwrap();
+            try_set_mode(path, mode);
+        }
+        rename(&a, &c.join("missing")).unwrap_err();
+        rename(&a, &c).unwrap();
+        exchange(&b, &c).unwrap();
+        assert_eq!([b, c].map(|path| mode_of(&path.metadata().unwrap())), [Some(0o555), Some(0o500)]);
     }
 
     #[test]

@@ -93,4 +93,12 @@ pub enum ContentEvent {
         /// The older version.
         info: Info,
     },
+    /// A member knows a newer version of a name that this node offers, so waiting for it is useless. A
+    /// [`Declined`](Self::Declined) event follows.
+    Outdated {
+        /// The version that this node offers.
+        info: Info,
+        /// The member.
+        member: NodeId,
+    },
 }

@@ -5,33 +5,34 @@
 //! application reads them.
 
 mod downloads;
+mod offers;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use peerchannel::prost::Message as _;
 use peerchannel::{Channel, Incoming, MemberStream, NodeId, Streams, Subscription};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::ContentOptions;
-use crate::disk;
 use crate::event::ContentEvent;
 use crate::fetch::Sources;
 use crate::frames::{self, DeclinesFrame, FrameBody, News, Notice};
-use crate::give::{Queues, give};
+use crate::give::Queues;
 use crate::inbox::{Inbox, Request, Route};
 use crate::info::{Key, Kind, PIECE};
 use crate::legacy::LegacyReceipts;
 use crate::object::Object;
 use crate::offer::{Author, Offer, Receipt};
+use crate::recent::Recent;
 use crate::refusal::Refusal;
 use crate::serve::serve;
-use crate::shares::{Role, Shares};
+use crate::shares::Shares;
 use crate::stall::Expected;
 
 /// Maximum number of members that may download one object from this node at the same time (a guess).
@@ -73,6 +74,8 @@ pub(crate) enum Command {
 }
 
 enum Done {
+    /// An offer of this node has its time and, if necessary, a version record, or an error occurred.
+    Recorded { object: Arc<Object>, with: Option<NodeId>, time: io::Result<i64> },
     /// A subtask has read the first frame of an inbound stream. The frame is `None` if reading failed.
     FirstFrame(Box<MemberStream>, Option<FrameBody>),
     /// A download was prepared, or could not be started.
@@ -109,8 +112,10 @@ pub(crate) struct Exchange {
     queues: Queues,
     accepting: Vec<NodeId>,
     publishing: usize,
-    /// The time of this node's latest offer, in nanoseconds since the Unix epoch.
-    last_offered: i64,
+    /// The time of this node's latest offer of each name, in nanoseconds since the Unix epoch.
+    last_offered: Recent<String, i64>,
+    /// Whether an offer is being recorded. Later offers wait, so that they keep their order.
+    is_recording: bool,
     tasks: JoinSet<Done>,
 }
 
@@ -129,7 +134,8 @@ impl Exchange {
             queues: Queues::default(),
             accepting: Vec::new(),
             publishing: 0,
-            last_offered: i64::MIN,
+            last_offered: Recent::default(),
+            is_recording: false,
             tasks: JoinSet::new(),
         }
     }
@@ -147,7 +153,7 @@ impl Exchange {
         let events = self.events.clone();
         loop {
             tokio::select! {
-                command = commands.recv() => match command {
+                command = commands.recv(), if !self.is_recording => match command {
                     Some(Command::Share { object, with }) => self.share(object, with),
                     None => break,
                 },
@@ -188,35 +194,6 @@ impl Exchange {
         let _ = spawn_blocking(move || objects.iter().for_each(|object| _ = object.save_progress())).await;
     }
 
-    // ---- local offers ------------------------------------------------------
-
-    fn share(&mut self, object: Arc<Object>, with: Option<NodeId>) {
-        // A later offer is the newer version, even if the clock is coarse or steps back.
-        let now = disk::nanos(SystemTime::now()).unwrap_or_default();
-        self.last_offered = now.max(self.last_offered.saturating_add(1));
-        let offer = object.offer(self.last_offered);
-        let key = offer.info.key();
-        let role = if let Some(member) = with {
-            let (channel, object, events) = (self.channel.clone(), object.clone(), self.events.clone());
-            let (delivering, withdrawn) = oneshot::channel();
-            let (recipient, offer) = (self.queues.recipient(member, key), offer.clone());
-            self.tasks.spawn(async move {
-                tokio::select! {
-                    receipt = give(&channel, recipient, (&offer, &object), &events) => Done::Given { key, member, receipt },
-                    _ = withdrawn => Done::Nothing,
-                }
-            });
-            Role::Direct { member, _delivering: delivering }
-        } else {
-            // Relays will echo this offer back, and it must not be downloaded.
-            self.inbox.mark_stored(&offer);
-            self.publish_notice(News::offer(&offer), Receipt::default());
-            self.legacy.declines(&offer.info).into_iter().for_each(|event| self.report(event));
-            Role::Published
-        };
-        self.shares.insert(offer, object, role, Instant::now());
-    }
-
     /// Publishes a notice to all members in a background task.
     fn publish_notice(&mut self, news: News, receipt: Receipt) {
         let channel = self.channel.clone();
@@ -225,33 +202,6 @@ impl Exchange {
             publish(&channel, news, receipt).await;
             Done::Published(None)
         });
-    }
-
-    fn delivered(&mut self, objects: &[Arc<Object>], member: NodeId, receipt: &Receipt) {
-        for object in objects.iter().filter(|object| !receipt.creates_links && object.links() > 0) {
-            tracing::warn!(
-                member = %member.short(),
-                folder = object.info.name,
-                links = object.links(),
-                "the receiver runs Windows or an older version, and stores each symbolic link as a file \
-                 that contains its target"
-            );
-        }
-        let files: Vec<_> = objects.iter().map(|object| object.info.clone()).collect();
-        let Some(id) = files.first().map(|info| info.id) else { return };
-        let outcomes = if receipt.offers.is_empty() {
-            tracing::warn!(
-                member = %member.short(),
-                "the receiver runs an older version, which stores nothing if it received the same bytes before"
-            );
-            self.legacy.confirm(files, member)
-        } else {
-            files.into_iter().map(|info| ContentEvent::Delivered { info, member }).collect()
-        };
-        for outcome in outcomes {
-            self.report(ContentEvent::Has { id, member });
-            self.report(outcome);
-        }
     }
 
     // ---- notices and streams from other members ----------------------------
@@ -285,9 +235,12 @@ impl Exchange {
             Some(News::Declines(DeclinesFrame { key, refusal })) => {
                 let Ok(key) = Key::try_from(&key[..]) else { return };
                 self.expected.remove(key, member);
+                let refusal = Refusal::from_code(*refusal);
                 for info in self.shares.named(&key, &receipt) {
-                    let why = Refusal::from_code(*refusal).to_string();
-                    self.report(ContentEvent::Declined { info, member, why });
+                    if refusal == Refusal::Superseded {
+                        self.report(ContentEvent::Outdated { info: info.clone(), member });
+                    }
+                    self.report(ContentEvent::Declined { info, member, why: refusal.to_string() });
                 }
             }
             None => {}
@@ -324,6 +277,7 @@ impl Exchange {
 
     fn done(&mut self, done: Done) {
         match done {
+            Done::Recorded { object, with, time } => self.recorded(object, with, time),
             Done::FirstFrame(stream, first_frame) => {
                 if let Some(place) = self.accepting.iter().position(|member| *member == stream.member()) {
                     self.accepting.swap_remove(place);

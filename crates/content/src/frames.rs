@@ -7,8 +7,9 @@ use bytes::{Bytes, BytesMut};
 use prost::{Message, Oneof};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::disk::Attributes;
+use crate::disk::{self, Attributes};
 use crate::info::{Info, Kind, ObjectId, PIECE, PIECES_MAX};
+use crate::names::Original;
 use crate::offer::{Offer, OfferId, Receipt};
 use crate::permissions::{MODE_BITS, Modes};
 
@@ -49,6 +50,9 @@ pub(crate) struct InfoFrame {
     /// Whether the publisher also offers a newer version of this name.
     #[prost(bool, tag = "10")]
     pub(crate) superseded: bool,
+    /// The [`Original`] of a name that was sanitized.
+    #[prost(fixed64, optional, tag = "11")]
+    pub(crate) original: Option<u64>,
 }
 
 /// A file, folder or symbolic link in the index of a folder object.
@@ -208,6 +212,7 @@ impl From<&Offer> for InfoFrame {
             modes: offer.modes.runs().to_vec(),
             offered: offer.offered,
             superseded: offer.is_superseded,
+            original: offer.original.map(|original| original.0),
         }
     }
 }
@@ -219,12 +224,11 @@ impl InfoFrame {
         let info = Info::new(ObjectId::from_slice(&self.id)?, self.size, &self.name, kind)?;
         let (mode, modes) = (self.mode.map(|mode| mode & MODE_BITS), Modes::from_runs(&self.modes)?);
         let attributes = Attributes { modified: self.modified, executable: self.executable, mode };
-        Some(match self.offer {
-            Some(id) => {
-                Offer { id, info, attributes, modes, offered: self.offered, is_superseded: self.superseded }
-            }
-            None => legacy(info),
-        })
+        let original = self.original.map(Original).or_else(|| Original::of(self.name.as_bytes(), &info.name));
+        let Some(id) = self.offer else { return Some(Offer { original, ..legacy(info) }) };
+        let (offered, is_superseded) = (self.offered, self.superseded);
+        let offer = Offer { id, modes, offered, is_superseded, original, ..Offer::new(info, attributes) };
+        Some(offer.arrived(disk::now()))
     }
 }
 

@@ -15,6 +15,7 @@ use crate::frames::{self, FrameBody};
 use crate::info::{Key, Kind};
 use crate::object::Object;
 use crate::offer::{Offer, Receipt};
+use crate::refusal::Refusal;
 use crate::serve::serve;
 use crate::stall::{STALLED_AFTER, no_answer};
 
@@ -100,6 +101,9 @@ pub(crate) async fn give(
                     // Keep offering: the member may restart with different limits.
                     Some(Err(refusal)) if !is_declined => {
                         let (info, why) = (offer.info.clone(), refusal.to_string());
+                        if refusal == Refusal::Superseded {
+                            let _ = events.try_send(ContentEvent::Outdated { info: info.clone(), member });
+                        }
                         is_declined = events.try_send(ContentEvent::Declined { info, member, why }).is_ok();
                     }
                     None if is_ignored && offer.info.kind == Kind::Folder => report(format!(

@@ -147,7 +147,7 @@ impl Inbox {
                     }
                     return Action::Ignore;
                 }
-                let fits = download.requests.iter().all(|known| known.offer.has_permissions_of(&offer));
+                let fits = download.requests.iter().all(|known| known.offer.is_stored_like(&offer));
                 if fits && download.requests.len() < REQUESTS_MAX {
                     download.requests.push(request);
                     return Action::Announce(key);
@@ -180,7 +180,13 @@ impl Inbox {
     fn postpone(&mut self, request: Request, received: Instant) {
         // A direct sender retries as soon as its stream is dropped.
         if matches!(request.route, Route::Channel) {
-            self.waiting.retain(|(_, other)| other.offer.id != request.offer.id);
+            let position = self.waiting.iter().position(|(_, other)| other.offer.id == request.offer.id);
+            // A repeat by version 0.2.0 must not displace the complete offer.
+            let complete =
+                position.and_then(|position| self.waiting.remove(position)).map(|(_, other)| other);
+            let complete =
+                complete.filter(|other| other.offer.offered.is_some() && request.offer.offered.is_none());
+            let request = complete.unwrap_or(request);
             if self.waiting.len() < WAITING_MAX {
                 self.waiting.push_back((received, request));
             }

@@ -20,7 +20,8 @@
 //!   escape the folder.
 //! - Modification times are preserved, and so are permissions within the receiver's umask. Until a download
 //!   is complete, only its owner can access it. Owners and the setuid, setgid and sticky bits are not sent.
-//!   Windows and versions up to 0.2.0 neither send, apply nor relay permissions.
+//!   Windows and versions up to 0.2.0 neither send nor apply permissions, and the sender logs a warning if
+//!   one of them stores a private file.
 //! - Relative symbolic links that stay inside a folder are preserved, and no received link leads outside it.
 //!   Windows and version 0.2.0 store a link as a file that contains its target, and the sender logs a
 //!   warning.
@@ -86,10 +87,12 @@ mod partial;
 mod permissions;
 mod recent;
 mod refusal;
+mod replace;
 mod serve;
 mod shares;
 mod source;
 mod stall;
+mod stamp;
 mod unpack;
 mod versions;
 
@@ -122,7 +125,7 @@ pub struct ContentOptions {
     pub size_max: u64,
     /// Whether to fetch offered folders as well as files. Default `false`.
     pub accept_folders: bool,
-    /// Whether a received file or folder replaces whatever has its name, instead of getting a numbered name.
+    /// Whether a received file or folder replaces the one of its name, instead of getting a numbered name.
     /// Default `false`.
     ///
     /// The newest version of a name is the one that was offered last, by the senders' clocks. An older
@@ -133,6 +136,10 @@ pub struct ContentOptions {
     ///
     /// A file is replaced atomically. So is a folder on Linux and macOS, if the file system can exchange two
     /// names; elsewhere its name is briefly missing. The old folder is deleted with everything in it.
+    ///
+    /// An offer is declined if it would replace a local folder that was neither received nor offered here, or
+    /// if its name was sanitized to that of another file. A file that this node offers from
+    /// [`folder`](Self::folder) counts as the newest version of its name.
     ///
     /// ```
     /// let mut options = peerchannel_content::ContentOptions::receive_into("config");

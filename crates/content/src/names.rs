@@ -29,12 +29,38 @@ impl Rules {
     pub(crate) const NATIVE: Self = if cfg!(unix) { Self::Unix } else { Self::Windows };
 }
 
+/// A digest of the name that a file had before it was sanitized. It tells `.env` from `-env`, which are both
+/// offered as `env`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Original(pub(crate) u64);
+
+impl Original {
+    /// Stands for a digest that a relay of version 0.2.0 dropped.
+    pub(crate) const UNKNOWN: Self = Self(0);
+
+    /// Returns the digest of `name`, unless it equals `sanitized`.
+    pub(crate) fn of(name: &[u8], sanitized: &str) -> Option<Self> {
+        (name != sanitized.as_bytes()).then(|| {
+            let mut digest = [0; 8];
+            bao_tree::blake3::Hasher::new().update(name).finalize_xof().fill(&mut digest);
+            Self(u64::from_be_bytes(digest))
+        })
+    }
+
+    pub(crate) fn matches(self, other: Self) -> bool {
+        self == other || self == Self::UNKNOWN || other == Self::UNKNOWN
+    }
+}
+
 /// Returns the last component of `path` as a safe file name. The name is valid on every system, is not
 /// hidden, and does not look like a command-line option.
 pub(crate) fn offer_name(path: &str) -> String {
     let last = path.rsplit(['/', '\\']).next().unwrap_or_default();
     let plain = replace_characters(last, Rules::Windows);
-    let visible = plain.trim_start_matches(|c: char| matches!(c, '.' | '-') || c.is_whitespace());
+    // HFS+ ignores these characters when it compares names, so they could hide a leading dot.
+    let is_ignored = |c| matches!(c, '\u{200c}' | '\u{200d}' | '\u{206a}'..='\u{206f}' | '\u{feff}');
+    let visible =
+        plain.trim_start_matches(|c: char| matches!(c, '.' | '-') || c.is_whitespace() || is_ignored(c));
     windows_name(visible, OFFER_NAME_MAX)
 }
 
@@ -117,6 +143,8 @@ mod tests {
             ("C:x", "C_x"),
             ("..", "unnamed"),
             (".bashrc", "bashrc"),
+            ("\u{200c}.ssh", "ssh"),
+            ("\u{feff}\u{206a}.git", "git"),
             ("", "unnamed"),
             ("a\u{1b}[2J\nb", "a_[2J_b"),
             ("what? *", "what_ _"),

@@ -19,12 +19,14 @@ use crate::bits::Bits;
 use crate::disk::{self, Attributes};
 use crate::folder::{Folder, Listing};
 use crate::info::{Info, Kind, ObjectId, PIECE, SIZE_MAX};
+use crate::names::Original;
 use crate::offer::Offer;
 use crate::partial::Partial;
-use crate::permissions::Modes;
+use crate::permissions::{Class, Modes};
 use crate::refusal::Refusal;
+use crate::stamp::Stamp;
 use crate::unpack::unpack;
-use crate::versions::{Version, Versions};
+use crate::versions::{Record, Version, Versions};
 
 /// Number of 1 KiB BLAKE3 chunks in a piece.
 const PIECE_CHUNKS: u64 = PIECE / 1024;
@@ -45,6 +47,7 @@ pub(crate) struct Object {
     pub(crate) info: Info,
     attributes: Attributes,
     modes: Modes,
+    original: Option<Original>,
     // Held while a file handle is in use, so that a rename or removal under the write lock finds the file
     // closed. Lock order: before `tree`.
     storage: RwLock<Storage>,
@@ -105,11 +108,25 @@ impl Object {
 
     /// Creates a new offer of this object. `offered` is the time in nanoseconds since the Unix epoch.
     pub(crate) fn offer(&self, offered: i64) -> Offer {
+        let stamp = Stamp { time: offered, withheld: self.withheld(), is_renamed: self.original.is_some() };
         Offer {
+            id: stamp.to_id(&self.info),
             modes: self.modes.clone(),
             offered: Some(offered),
+            original: self.original,
+            rank: offered,
             ..Offer::new(self.info.clone(), self.attributes)
         }
+    }
+
+    /// Returns the permissions that the file, or any entry of the folder, withholds from other users.
+    pub(crate) fn withheld(&self) -> u32 {
+        self.modes.withheld(Class::of(self.info.kind, self.attributes.executable), self.attributes.mode)
+    }
+
+    /// Returns the path from which a local object was opened.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 
     fn hash(path: &Path, storage: Storage, size: u64) -> io::Result<Self> {
@@ -123,15 +140,16 @@ impl Object {
         tree.root = outboard(reader, tree.tree, &mut tree)?;
         // `.` and `..` have no name of their own.
         let named = if path.file_name().is_some() { path.to_owned() } else { path.canonicalize()? };
-        let name = named.file_name().unwrap_or_default().to_string_lossy();
+        let name = named.file_name().unwrap_or_default();
         let (kind, index_memory) = match &storage {
             Storage::Folder(folder) => (Kind::Folder, folder.memory()),
             _ => (Kind::File, 0),
         };
-        let info = Info::new(tree.root.into(), size, &name, kind);
+        let info = Info::new(tree.root.into(), size, &name.to_string_lossy(), kind);
         let info = info.ok_or_else(|| io::Error::from(io::ErrorKind::FileTooLarge))?;
         Ok(Self {
             here: watch::Sender::new(Bits::all(info.pieces())),
+            original: Original::of(name.as_encoded_bytes(), &info.name),
             info,
             attributes,
             modes: Modes::default(),
@@ -166,37 +184,58 @@ impl Object {
     /// Like [`prepare`](Self::prepare), for a download that is to replace the older versions of its name.
     ///
     /// # Errors
-    /// Also [`Refusal::Superseded`] if a newer version is known. Any partial download is then deleted.
+    /// Also a [`Refusal`] if the offer may not take its name. Any partial download is then deleted.
     pub(crate) fn prepare_replacement(offer: Offer, folder: &Path) -> io::Result<Self> {
         let partial = Partial::claim(folder, &offer.info)?;
+        match Self::find_replacement(&offer, &partial) {
+            Ok(copy) => copy.map_or_else(|| Self::receive(offer, partial), Ok),
+            Err(error) => {
+                if Refusal::of(&error).is_conflict() {
+                    partial.remove();
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Returns the copy that the offer's name holds, or `None` if a download may replace what it holds.
+    fn find_replacement(offer: &Offer, Partial { folder, umask, .. }: &Partial) -> io::Result<Option<Self>> {
         // Held during the search, so that no other version replaces a copy before it is recorded.
         let versions = Versions::lock(folder)?;
         let (name, version) = (&offer.info.name, offer.version());
-        let newer = versions.newer_than(name, version)?;
+        versions.check_name(name, offer.original)?;
+        let newer = versions.get(name)?.filter(|held| *held > version);
         if newer.is_none_or(|newer| newer.has_content_of(version)) {
-            let path = std::iter::once(folder.join(name));
-            let fits = |local, offered| newer.is_some() || partial.umask.is_exact(local, offered);
-            if let Some(copy) = Self::find(&offer, path, fits) {
-                versions.record(name, newer.unwrap_or(version))?;
-                return Ok(copy);
+            let fits = |local, offered| match offer.offered {
+                _ if newer.is_some() => true,
+                Some(_) => umask.is_exact(local, offered),
+                None => umask.is_within(local, offered),
+            };
+            if let Some(copy) = Self::find(offer, std::iter::once(folder.join(name)), fits) {
+                if newer.is_none() {
+                    versions
+                        .record(name, Record { version, kind: offer.info.kind, original: offer.original })?;
+                }
+                return Ok(Some(copy));
             }
         }
-        if newer.is_some() || offer.is_superseded {
-            partial.remove();
+        if offer.is_superseded {
             return Err(Refusal::Superseded.into());
         }
-        drop(versions);
-        Self::receive(offer, partial)
+        versions.check_replaceable(name, version).map(|()| None)
     }
 
     /// Searches `paths` for an intact copy of the offered object, stopping at the first path that does not
     /// exist. A symbolic link never counts as a copy. `mode_fits` compares each local mode with the offered
     /// one.
     fn find(
-        Offer { info, attributes, modes, .. }: &Offer,
+        Offer { info, attributes, modes, offered, .. }: &Offer,
         paths: impl Iterator<Item = PathBuf>,
         mode_fits: impl Fn(Option<u32>, Option<u32>) -> bool,
     ) -> Option<Self> {
+        // The modes of a folder that version 0.2.0 relayed are only a lower bound.
+        let is_summary = offered.is_none() && info.kind == Kind::Folder;
+        let mode_fits = |local, offered| is_summary || mode_fits(local, offered);
         let fits = |metadata: &fs::Metadata| match info.kind {
             Kind::File => {
                 let lacks_mode = cfg!(unix) && attributes.executable && !Attributes::of(metadata).executable;
@@ -224,7 +263,7 @@ impl Object {
 
     /// Creates the object for a download. If an interrupted download has left valid pieces in the temporary
     /// files, they are reused.
-    fn receive(Offer { info, attributes, modes, .. }: Offer, partial: Partial) -> io::Result<Self> {
+    fn receive(Offer { info, attributes, modes, original, .. }: Offer, partial: Partial) -> io::Result<Self> {
         let file = disk::open_private(&partial.file)?;
         file.set_len(info.size)?;
         let pieces = info.pieces();
@@ -241,6 +280,7 @@ impl Object {
             info,
             attributes,
             modes,
+            original,
         };
         object.resume();
         Ok(object)
@@ -469,7 +509,8 @@ impl Object {
         match placement {
             Placement::Beside => disk::move_into(&partial.folder, from, &self.info),
             Placement::Replace(version) => {
-                Versions::lock(&partial.folder)?.replace(from, &self.info, version)
+                let record = Record { version, kind: self.info.kind, original: self.original };
+                Versions::lock(&partial.folder)?.replace(from, &self.info.name, record)
             }
         }
     }

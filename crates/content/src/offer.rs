@@ -9,8 +9,20 @@ use peerchannel::NodeId;
 
 use crate::disk::Attributes;
 use crate::info::Info;
-use crate::permissions::Modes;
+use crate::names::Original;
+use crate::permissions::{Class, Modes};
+use crate::stamp::Stamp;
 use crate::versions::Version;
+
+const SECOND: i64 = 1_000_000_000;
+
+/// Maximum time by which an offer may be ahead of the receiver's clock, in nanoseconds. It covers a wrong
+/// time zone. Without a limit, one sender with a wrong date would block all later versions of a name.
+const AHEAD_MAX: i64 = 86_400 * SECOND;
+
+/// The same limit for a modification time that stands in for the time of an offer. It covers only clock skew,
+/// because a file can have any modification time.
+const MODIFIED_AHEAD_MAX: i64 = 5 * SECOND;
 
 /// Identifies one call of `offer` or `offer_to`.
 pub(crate) type OfferId = u64;
@@ -31,6 +43,12 @@ pub(crate) struct Offer {
     pub(crate) offered: Option<i64>,
     /// Whether the member that repeats this offer also offers a newer version of the name.
     pub(crate) is_superseded: bool,
+    /// The name that the file had, if it had to be sanitized.
+    pub(crate) original: Option<Original>,
+    /// The time by which this node orders the versions of the name. It is not sent.
+    pub(crate) rank: i64,
+    /// Whether the offer was implausibly far ahead of this node's clock when it arrived. It is not sent.
+    pub(crate) is_postdated: bool,
 }
 
 impl Offer {
@@ -42,6 +60,9 @@ impl Offer {
             modes: Modes::default(),
             offered: None,
             is_superseded: false,
+            original: None,
+            rank: i64::MIN,
+            is_postdated: false,
         }
     }
 
@@ -55,14 +76,40 @@ impl Offer {
         Self { id: OfferId::from_be_bytes(id), ..Self::new(info, Attributes::default()) }
     }
 
-    /// Returns the rank among the offers of this name. If the offer has no time, the modification time stands
-    /// in, which is normally earlier. An offer with neither is older than all others.
-    pub(crate) fn version(&self) -> Version {
-        Version::new(self.offered.or(self.attributes.modified).unwrap_or(i64::MIN), self.info.id)
+    /// Completes an offer that arrived at `now`: restores what a 0.2.0 relay dropped, and ranks it.
+    ///
+    /// If the offer has no time, the modification time stands in, which is normally earlier. An offer with
+    /// neither is older than all others.
+    pub(crate) fn arrived(mut self, now: i64) -> Self {
+        let stamp = self.offered.is_none().then(|| Stamp::from_id(self.id, &self.info, now)).flatten();
+        if let Some(Stamp { withheld, is_renamed, .. }) = stamp {
+            let class = Class::of(self.info.kind, self.attributes.executable);
+            (self.attributes.mode, self.modes) = Modes::withholding(class, withheld);
+            self.original = self.original.or(is_renamed.then_some(Original::UNKNOWN));
+        }
+        let time = self.offered.or(stamp.map(|stamp| stamp.time));
+        self.is_postdated = time.is_some_and(|time| time > now.saturating_add(AHEAD_MAX));
+        // Implausible times rank below plausible ones, but keep their order in case the clock is wrong.
+        self.rank = match (time, self.attributes.modified) {
+            (Some(time), _) if self.is_postdated => i64::MIN.saturating_add(time),
+            (None, Some(time)) if time > now.saturating_add(MODIFIED_AHEAD_MAX) => {
+                i64::MIN.saturating_add(time)
+            }
+            (time, modified) => time.or(modified).unwrap_or(i64::MIN),
+        };
+        self
     }
 
-    pub(crate) fn has_permissions_of(&self, other: &Self) -> bool {
-        self.attributes.mode == other.attributes.mode && self.modes == other.modes
+    /// Returns the rank among the offers of this name.
+    pub(crate) const fn version(&self) -> Version {
+        Version::new(self.rank, self.info.id)
+    }
+
+    /// Returns whether one download can serve both offers of a file.
+    pub(crate) fn is_stored_like(&self, other: &Self) -> bool {
+        self.attributes.mode == other.attributes.mode
+            && self.modes == other.modes
+            && self.original == other.original
     }
 }
 
@@ -70,7 +117,7 @@ impl Offer {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Receipt {
     pub(crate) offers: Vec<OfferId>,
-    /// Whether the receiver creates the symbolic links in a folder.
+    /// Whether the receiver creates the symbolic links in a folder. Such a receiver also applies permissions.
     pub(crate) creates_links: bool,
 }
 

@@ -16,7 +16,7 @@ use crate::info::Kind;
 pub(crate) const MODE_BITS: u32 = 0o777;
 
 /// The bits of the group and of other users.
-const SHARED_BITS: u32 = 0o077;
+pub(crate) const SHARED_BITS: u32 = 0o077;
 
 /// Maximum number of runs in an offer (a guess), which then take at most 20 KiB. A folder that needs more is
 /// sent with one run per class, which grants only what all entries of the class grant.
@@ -43,6 +43,11 @@ impl Class {
             Kind::File => Self::File,
             Kind::Folder => Self::Folder,
         }
+    }
+
+    /// Returns the mode, before the umask, of an entry whose sender reports none.
+    const fn default_mode(self) -> u32 {
+        if matches!(self, Self::File) { 0o666 } else { MODE_BITS }
     }
 }
 
@@ -71,6 +76,27 @@ impl Modes {
             );
             Self(classes.iter().map(|(class, modes)| run(*class, modes)).collect())
         })
+    }
+
+    /// Returns the shared bits that an object withholds. `class` and `mode` describe the object itself. A
+    /// folder withholds every bit that one of its entries lacks and would get by default.
+    pub(crate) fn withheld(&self, class: Class, mode: Option<u32>) -> u32 {
+        let lacking = |run: &u32| {
+            let class = Class::ALL.get((run >> CLASS_SHIFT) as usize & 0b11);
+            class.map_or(0, |class| class.default_mode() & !run)
+        };
+        let own = !mode.unwrap_or(class.default_mode());
+        self.0.iter().map(lacking).fold(own, |all, bits| all | bits) & SHARED_BITS
+    }
+
+    /// Returns the widest mode and entry modes for an object of `class` that has these
+    /// [`withheld`](Self::withheld) bits.
+    pub(crate) fn withholding(class: Class, withheld: u32) -> (Option<u32>, Self) {
+        let run = |class: Class| {
+            (u32::MAX << LENGTH_SHIFT) | ((class as u32) << CLASS_SHIFT) | (class.default_mode() & !withheld)
+        };
+        let entries = if class == Class::Folder { Self(Class::ALL.map(run).into()) } else { Self::default() };
+        (Some((class.default_mode() | SHARED_BITS) & !withheld), entries)
     }
 
     /// Wraps the runs of an offer, or returns `None` if there are too many.
@@ -120,7 +146,7 @@ impl Umask {
     /// Gives a private file or folder its final mode. If that fails, it stays private.
     pub(crate) fn apply(self, file: &File, kind: Kind, attributes: Attributes) {
         let Some(umask) = self.0 else { return };
-        let unreported = if kind == Kind::Folder || attributes.executable { MODE_BITS } else { 0o666 };
+        let unreported = Class::of(kind, attributes.executable).default_mode();
         set_mode(file, attributes.mode.unwrap_or(unreported) & !umask);
     }
 
@@ -170,6 +196,16 @@ mod tests {
         let modes = Modes::encode(entries);
         let mut next = modes.decode();
         entries.iter().map(|(class, _)| (*class, next(*class).unwrap())).collect()
+    }
+
+    #[test]
+    fn summary_of_a_folder_is_no_wider_than_any_entry() {
+        for (file, restored) in [(0o644, [0o644, 0o755]), (0o640, [0o640, 0o751]), (0o600, [0o600, 0o711])] {
+            let modes = Modes::encode(&[(Class::File, 0o664), (Class::File, file), (Class::Folder, 0o755)]);
+            let (root, modes) = Modes::withholding(Class::Folder, modes.withheld(Class::Folder, Some(0o755)));
+            assert_eq!([Class::File, Class::Folder].map(modes.decode()), restored.map(Some));
+            assert_eq!(root, Some(restored[1]));
+        }
     }
 
     #[test]

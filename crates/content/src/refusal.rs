@@ -23,6 +23,12 @@ pub(crate) enum Refusal {
     Superseded = 4,
     #[error("it is dated more than a day ahead of the receiver's clock")]
     Postdated = 5,
+    #[error("it would replace a local folder at the receiver: move that folder away, or use another name")]
+    LocalFolder = 6,
+    #[error(
+        "its name had to be changed or is an alias, and would replace another file at the receiver: rename it"
+    )]
+    OtherName = 7,
 }
 
 impl Refusal {
@@ -36,6 +42,11 @@ impl Refusal {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull,
             _ => Self::Unstorable,
         }
+    }
+
+    /// Returns whether the offer may not replace what has its name, so that resuming it would be useless.
+    pub(crate) const fn is_conflict(self) -> bool {
+        matches!(self, Self::Superseded | Self::LocalFolder | Self::OtherName)
     }
 
     pub(crate) fn from_code(code: i32) -> Self {

@@ -6,7 +6,6 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -34,7 +33,7 @@ impl Exchange {
         if self.options.folder.is_none() || self.unread.len() + self.publishing >= UNREAD_MAX {
             return;
         }
-        let action = if self.options.replace && request.offer.version().is_postdated(SystemTime::now()) {
+        let action = if self.options.replace && request.offer.is_postdated {
             self.refuse_postdated(request)
         } else {
             // This node's clock may have been set since it refused the offer.
@@ -190,13 +189,13 @@ impl Exchange {
         let refusal = Refusal::of(error);
         // Unless the failure is final, the next repeat of the offer resumes the download.
         let is_final = match &download.object {
-            _ if refusal == Refusal::Superseded => true,
+            _ if refusal.is_conflict() => true,
             // Retrying would rehash the whole folder and fill the disk every few seconds.
             Some(object) => object.info.kind == Kind::Folder && object.is_complete() && !object.was_found(),
             None => error.kind() != io::ErrorKind::WouldBlock,
         };
         match &download.object {
-            Some(object) if refusal == Refusal::Superseded => object.delete_partial(),
+            Some(object) if refusal.is_conflict() => object.delete_partial(),
             Some(object) => object.discard(),
             None => {}
         }

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
-use peerchannel::Mesh;
+use peerchannel::{Incoming, Mesh, Subscription};
 use peerchannel_content::{ContentEvent, ContentOptions};
 use prost::Message;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -324,6 +325,103 @@ async fn replacing_receiver_declines_older_and_postdated_offers() {
         }
         assert_eq!(fs::read_to_string(pair.inbox.join("app")).unwrap(), held);
     }
+}
+
+/// Returns the time that is `hours` from now, in nanoseconds since the Unix epoch.
+fn in_hours(hours: u64) -> i64 {
+    let time = SystemTime::now() + Duration::from_hours(hours);
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_nanos().try_into().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn future_modification_time_does_not_outrank_a_dated_offer() {
+    let mut pair = Pair::with(|options| options.replace = true).await;
+    let file = Some(Offer { offered: Some(in_hours(0)), ..offer("app", b"new") });
+    pair.send(Frame { file, ..Frame::default() }, b"new").await.unwrap();
+    let file = Some(Offer { modified: in_hours(2), ..offer("app", b"old") });
+    assert_eq!(pair.send(Frame { file, ..Frame::default() }, b"old").await, Err("superseded".into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn folder_is_replaced_only_if_it_was_received() {
+    let mut pair = Pair::with(|options| options.replace = true).await;
+    // The record of a file does not cover a folder that later takes its name.
+    fs::remove_file(pair.send_file("former", b"x").await.unwrap()).unwrap();
+    for name in ["local", "former"] {
+        fs::create_dir_all(pair.inbox.join(name).join("work")).unwrap();
+        let file = Some(Offer { offered: Some(1), ..offer(name, b"y") });
+        let why = pair.send(Frame { file, ..Frame::default() }, b"y").await.unwrap_err();
+        assert!(why.contains("would replace a local folder"), "{why}");
+        assert!(pair.inbox.join(name).join("work").exists());
+    }
+    assert_eq!(fs::read_dir(&pair.inbox).unwrap().count(), 3, "the folders and the records");
+}
+
+/// A notice in the channel, reduced to the offer of a file.
+#[derive(Clone, PartialEq, Message)]
+struct Notice {
+    #[prost(message, optional, tag = "1")]
+    file: Option<Offer>,
+}
+
+async fn next_offer(notices: &mut Subscription) -> Offer {
+    let search = async {
+        loop {
+            if let Incoming::Message(message) = notices.next().await.unwrap()
+                && !message.own
+                && let Some(offer) = Notice::decode(message.payload).unwrap().file
+            {
+                return offer;
+            }
+        }
+    };
+    timeout(HANG, search).await.unwrap()
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn offers_that_version_0_2_0_relays_keep_their_order_and_stay_private() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let source = Pair::new(0).await;
+    let (ann, mut notices) = (&source.receiver, source.mock.channel("files").subscribe());
+    let mut relayed = Vec::new();
+    for (size, hours) in [(1, 2), (2, 0)] {
+        let (path, bytes) = ann.file("key", size);
+        let file = fs::File::open(&path).unwrap();
+        file.set_modified(SystemTime::now() + Duration::from_hours(hours)).unwrap();
+        file.set_permissions(fs::Permissions::from_mode(0o600)).unwrap();
+        ann.contents.offer(path).await.unwrap();
+        let mut offer = next_offer(&mut notices).await;
+        if offer.size != size as u64 {
+            offer = next_offer(&mut notices).await;
+        }
+        let file = Some(Offer { mode: None, offered: None, superseded: false, ..offer });
+        relayed.push((Frame { file, ..Frame::default() }, bytes));
+    }
+    let mut late = Pair::with(|options| options.replace = true).await;
+    let mut outcomes = Vec::new();
+    for (frame, bytes) in relayed.into_iter().rev() {
+        let stored = late.send(frame, &bytes).await;
+        outcomes.push(stored.map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o777));
+    }
+    assert_eq!(outcomes, [Ok(0o600), Err("superseded".into())]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_does_not_let_a_postdated_offer_supersede_a_later_one() {
+    let mut pair = Pair::new(100).await;
+    let channel = pair.mock.channel("files");
+    let mut notices = channel.subscribe();
+    for (name, content, hours) in [("app", "a", 72), ("app (2)", "bb", 0)] {
+        // The receiver finds this copy, so the mock need not serve it.
+        fs::write(pair.inbox.join(name), content).unwrap();
+        let file = Some(Offer { offered: Some(in_hours(hours)), ..offer("app", content.as_bytes()) });
+        channel.publish(Notice { file }.encode_to_vec()).await.unwrap();
+        pair.receiver.received().await;
+    }
+    let relayed = [next_offer(&mut notices).await, next_offer(&mut notices).await];
+    assert_eq!(relayed.map(|offer| (offer.size, offer.superseded)), [(1, true), (2, false)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -51,6 +51,47 @@ async fn late_replacing_receiver_ends_with_the_newest_version() {
     assert_eq!(fs::read_dir(bob.folder.path()).unwrap().count(), 2, "the file and the records");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_send_from_their_download_folders_converge() {
+    let ann = Member::join("ann", NOWHERE, replacing).await;
+    ann.contents.offer(ann.file("app", 1).0).await.unwrap();
+    // Bob's offer is the later one, and he learns of Ann's when she repeats it.
+    let (mut ann, mut bob) = (ann, Member::join("bob", NOWHERE, replacing).await);
+    bob.contents.offer(bob.file("app", 2).0).await.unwrap();
+    let _bridge = Member::join("cy", &format!("{},{}", ann.at(), bob.mesh.local_address()), |_| {
+        ContentOptions::default()
+    })
+    .await;
+    ann.received().await;
+    let outcome = |event| matches!(event, ContentEvent::Received { .. } | ContentEvent::Superseded { .. });
+    bob.wait("the outcome of Ann's offer", |event| outcome(event).then_some(())).await;
+    assert_eq!([ann, bob].map(|member| fs::read(member.folder.path().join("app")).unwrap().len()), [2, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_name_replaces_only_its_own_versions() {
+    let ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
+    let mut bob = Member::join("bob", &ann.at(), replacing).await;
+    bob.file("local", 9);
+    for (size, (name, stored, held)) in (1..).zip([
+        (".local", "local", 9),
+        (".env", "env", 2),
+        (".env", "env", 3),
+        ("-env", "env", 3),
+        ("env", "env", 5),
+        (".env", "env", 5),
+    ]) {
+        ann.contents.offer_to(bob.mesh.node_id(), ann.file(name, size).0).await.unwrap();
+        let outcome = |event| match event {
+            ContentEvent::Received { .. } => Some(true),
+            ContentEvent::Failed { .. } => Some(false),
+            _ => None,
+        };
+        assert_eq!(bob.wait("an outcome", outcome).await, held == size, "{name}, {size}");
+        assert_eq!(fs::read(bob.folder.path().join(stored)).unwrap().len(), held, "{name}, {size}");
+    }
+}
+
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_folder_is_never_missing() {
