@@ -201,6 +201,11 @@ impl Exchange {
                     tracing::warn!("{message}");
                 }
             }
+            ContentEvent::Outdated { info, member } => {
+                let message =
+                    format!("{:?} is superseded: {} has a newer version", info.name, member.short());
+                self.fail(&message, |delivery| delivery.info == info && delivery.to.is_none());
+            }
             ContentEvent::Failed { info, why } => {
                 let message = format!("the offer of {:?} is withdrawn: {why}", info.name);
                 if !self.fail(&message, |delivery| delivery.info == info) {

@@ -79,7 +79,7 @@ and serves its pieces to others. A name in use gets a number, and folders are ne
 briefly needs twice its size on disk. Without --count, it exits 1 if a download failed or is incomplete.
 
 With --replace, each name holds the version that was sent last, by the senders' clocks. Any member can
-then overwrite any file or folder in DIR whose name does not begin with a dot.
+then overwrite any file in DIR whose name does not begin with a dot, and any folder that was received.
 
 Examples:
   peerchannel receive-files kitchen --dir downloads --password-file kitchen.pass

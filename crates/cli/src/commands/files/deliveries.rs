@@ -34,6 +34,9 @@ const IDLE: Duration = Duration::from_secs(8);
 /// the sender.
 const SILENCE: Duration = Duration::from_secs(60);
 
+/// Time for which the sender still waits for other members after one has reported a newer version.
+const OUTDATED: Duration = Duration::from_secs(2);
+
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
     /// Number of files and folders on the command line that have not been offered yet.
@@ -42,6 +45,8 @@ pub(super) struct Deliveries {
     window: VecDeque<(usize, Instant)>,
     members: BTreeMap<NodeId, Member>,
     uploaded: Option<Instant>,
+    /// The first offer that another sender's version superseded, and the time of that report.
+    outdated: Option<(Info, Instant)>,
     // Invariant: the sums of the sizes and of `sent` over `offers`.
     size: u64,
     sent: u64,
@@ -97,12 +102,16 @@ impl Deliveries {
                 return is_new.then_some(*member);
             }
             ContentEvent::Delivered { info, member } => {
-                let number = self.advance(info, info.size)?;
-                self.window.retain(|(other, _)| *other != number);
-                let member = self.member(*member, now)?;
-                member.has_fetched = true;
-                if member.stored.insert(number) && !member.declined.remove(&number) {
-                    member.count_download(info.id, -1);
+                self.store(info, *member, now)?.has_fetched = true;
+            }
+            ContentEvent::Outdated { info, member } => {
+                let number = self.offers.get(&key(info))?.number;
+                if self.offers.iter().any(|((_, name, _), other)| *name == info.name && other.number > number)
+                {
+                    // The member needs only the last operand with this name.
+                    self.store(info, *member, now);
+                } else {
+                    self.outdated.get_or_insert_with(|| (info.clone(), now));
                 }
             }
             ContentEvent::Declined { info, member, .. } => {
@@ -163,6 +172,12 @@ impl Deliveries {
         self.members.get(&node).is_some_and(|member| self.is_settled(member) && !member.declined.is_empty())
     }
 
+    /// Returns an offer that another sender's version superseded, once no member is left to wait for.
+    pub(super) fn outdated(&self, now: Instant) -> Option<&Info> {
+        let (info, reported) = self.outdated.as_ref()?;
+        (self.unread == 0 && now >= *reported + OUTDATED && !self.is_busy(now)).then_some(info)
+    }
+
     pub(super) fn is_unanswered(&self) -> bool {
         self.members.is_empty()
     }
@@ -174,6 +189,16 @@ impl Deliveries {
 
     fn is_settled(&self, member: &Member) -> bool {
         self.unread == 0 && member.stored.len() + member.declined.len() == self.offers.len()
+    }
+
+    fn store(&mut self, info: &Info, node: NodeId, now: Instant) -> Option<&mut Member> {
+        let number = self.advance(info, info.size)?;
+        self.window.retain(|(other, _)| *other != number);
+        let member = self.member(node, now)?;
+        if member.stored.insert(number) && !member.declined.remove(&number) {
+            member.count_download(info.id, -1);
+        }
+        Some(member)
     }
 
     fn advance(&mut self, info: &Info, bytes: u64) -> Option<usize> {

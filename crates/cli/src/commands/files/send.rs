@@ -203,6 +203,9 @@ async fn offer_and_wait(
         if let Some(member) = to.filter(|member| deliveries.is_declined_by(*member)) {
             return Err(Failure::runtime(format!("declined by {}", name(mesh, member).await)));
         }
+        if let Some(info) = deliveries.outdated(Instant::now()).filter(|_| deliveries.complete() < count) {
+            return Err(Failure::runtime(format!("{} is superseded by a newer version", label(info))));
+        }
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use crate::common::{Place, Proc, Ran, command_of, run};
 pub(super) fn receiver(place: &Place, seed: &Proc, umask: &str, options: &[&str]) -> Proc {
     let mut receive = at(place, &seed.addr(), &["receive-files", "m", "--name", "bob", "--dir", "inbox"]);
     receive.args(options);
-    let setpriv = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"];
+    let setpriv = ["setpriv", "--bounding-set=-dac_override,-dac_read_search,-fowner"];
     let can_drop =
         Command::new(setpriv[0]).args([setpriv[1], "true"]).output().is_ok_and(|ran| ran.status.success());
     let mut command = command_of(Path::new("sh"), ["-c", &format!("umask {umask} && exec \"$@\""), "sh"]);

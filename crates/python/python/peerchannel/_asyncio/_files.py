@@ -41,7 +41,8 @@ class Files(Receiver[ReceivedFile | FailedFile]):
             timeout: A limit on finding `to`, and one on the transfer. Hashing is not counted.
 
         Raises:
-            FileError: The path cannot be read, the file changed, or `to` declined it.
+            FileError: The path cannot be read, the file changed or is superseded, or `to`
+                declined it.
             MemberError: The name is unknown or ambiguous.
         """
         return await finish(self._files.send(path, to, count, timeout))
