@@ -101,8 +101,9 @@ impl Dashboard {
     ///
     /// # Errors
     /// Fails if the address cannot be bound.
+    #[allow(clippy::unused_async, reason = "the signature is public")]
     pub async fn bind_address(address: SocketAddr) -> io::Result<Self> {
-        let listener = TcpListener::bind(address).await?;
+        let listener = peerchannel::options::bind_tcp(address)?;
         Ok(Self { access: Access::new(listener.local_addr()?), listener, demo: None })
     }
 

@@ -195,7 +195,7 @@ pub mod security {
 /// Protocol and transport settings, for [`Config`] and [`NodeOptions`], and parsers for settings in text form.
 pub mod options {
     pub use peerchannel_mesh::Config as MeshConfig;
-    pub use peerchannel_transport::{CongestionControl, DatagramSocket};
+    pub use peerchannel_transport::{CongestionControl, DatagramSocket, bind_tcp};
     pub use peerchannel_wire::Features;
 
     pub use crate::platform::parse_address;

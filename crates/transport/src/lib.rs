@@ -106,6 +106,7 @@ pub use path::Path;
 pub use queue::{PushError, QueueLevel};
 pub use reader::{LinkEvent, LinkReader};
 pub use reason::{CloseReason, ConnectionLost, LinkLost, Violation};
+pub use socket::bind_tcp;
 pub use stats::{ConnectionStats, EndpointStats, Traffic};
 pub use tunnel::Tunnel;
 pub use windows::is_public;

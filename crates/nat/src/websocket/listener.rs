@@ -63,13 +63,14 @@ impl WebSocketListener {
     ///
     /// # Errors
     /// Fails if the address cannot be bound.
+    #[allow(clippy::unused_async, reason = "the signature is public")]
     pub async fn bind_with(
         address: SocketAddr,
         tls: TlsIdentity,
         endpoint: &Endpoint,
         config: WebSocketConfig,
     ) -> io::Result<Self> {
-        let listener = TcpListener::bind(address).await?;
+        let listener = peerchannel_transport::bind_tcp(address)?;
         let (local_address, mut accepting) = (listener.local_addr()?, JoinSet::new());
         let clients = Arc::new(Clients::new(config));
         accepting.spawn(accept(listener, TlsAcceptor::from(tls.0), endpoint.clone(), clients.clone()));
