@@ -94,15 +94,15 @@ impl DnsResolver {
     }
 
     async fn ask(&self, latest: watch::Sender<Option<Answer>>) -> Result<Vec<Listed>, ResolverError> {
+        let mut deadline = Instant::now() + ANSWER_TIMEOUT;
         let (report, mut progress) = watch::channel(Progress::None);
-        let query = Query::new(self.name.clone(), self.describe(), report, latest)?.run();
+        let query = Query::new(self.name.clone(), self.describe(), report, latest).await?.run();
         let mut attached = JoinSet::new();
         self.with_state(|state| {
             while state.queries.try_join_next().is_some() {}
             let owner = if state.queries.len() < DETACHED_MAX { &mut state.queries } else { &mut attached };
             owner.spawn(query);
         });
-        let mut deadline = Instant::now() + ANSWER_TIMEOUT;
         while let Ok(Ok(())) = timeout_at(deadline.into(), progress.changed()).await {
             if matches!(*progress.borrow(), Some(Ok(_))) {
                 deadline = deadline.min(Instant::now() + LINGER);

@@ -4,10 +4,9 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
-use peerchannel_wire::is_dialable;
 use thiserror::Error;
 
-use crate::host::is_host_name;
+use crate::host::{HostPort, is_host_name};
 
 /// The port of name servers (RFC 1035 section 4.2).
 const SERVER_PORT: u16 = 53;
@@ -32,7 +31,7 @@ const SERVICE: &str = "_peerchannel._udp";
 pub struct DnsName {
     name: String,
     port: Option<u16>,
-    server: Option<SocketAddr>,
+    server: Option<HostPort>,
 }
 
 impl DnsName {
@@ -50,10 +49,21 @@ impl DnsName {
         self.port
     }
 
-    /// Returns the name server to query, or `None` for the system's servers.
+    /// Returns the name server to query, if it is given by its IP address.
+    /// [`server_host`](Self::server_host) also covers a host name.
     #[must_use]
     pub const fn server(&self) -> Option<SocketAddr> {
-        self.server
+        match &self.server {
+            Some(server) => server.address(),
+            None => None,
+        }
+    }
+
+    /// Returns the name server to query, or `None` for the system's servers. The system resolves a host name
+    /// before each query.
+    #[must_use]
+    pub const fn server_host(&self) -> Option<&HostPort> {
+        self.server.as_ref()
     }
 
     /// Returns the DNS name whose SRV and TXT records list the nodes. This is normally the configured name
@@ -76,7 +86,7 @@ pub enum ParseDnsNameError {
     #[error("{0:?} is not a port: use a number from 1 to 65535")]
     Port(String),
     /// The name server address is invalid.
-    #[error("{0:?} after the @ is not a name server: give its IP address, and a port if that is not 53")]
+    #[error("{0:?} after the @ is not a name server: give its address or name, and a port if that is not 53")]
     Server(String),
 }
 
@@ -102,12 +112,13 @@ impl FromStr for DnsName {
     }
 }
 
-fn parse_server(text: &str) -> Result<SocketAddr, ParseDnsNameError> {
-    let address = match text.parse::<IpAddr>() {
-        Ok(ip) => Some(SocketAddr::new(ip, SERVER_PORT)),
-        Err(_) => text.parse().ok(),
+fn parse_server(text: &str) -> Result<HostPort, ParseDnsNameError> {
+    let with_port = match text.parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, SERVER_PORT).to_string(),
+        Err(_) if text.contains(':') => text.to_owned(),
+        Err(_) => format!("{text}:{SERVER_PORT}"),
     };
-    address.filter(is_dialable).ok_or_else(|| ParseDnsNameError::Server(text.to_owned()))
+    with_port.parse().map_err(|_| ParseDnsNameError::Server(text.to_owned()))
 }
 
 impl fmt::Display for DnsName {
@@ -116,8 +127,8 @@ impl fmt::Display for DnsName {
         if let Some(port) = self.port {
             write!(f, ":{port}")?;
         }
-        match self.server {
-            Some(server) if server.port() == SERVER_PORT => write!(f, "@{}", server.ip()),
+        match &self.server {
+            Some(server) if server.port() == SERVER_PORT => write!(f, "@{}", server.host()),
             Some(server) => write!(f, "@{server}"),
             None => Ok(()),
         }
@@ -136,6 +147,8 @@ mod tests {
             "nodes.default.svc.cluster.local.:4000",
             "_gossip._udp.nodes@127.0.0.1:5353",
             "mesh.example.org:4000@::1",
+            "mesh@ns.example.org",
+            "mesh@localhost:5353",
             "mesh.example.org@[2001:db8::1]:54",
         ] {
             assert_eq!(text.parse::<DnsName>().unwrap().to_string(), text);
@@ -157,7 +170,7 @@ mod tests {
         check("mesh:", "\"\" is not a port");
         check("mesh:70000", "\"70000\" is not a port");
         check("mesh@", "\"\" after the @");
-        check("mesh@ns.example.org", "give its IP address");
+        check("mesh@192.0.2.700", "give its address or name");
         check("mesh@0.0.0.0", "\"0.0.0.0\" after the @");
     }
 }

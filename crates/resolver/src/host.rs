@@ -55,6 +55,14 @@ impl HostPort {
         }
     }
 
+    /// Returns the socket address, unless the host is a name.
+    pub(crate) const fn address(&self) -> Option<SocketAddr> {
+        match &self.0 {
+            Host::Address(address) => Some(*address),
+            Host::Name(..) => None,
+        }
+    }
+
     /// Returns whether the host is a loopback address or the name `localhost`. No DNS lookup is made, so any
     /// other name yields `false`.
     #[must_use]

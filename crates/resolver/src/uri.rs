@@ -368,7 +368,7 @@ mod tests {
         check("", "use one of lan | static:");
         check("pnrp:x", "\"pnrp:x\" is not a resolver: use one of lan");
         check("dns", "\"\" is not a DNS name");
-        check("dns:mesh@somewhere", "\"somewhere\" after the @ is not a name server");
+        check("dns:mesh@some where", "\"some where\" after the @ is not a name server");
         check("192.0.2.7", "no port");
         check("host:1,other", "\"other\" has no port");
         check("host:65536", "is not a port");

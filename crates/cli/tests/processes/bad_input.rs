@@ -185,7 +185,7 @@ fn malformed_resolver_or_ticket_is_a_usage_error() {
     resolver("pigeon:x", 2, &["pigeon:x", "static:HOST:PORT"]);
     resolver("static:127.0.0.1", 2, &["static:127.0.0.1", "no port"]);
     resolver("dns:a mesh", 2, &["\"a mesh\" is not a DNS name"]);
-    resolver("dns:mesh@ns.example.org", 2, &["ns.example.org", "give its IP address"]);
+    resolver("dns:mesh@192.0.2.700", 2, &["192.0.2.700", "is not a name server"]);
     resolver("dht:127.0.0.1", 2, &["dht:127.0.0.1", "no port"]);
     resolver("service:xyz@127.0.0.1:1", 2, &["xyz", "64 hex digits"]);
     resolver("ticket:hello", 2, &["ticket cannot be used"]);

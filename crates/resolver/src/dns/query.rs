@@ -73,13 +73,17 @@ pub(super) struct Listed {
 }
 
 impl Query {
-    pub(super) fn new(
+    pub(super) async fn new(
         name: DnsName,
         what: String,
         progress: watch::Sender<Progress>,
         latest: watch::Sender<Option<Answer>>,
     ) -> Result<Self, ResolverError> {
-        let servers = Servers::new(name.server()).map_err(|error| ResolverError::Machine {
+        let only = match name.server_host() {
+            Some(host) => Some(host.lookup().await.map_err(|reason| ResolverError::Machine { reason })?),
+            None => None,
+        };
+        let servers = Servers::new(only).map_err(|error| ResolverError::Machine {
             reason: format!("the system's name servers are not known: {error}"),
         })?;
         let answer = Answer { listed: Vec::new(), until: Instant::now() + TTL_MAX, late: None };

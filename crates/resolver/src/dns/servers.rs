@@ -41,16 +41,19 @@ struct Server {
 }
 
 impl Servers {
-    /// Creates resolvers for the given server, or else for the system's current name servers.
-    pub(super) fn new(only: Option<SocketAddr>) -> Result<Self, NetError> {
+    /// Creates resolvers for the given addresses, or else for the system's current name servers.
+    pub(super) fn new(only: Option<Vec<SocketAddr>>) -> Result<Self, NetError> {
         let (mut config, mut options) = match only {
             None => read_system_conf()?,
-            Some(address) => {
-                let mut server = NameServerConfig::udp_and_tcp(address.ip());
-                for connection in &mut server.connections {
-                    connection.port = address.port();
-                }
-                (ResolverConfig::from_name_servers(vec![server]), ResolverOpts::default())
+            Some(addresses) => {
+                let servers = addresses.into_iter().map(|address| {
+                    let mut server = NameServerConfig::udp_and_tcp(address.ip());
+                    for connection in &mut server.connections {
+                        connection.port = address.port();
+                    }
+                    server
+                });
+                (ResolverConfig::from_name_servers(servers.collect()), ResolverOpts::default())
             }
         };
         options.timeout = options.timeout.max(EXCHANGE_TIMEOUT);
