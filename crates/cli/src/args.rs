@@ -7,6 +7,7 @@ mod cert;
 mod config_file;
 mod conventions;
 mod dashboard;
+mod default_file;
 mod directory;
 mod duration;
 mod files;
@@ -15,6 +16,7 @@ mod groups;
 mod invocation;
 mod layers;
 mod mesh;
+mod mesh_choice;
 mod messages;
 mod operands;
 mod paths;
@@ -30,7 +32,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 
 pub(crate) use cert::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
-pub(crate) use dashboard::{DashboardArgs, TopologyArgs};
+pub(crate) use dashboard::{DashboardArgs, PageArgs, TopologyArgs};
 pub(crate) use directory::{ResolverCommand, ServeArgs, Shape};
 pub(crate) use duration::{duration_text, duration_value, parse_bool, parse_duration, parse_size};
 pub(crate) use files::{ReceiveFilesArgs, SendFileArgs};
@@ -38,8 +40,9 @@ pub(crate) use general::{General, Global};
 pub(crate) use groups::{BACKLOG_MAX, ConsumeArgs, GroupsArgs, StartAt};
 pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
+pub(crate) use mesh_choice::with_ticket;
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
-pub(crate) use operands::{NO_MESH, Operands, Payload, WithoutPayload, channel_hint};
+pub(crate) use operands::{Doubt, NO_MESH, Operands, Payload, WithoutPayload, channel_hint};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::parse_since;
 pub(crate) use store::{ArchiveArgs, Keep};
@@ -85,9 +88,6 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// Whether the command line has a ticket that may serve as the credential.
-    #[arg(skip)]
-    has_ticket: bool,
 }
 
 /// The commands.
@@ -162,19 +162,36 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Returns whether the command reads the default configuration file. Commands that have no use for it do
-    /// not, so that they work if it is broken.
-    const fn reads_default_file(&self) -> bool {
-        !matches!(
-            self,
+    /// Returns the argument `MESH` and the mesh options, or `None` for a command that takes neither.
+    fn mesh(&self) -> Option<(Option<&str>, &MeshOptions)> {
+        match self {
+            Self::Publish(PublishArgs { operands, options, .. })
+            | Self::Request(RequestArgs { operands, options, .. }) => Some((operands.mesh(options), options)),
+            Self::SendFile(args) => Some((args.mesh(), &args.options)),
+            Self::Config(ConfigCommand::Show { options }) => Some((None, options)),
+            Self::Chat(ChatArgs { mesh, options, .. })
+            | Self::Subscribe(SubscribeArgs { mesh, options, .. })
+            | Self::Reply(ReplyArgs { mesh, options, .. })
+            | Self::Consume(ConsumeArgs { mesh, options, .. })
+            | Self::Groups(GroupsArgs { look: LookArgs { mesh, options, .. }, .. })
+            | Self::Archive(ArchiveArgs { mesh, options, .. })
+            | Self::ReceiveFiles(ReceiveFilesArgs { mesh, options, .. })
+            | Self::Node(NodeArgs { mesh, options, .. })
+            | Self::Members(MembersArgs { look: LookArgs { mesh, options, .. }, .. })
+            | Self::Status(StatusArgs { look: LookArgs { mesh, options, .. }, .. })
+            | Self::Topology(TopologyArgs { mesh, options, .. })
+            | Self::Dashboard(DashboardArgs { mesh, options, .. })
+            | Self::Invite(InviteArgs { mesh, options, .. })
+            | Self::Doctor(DoctorArgs { mesh, options, .. }) => Some((mesh.as_deref(), options)),
             Self::Demo(_)
-                | Self::Key(_)
-                | Self::Cert(_)
-                | Self::Store(_)
-                | Self::Config(ConfigCommand::Default)
-                | Self::Completions { .. }
-                | Self::Man { .. }
-        )
+            | Self::Store(_)
+            | Self::Resolver(_)
+            | Self::Key(_)
+            | Self::Cert(_)
+            | Self::Config(ConfigCommand::Default)
+            | Self::Completions { .. }
+            | Self::Man { .. } => None,
+        }
     }
 }
 
@@ -186,10 +203,9 @@ Add one of these lines to the shell's startup file:
 
 /// Arguments of `demo`.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Everything stays on this machine's loopback interface. Exits 0 only if every member \
-received every message of the others exactly once and in order."
-)]
+#[command(after_help = "The mesh stays on this machine's loopback interface. Exits 0 only if every member \
+received every message of the others exactly once and in order.")]
+#[command(mut_group("PageArgs", |page| page.requires("dashboard")))]
 pub(crate) struct DemoArgs {
     /// Number of nodes, 2 to 32, or to 256 with --dashboard
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(2..=i64::from(LIVE_DEMO_NODES_MAX)))]
@@ -200,9 +216,8 @@ pub(crate) struct DemoArgs {
     /// Keep the mesh running until Ctrl-C, with a web page where you can kill nodes and watch it heal
     #[arg(long, conflicts_with = "messages")]
     pub(crate) dashboard: bool,
-    /// TCP port of the page; default: any free port
-    #[arg(long, value_name = "PORT", requires = "dashboard")]
-    pub(crate) port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) page: PageArgs,
 }
 
 /// Arguments of `chat`.
@@ -372,7 +387,9 @@ pub(crate) enum KeyCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Print a configuration file with every key explained and commented out
-    #[command(after_help = "Example:\n  peerchannel config default > ~/.config/peerchannel/config.toml")]
+    #[command(after_help = "\
+Copy the keys that you need into the default file. The first line of `peerchannel config show` gives its
+path, whose folder you may have to create.")]
     Default,
     /// Print the effective configuration, its file and the source of each value
     #[command(after_help = "Example:\n  peerchannel config show --config peerchannel.toml --name ann")]

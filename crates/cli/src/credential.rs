@@ -11,7 +11,7 @@ use std::path::Path;
 use peerchannel::{CertificateFiles, ParseTicketError, Text, TextEncoding, Ticket, exposed_mode};
 use zeroize::Zeroizing;
 
-use crate::args::MeshOptions;
+use crate::args::{MeshOptions, Settings};
 use crate::failure::Failure;
 use crate::output::tell;
 use crate::printable::shell_word;
@@ -50,7 +50,12 @@ impl fmt::Debug for Secret {
 
 impl Credential {
     /// Loads the credential for a mesh. Prompts only with `--ask-password`.
-    pub(crate) async fn find(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<Self, Failure> {
+    pub(crate) async fn find(
+        mesh: &str,
+        options: &MeshOptions,
+        settings: &Settings,
+        stop: &mut Stop,
+    ) -> Result<Self, Failure> {
         if options.open {
             return Ok(Self::Open);
         }
@@ -60,14 +65,10 @@ impl Credential {
         if !chosen && tickets(options).any(|ticket| ticket.grant().is_some()) {
             return Ok(Self::Ticket);
         }
+        if !chosen {
+            return Err(Failure::usage(missing(mesh, options) + &settings.credential_note()));
+        }
         if options.has_credential() || certificate.is_none() {
-            if !chosen && tickets(options).next().is_some() {
-                return Err(Failure::usage(format!(
-                    "this ticket locates {mesh:?} but grants no admission: add the mesh's credential \
-                     (--password-file FILE or --ask-password; --ca, --cert and --key; or --open), or, for a \
-                     password mesh, use a ticket from `peerchannel invite MESH --admit --ask-password`"
-                )));
-            }
             let password = Secret(password(mesh, options, stop).await?);
             return Ok(match certificate {
                 None => Self::Password(password),
@@ -76,6 +77,22 @@ impl Credential {
         }
         Ok(certificate.map_or(Self::Open, Self::Certificate))
     }
+}
+
+/// Returns the error message for options without a credential.
+fn missing(mesh: &str, options: &MeshOptions) -> String {
+    if tickets(options).next().is_some() {
+        return format!(
+            "this ticket locates {mesh:?} but grants no admission: add the mesh's credential \
+             (--password-file FILE or --ask-password; --ca, --cert and --key; or --open), or, for a \
+             password mesh, use a ticket from `peerchannel invite MESH --admit --ask-password`"
+        );
+    }
+    format!(
+        "joining {mesh:?} needs a credential: --password-file FILE, --password-env VAR or --ask-password; \
+         --ca, --cert and --key for a certificate mesh; an admitting --ticket-file; or --open for a mesh \
+         that anyone can join by name"
+    )
 }
 
 /// Returns the tickets among the resolver options. Skips malformed tickets, which are reported later, when
@@ -128,11 +145,7 @@ async fn password(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<
     }
     match std::env::var(VARIABLE) {
         Ok(password) => not_empty(Zeroizing::new(password), &format!("the variable {VARIABLE}")),
-        Err(_) => Err(Failure::usage(format!(
-            "joining {mesh:?} needs a credential: --password-file FILE, --password-env VAR or \
-             --ask-password; --ca, --cert and --key for a certificate mesh; an admitting --ticket-file; or \
-             --open for a mesh that anyone can join by name"
-        ))),
+        Err(_) => Err(Failure::usage(format!("the variable {VARIABLE} is not valid UTF-8"))),
     }
 }
 

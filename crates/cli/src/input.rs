@@ -4,6 +4,7 @@
 //! through unchanged. A thread is used because a read from stdin cannot be cancelled, and the process exits
 //! without joining it.
 
+pub(crate) mod unread;
 mod utf16;
 
 use std::io::{self, BufRead, BufReader, Read as _};

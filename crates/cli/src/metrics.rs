@@ -13,7 +13,7 @@ use std::time::Duration;
 use metrics::atomics::AtomicU64;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -35,10 +35,10 @@ const REQUESTS_MAX: usize = 64;
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Starts the metrics server if `--metrics` is configured.
-pub(crate) async fn begin(settings: &Settings) -> Result<(), Failure> {
+pub(crate) fn begin(settings: &Settings) -> Result<(), Failure> {
     match settings.general.metrics {
         None => Ok(()),
-        Some(address) => match serve(address).await {
+        Some(address) => match serve(address) {
             // A config file or variable applies to every command on the machine, and only one can bind the
             // port.
             Err(failure) if settings.flags.metrics.is_none() => {
@@ -51,9 +51,9 @@ pub(crate) async fn begin(settings: &Settings) -> Result<(), Failure> {
 }
 
 /// Installs the global recorder and serves its metrics until the process exits.
-async fn serve(address: SocketAddr) -> Result<(), Failure> {
+fn serve(address: SocketAddr) -> Result<(), Failure> {
     let fault = |error: std::io::Error| Failure::runtime(format!("--metrics {address}: {error}"));
-    let listener = TcpListener::bind(address).await.map_err(fault)?;
+    let listener = peerchannel::options::bind_tcp(address).map_err(fault)?;
     if address.port() == 0 {
         tell(&format!("metrics at http://{}/metrics", listener.local_addr().map_err(fault)?));
     }

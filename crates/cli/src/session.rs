@@ -11,7 +11,7 @@ use peerchannel::{
 };
 use tokio::time::sleep;
 
-use crate::args::{Keep, MeshOptions, NO_MESH, Preset, Settings, channel_hint};
+use crate::args::{Keep, MeshOptions, NO_MESH, Preset, Settings, channel_hint, with_ticket};
 use crate::credential::{self, Credential, Secret};
 use crate::failure::Failure;
 use crate::metrics;
@@ -119,9 +119,9 @@ async fn join_with(
     stop: &mut Stop,
 ) -> Result<Option<Mesh>, Failure> {
     // Install the recorder first: the mesh registers its metrics when it is joined.
-    metrics::begin(settings).await?;
+    metrics::begin(settings)?;
     let configured = options.mesh_name.take();
-    let mesh = mesh.or(configured.as_deref());
+    let mesh = with_ticket(mesh, configured.as_deref());
     let ticket = mesh.filter(|text| text.parse::<Ticket>().is_ok());
     options.resolver.extend(ticket.map(|ticket| format!("ticket:{ticket}")));
     let mesh = &mesh_name(mesh, &options)?;
@@ -141,7 +141,7 @@ async fn join_with(
     } else {
         "note: deriving the key from the password, which is slow by design"
     };
-    let join = prepare(mesh, options, stop).await?.role(role);
+    let join = prepare(mesh, options, settings, stop).await?.role(role);
     let slow = async {
         sleep(SLOW_JOIN_NOTICE_DELAY).await;
         tell(slow_step);
@@ -176,10 +176,15 @@ pub(crate) fn mesh_name(given: Option<&str>, options: &MeshOptions) -> Result<St
     Ok(ticket.facts().mesh.to_string())
 }
 
-async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Join, Failure> {
+async fn prepare(
+    mesh: &str,
+    options: MeshOptions,
+    settings: &Settings,
+    stop: &mut Stop,
+) -> Result<Join, Failure> {
     MeshName::new(mesh).map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
     let mut join = Mesh::join(mesh).config(checked_config(&options)?);
-    join = match Credential::find(mesh, &options, stop).await? {
+    join = match Credential::find(mesh, &options, settings, stop).await? {
         Credential::Open => join.open(),
         Credential::Ticket => join,
         Credential::Password(Secret(mut password)) => join.password(std::mem::take(&mut *password)),

@@ -24,6 +24,15 @@ In a container, and behind a reverse proxy:
 pub(crate) struct DashboardArgs {
     /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
+    #[command(flatten)]
+    pub(crate) page: PageArgs,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// Where the web page of `dashboard` and `demo --dashboard` is served.
+#[derive(Debug, Args)]
+pub(crate) struct PageArgs {
     /// TCP port of the page; default: any free port
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<u16>,
@@ -33,8 +42,6 @@ pub(crate) struct DashboardArgs {
     /// URL under which browsers reach the page through a host name or a reverse proxy; it may have a path
     #[arg(long, value_name = "URL")]
     pub(crate) public_url: Option<PublicUrl>,
-    #[command(flatten)]
-    pub(crate) options: MeshOptions,
 }
 
 /// Arguments of `topology`.

@@ -33,8 +33,8 @@ pub(super) fn parse_time_limit(text: &str) -> Result<Duration, String> {
 /// Parses an age or a lifetime, which may exceed a year.
 pub(super) fn parse_age(text: &str) -> Result<Duration, String> {
     match options::parse_duration(text).map_err(|error| error.to_string())? {
-        // Such a number is more likely a Unix time than an age.
-        age if age > TIME_MAX && !has_unit(text) => Err("a time above 365d needs a unit, as in 400d".into()),
+        // Such a number is more likely a date or a Unix time than an age.
+        age if age > 7 * DAY && !has_unit(text) => Err("a time above 7d needs a unit, as in 30d".into()),
         age => Ok(age),
     }
 }

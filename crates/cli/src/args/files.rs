@@ -1,7 +1,7 @@
 //! The options of `send-file` and `receive-files`.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -19,9 +19,11 @@ Modification times are kept, and permissions within the receiver's umask. A symb
 is followed. Inside a folder, relative links that stay inside it are kept; other links and special files
 are skipped with a warning.
 
-Of several arguments the first is the MESH, unless a mesh is configured and it is a path such as ./a or a.txt.
+The first argument is the MESH. To send to the configured mesh, begin it with ./, ../ or /.
+With --mesh or --ticket-file, no MESH is needed.
 
 Examples:
+  peerchannel send-file ./*.jpg          (with a configured mesh and credential)
   peerchannel send-file kitchen film.mp4 --password-file kitchen.pass
   peerchannel send-file --ticket-file kitchen.ticket photos/ notes.txt
   peerchannel send-file ops release.tar --count 20 --timeout 10m --password-env OPS_PASSWORD")]
@@ -50,8 +52,16 @@ pub(crate) struct SendFileArgs {
 }
 
 impl SendFileArgs {
-    /// Splits the operands into the mesh and the files. A single operand is a file, and with `--mesh` all
-    /// are. Otherwise `is_mesh` decides whether the first one is the mesh.
+    /// Returns the first operand if it is the mesh whatever is configured: that is, unless it is written as
+    /// a path or an option names the mesh.
+    pub(crate) fn mesh(&self) -> Option<&str> {
+        let first = self.first.as_ref()?.to_str()?;
+        let is_name = matches!(Path::new(first).components().next(), Some(Component::Normal(_)) | None);
+        (is_name && self.options.mesh_name.is_none() && self.options.ticket_file.is_none()).then_some(first)
+    }
+
+    /// Splits the operands into the mesh and the files. With `--mesh` all are files, and with `--ticket-file`
+    /// a single one is. Otherwise `is_mesh` decides whether the first one is the mesh.
     ///
     /// This is done by hand, because clap's `allow_missing_positional` would reject options between the
     /// operands.
@@ -59,13 +69,17 @@ impl SendFileArgs {
         &self,
         is_mesh: impl FnOnce(&str) -> Result<bool, Failure>,
     ) -> Result<(Option<String>, Vec<PathBuf>), Failure> {
-        let first = self.first.as_ref().ok_or_else(|| Failure::usage("name the file to send"))?;
+        let no_file = || Failure::usage("name the file to send");
+        let first = self.first.as_ref().ok_or_else(no_file)?;
+        let is_file =
+            self.options.mesh_name.is_some() || (self.options.ticket_file.is_some() && self.rest.is_empty());
         let mesh = match first.to_str() {
-            Some(mesh) if !self.rest.is_empty() && self.options.mesh_name.is_none() => {
-                is_mesh(mesh)?.then_some(mesh)
-            }
+            Some(mesh) if !is_file => is_mesh(mesh)?.then_some(mesh),
             _ => None,
         };
+        if mesh.is_some() && self.rest.is_empty() {
+            return Err(no_file());
+        }
         let file = mesh.is_none().then(|| PathBuf::from(first));
         Ok((mesh.map(str::to_owned), file.into_iter().chain(self.rest.iter().cloned()).collect()))
     }
@@ -133,7 +147,7 @@ mod tests {
             assert_eq!(parse(line).unwrap(), (Some("m".into()), vec!["f".into(), "g".into()]), "{line}");
         }
         assert_eq!(parse("--ticket-file t f g").unwrap(), (None, vec!["f".into(), "g".into()]));
-        assert_eq!(parse("m --open").unwrap(), (None, vec!["m".into()]));
+        assert_eq!(parse("./m --open").unwrap(), (None, vec!["./m".into()]));
         assert_eq!(parse("--mesh x m f").unwrap(), (None, vec!["m".into(), "f".into()]));
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct General {
     /// warn,peerchannel_mesh=debug
     #[arg(long, value_name = "FILTER", global = true, help_heading = GENERAL)]
     pub(crate) log: Option<String>,
-    /// Serve Prometheus metrics at http://ADDR:PORT/metrics; PORT alone is on 127.0.0.1, :PORT on 0.0.0.0
+    /// Serve Prometheus metrics at http://ADDR:PORT/metrics; PORT alone is on 127.0.0.1, :PORT everywhere
     #[arg(long, value_name = "[ADDR:]PORT", global = true, help_heading = GENERAL, value_parser = parse_metrics_address)]
     pub(crate) metrics: Option<SocketAddr>,
 }
@@ -43,9 +43,7 @@ fn parse_metrics_address(text: &str) -> Result<SocketAddr, String> {
         let port: u16 = text.parse().map_err(|_| "expected PORT or ADDRESS:PORT, such as 9464")?;
         return Ok((Ipv4Addr::LOCALHOST, port).into());
     }
-    let address = parse_address(text)?;
-    // Unlike the mesh's socket, this listener does not fall back to IPv4 on a machine without IPv6.
-    Ok(if text.starts_with(':') { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address })
+    parse_address(text)
 }
 
 impl General {

@@ -23,6 +23,8 @@ machine continues where the others stopped. Give all workers of a group the same
 Each job runs COMMAND in the shell (sh, or cmd on Windows) with the payload on its stdin. Exit status 0
 acknowledges the message. Any other is retried, and after --attempts the message moves to --dead-letters.
 COMMAND inherits neither the mesh password nor any PEERCHANNEL_* variable, and gets these:
+  PEERCHANNEL_MESH                    the mesh's name
+  PEERCHANNEL_CONFIG or _NO_CONFIG    the configuration file, unless it is the default one
   PEERCHANNEL_JOB_GROUP, _CHANNEL     the group, and the message's channel
   PEERCHANNEL_JOB_FROM, _NAME         the publisher's node id and name
   PEERCHANNEL_JOB_EPOCH, _SEQ         with the channel and the publisher, they identify the message

@@ -1,10 +1,9 @@
 //! Parsing of the process's arguments, including the facts about them that clap's derived types do not hold.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
-use peerchannel::Ticket;
 
 use super::operands::{Placement, channel_hint};
 use super::{Cli, Command};
@@ -28,7 +27,6 @@ impl Cli {
         let matches = Self::command().try_get_matches_from(words)?;
         let mut cli = Self::from_arg_matches(&matches)?;
         if let Some((_, matches)) = matches.subcommand() {
-            cli.has_ticket = has_ticket(matches);
             match &mut cli.command {
                 Command::Publish(args) => args.operands.placement = placement(words, matches),
                 Command::Request(args) => args.operands.placement = placement(words, matches),
@@ -50,14 +48,4 @@ fn placement(words: &[OsString], matches: &ArgMatches) -> Placement {
     } else {
         Placement::AfterShortFlag
     }
-}
-
-/// Returns whether a command is given `--ticket-file` or an admitting ticket.
-fn has_ticket(matches: &ArgMatches) -> bool {
-    let values = |id| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
-    let admits = |value: &OsStr| {
-        value.to_str().and_then(|text| text.parse::<Ticket>().ok()).is_some_and(|it| it.grant().is_some())
-    };
-    values("ticket_file").next().is_some()
-        || ["mesh", "first", "mesh_name", "resolver"].into_iter().flat_map(values).any(admits)
 }

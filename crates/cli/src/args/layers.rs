@@ -6,6 +6,7 @@
 //! the source.
 
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::path::Path;
 
 use clap::{Arg, ArgAction, CommandFactory as _, Parser};
@@ -16,7 +17,7 @@ use toml::{Table, Value};
 
 use super::config_file::{ConfigFile, default_path};
 use super::paths::resolve_beside_config;
-use super::{Cli, General, MeshOptions, parse_bool};
+use super::{Cli, General, MeshOptions, default_file, parse_bool};
 use crate::failure::Failure;
 use crate::tuning::{KEYS, Tuned};
 
@@ -47,6 +48,10 @@ pub(crate) struct Settings {
     pub(crate) flags: General,
     /// The file that was read.
     pub(crate) config_file: ConfigFile,
+    /// The mesh of the default file, if the command names another.
+    other_mesh: Option<String>,
+    /// Whether the file has `open = true` for the command's mesh, even if that is overridden.
+    is_open_in_file: bool,
     variables: Layer,
     file: Layer,
 }
@@ -67,6 +72,32 @@ impl Settings {
         ]
     }
 
+    /// Returns the sentence to append to an error about a missing credential, or an empty string.
+    pub(crate) fn credential_note(&self) -> String {
+        self.other_mesh.as_ref().map_or_else(String::new, |mesh| {
+            format!("\n  {} is for the mesh {mesh:?}, so its credential does not apply", self.config_file)
+        })
+    }
+
+    /// Returns the variable that makes a child process choose the same file, unless it does so by default.
+    ///
+    /// The child reads no file if it would compete with this process for an identity, a folder or a port. Nor
+    /// does it if it would obey an `open = true` that this process overrides with a credential.
+    pub(crate) fn file_for_child(&self, options: &MeshOptions) -> Option<(&'static str, OsString)> {
+        let file = &self.file.mesh;
+        let is_exclusive =
+            file.identity.is_some() || file.has_store() || file.listen.is_some_and(|at| at.port() != 0);
+        let is_shared = !is_exclusive && (!self.is_open_in_file || self.complete(options.clone()).open);
+        match &self.config_file {
+            ConfigFile::Named(path) if is_shared => {
+                let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+                Some(("PEERCHANNEL_CONFIG", path.into()))
+            }
+            ConfigFile::Default(_) if is_shared => None,
+            _ => Some(("PEERCHANNEL_NO_CONFIG", "1".into())),
+        }
+    }
+
     #[cfg(test)]
     pub(super) fn with_mesh(mesh: Option<&str>) -> Self {
         let mut settings = Self::default();
@@ -78,19 +109,25 @@ impl Settings {
 /// Loads the settings from the `PEERCHANNEL_*` environment variables and the configuration file.
 pub(crate) fn load(cli: &Cli) -> Result<Settings, Failure> {
     let variables = from_variables(|name| std::env::var_os(name))?;
-    let default = default_path().filter(|_| cli.command.reads_default_file());
-    let config_file = ConfigFile::choose(&cli.global, default)?;
-    let file = match &config_file {
+    // A command that joins no mesh must work whatever the default file holds.
+    let mesh = cli.command.mesh();
+    let config_file = ConfigFile::choose(&cli.global, mesh.and(default_path()))?;
+    let mut file = match &config_file {
         ConfigFile::Named(path) => from_named_file(path)?,
-        ConfigFile::Default(path) => {
-            let has_ticket = cli.has_ticket || variables.mesh.ticket_file.is_some();
-            from_default_file(path, has_ticket || std::env::var_os("PEERCHANNEL_PASSWORD").is_some())?
-        }
+        ConfigFile::Default(path) => from_default_file(path)?,
         ConfigFile::Missing(_) | ConfigFile::None => Layer::default(),
     };
+    let is_open = file.mesh.open;
+    let other_mesh = match (&config_file, mesh) {
+        (ConfigFile::Default(_), Some((operand, options))) => {
+            default_file::restrict(&mut file.mesh, operand, options, &variables.mesh)
+        }
+        _ => None,
+    };
+    let is_open_in_file = is_open && other_mesh.is_none();
     let flags = cli.global.general.clone();
     let general = flags.clone().over(variables.general.clone()).over(file.general.clone());
-    Ok(Settings { general, flags, config_file, variables, file })
+    Ok(Settings { general, flags, config_file, other_mesh, is_open_in_file, variables, file })
 }
 
 /// Returns the error message for an unknown key, which suggests the most similar known key.
@@ -153,30 +190,35 @@ fn items(text: &str) -> Vec<String> {
     items
 }
 
-/// Reads the default file. `has_credential` is whether a password variable or a ticket is given.
-fn from_default_file(path: &Path, has_credential: bool) -> Result<Layer, Failure> {
-    let mut layer = from_file(path)
-        .map_err(|failure| Failure::usage(format!("{failure} (--no-config skips this file)")))?;
+fn from_default_file(path: &Path) -> Result<Layer, Failure> {
+    let fault = |why: String| file_failure(path, &format!("{why} (--no-config skips this file)"));
+    let file = open(path).map_err(fault)?;
+    #[cfg(unix)]
+    default_file::check_owner(&file).map_err(fault)?;
+    let mut layer = read(&file).map_err(fault)?;
+    default_file::warn_if_exposed(path, &file, &layer.mesh);
     // The file applies in every working directory, so its paths must not depend on that.
     layer.mesh.paths_mut().for_each(|named| *named = path.with_file_name(&named));
-    // Otherwise `open = true` would move a script that has a password into an open mesh.
-    if has_credential {
-        layer.mesh = layer.mesh.without_credential();
-    }
     Ok(layer)
 }
 
 fn from_named_file(path: &Path) -> Result<Layer, Failure> {
-    let mut layer = from_file(path)?;
+    let mut layer = open(path).and_then(|file| read(&file)).map_err(|why| file_failure(path, &why))?;
     layer.mesh.paths_mut().for_each(|named| resolve_beside_config(path, named));
     Ok(layer)
 }
 
-fn from_file(path: &Path) -> Result<Layer, Failure> {
-    let fault = |why: String| Failure::usage(format!("config file {}: {why}", path.display()));
-    let text = std::fs::File::open(path).and_then(|file| Text::read(file, FILE_BYTES_MAX));
-    let text = text.map_err(|error| fault(format!("cannot read it: {error}")))?;
-    parse_file(text.as_str()).map_err(fault)
+fn file_failure(path: &Path, why: &str) -> Failure {
+    Failure::usage(format!("config file {}: {why}", path.display()))
+}
+
+fn open(path: &Path) -> Result<File, String> {
+    File::open(path).map_err(|error| format!("cannot read it: {error}"))
+}
+
+fn read(file: &File) -> Result<Layer, String> {
+    let text = Text::read(file, FILE_BYTES_MAX).map_err(|error| format!("cannot read it: {error}"))?;
+    parse_file(text.as_str())
 }
 
 fn parse_file(text: &str) -> Result<Layer, String> {

@@ -11,6 +11,7 @@ use clap::{Arg, Args, Command, ValueEnum};
 use peerchannel::{Config, CongestionControl, Features};
 use serde::{Serialize, Serializer};
 
+use super::mesh_choice::with_ticket;
 use super::paths::path;
 use super::store::{ArchiveId, Keep};
 use super::{duration_value, parse_bool};
@@ -314,7 +315,7 @@ impl MeshOptions {
         // A ticket names its mesh too.
         let inherited_mesh = lower.mesh_name.filter(|_| self.ticket_file.is_none());
         Self {
-            mesh_name: self.mesh_name.or(inherited_mesh),
+            mesh_name: with_ticket(self.mesh_name.as_deref(), inherited_mesh.as_deref()).map(str::to_owned),
             name: self.name.or(lower.name),
             listen: self.listen.or(lower.listen),
             advertise: list(self.advertise, lower.advertise),

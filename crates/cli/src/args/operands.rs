@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use clap::Args;
 use peerchannel::{MeshName, Ticket};
 
+use super::mesh_choice::mesh_of;
 use super::paths::path;
 use super::{MeshOptions, Settings};
 use crate::failure::Failure;
@@ -69,27 +70,50 @@ pub(crate) enum Payload {
     Stdin,
 }
 
+/// What a single operand may have been meant as, contrary to the rule. Stdin can confirm the mistake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Doubt {
+    /// It is taken as the mesh, although another is configured. A note has been printed.
+    MayBeMessage,
+    /// It is taken as the message, because it follows `-c CHANNEL`.
+    MayBeMesh,
+}
+
 impl Operands {
-    /// Returns the operand `MESH` and the payload source, each `None` if it was not given. `options` are
-    /// those of the command line.
+    /// Returns the operand `MESH`, if it is given. `options` are those of the command line.
+    pub(super) fn mesh(&self, options: &MeshOptions) -> Option<&str> {
+        self.first.as_ref().filter(|_| !self.is_message(options))?.to_str()
+    }
+
+    /// Returns whether the first operand is the message.
+    fn is_message(&self, options: &MeshOptions) -> bool {
+        options.mesh_name.is_some() || (self.is_single() && self.placement == Placement::AfterShortFlag)
+    }
+
+    /// Returns the operand `MESH` and the payload source, each `None` if it was not given, and any doubt
+    /// about them. `options` are those of the command line.
     pub(crate) fn resolve(
         self,
         options: &MeshOptions,
         settings: &Settings,
         without_payload: WithoutPayload,
-    ) -> Result<(Option<String>, Option<Payload>), Failure> {
+    ) -> Result<(Option<String>, Option<Payload>, Option<Doubt>), Failure> {
         let complete = settings.complete(options.clone());
-        let is_message = match (&options.mesh_name, &self.second) {
+        let is_message = self.is_message(options);
+        let doubt = match (&options.mesh_name, &self.second) {
             (Some(_), Some(_)) => {
                 return Err(Failure::usage("with --mesh, give only MESSAGE; quote one of several words"));
             }
-            (Some(_), None) => true,
+            (Some(_), None) => None,
             (None, _) => {
                 let configured = complete.mesh_name.as_deref().and_then(mesh_of);
-                if let Some(note) = self.check(configured.as_ref(), without_payload)? {
-                    tell(&note);
+                match self.check(configured.as_ref(), without_payload)? {
+                    Some(note) => {
+                        tell(&note);
+                        self.is_single().then_some(Doubt::MayBeMessage)
+                    }
+                    None => is_message.then_some(Doubt::MayBeMesh),
                 }
-                self.is_single() && self.placement == Placement::AfterShortFlag
             }
         };
         let (mesh, message) = if is_message { (None, self.first) } else { (self.first, self.second) };
@@ -104,7 +128,7 @@ impl Operands {
             (None, Some(file)) if file.as_os_str() == "-" => Some(Payload::Stdin),
             (None, file) => file.map(Payload::File),
         };
-        Ok((mesh, payload))
+        Ok((mesh, payload, doubt))
     }
 
     /// Returns whether nothing but the first operand could be the payload.
@@ -148,14 +172,6 @@ impl Operands {
     }
 }
 
-/// Returns the normalized name of the mesh that a name or ticket stands for.
-fn mesh_of(text: &str) -> Option<MeshName> {
-    match text.parse::<Ticket>() {
-        Ok(ticket) => Some(ticket.facts().mesh.normalized()),
-        Err(_) => MeshName::new(text).ok().map(|name| name.normalized()),
-    }
-}
-
 fn names(word: &str, mesh: &MeshName) -> bool {
     mesh_of(word).as_ref() == Some(mesh)
 }
@@ -185,10 +201,10 @@ mod tests {
         let note = args.operands.check(configured.and_then(mesh_of).as_ref(), without_payload);
         let mark = if args.options.mesh_name.is_none() && matches!(note, Ok(Some(_))) { "!" } else { "" };
         match args.operands.resolve(&args.options, &Settings::with_mesh(configured), without_payload) {
-            Ok((mesh, Some(Payload::Argument(message)))) => {
+            Ok((mesh, Some(Payload::Argument(message)), _)) => {
                 format!("{}|{}{mark}", mesh.unwrap_or_default(), String::from_utf8(message).unwrap())
             }
-            Ok((mesh, _)) => format!("{}|{mark}", mesh.unwrap_or_default()),
+            Ok((mesh, ..)) => format!("{}|{mark}", mesh.unwrap_or_default()),
             Err(failure) => failure.to_string(),
         }
     }

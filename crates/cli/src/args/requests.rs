@@ -77,8 +77,9 @@ The first Ctrl-C or SIGTERM stops taking requests, and lets the running ones fin
 A second one kills them, and they may move to another worker.
 
 COMMAND is killed when the requester gives up. On Unix, no process of its process group outlives the request.
-COMMAND inherits neither the mesh password nor any PEERCHANNEL_* variable;
-PEERCHANNEL_REQUEST_FROM is set to the requester's node id. Every member of the mesh can send requests.
+COMMAND inherits neither the mesh password nor any PEERCHANNEL_* variable. It gets the requester's node id in
+PEERCHANNEL_REQUEST_FROM, the mesh's name in PEERCHANNEL_MESH, and the choice of the configuration file in
+PEERCHANNEL_CONFIG or PEERCHANNEL_NO_CONFIG. Every member of the mesh can send requests.
 
 Examples:
   peerchannel reply ops --channel shout --command 'tr a-z A-Z' --password-file ops.pass

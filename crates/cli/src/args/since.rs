@@ -67,7 +67,9 @@ mod tests {
         let check = |text: &str, why| assert!(resolve(text, at(NOW_MS)).unwrap_err().contains(why), "{text}");
         check("2027-01-15T08:01", "future");
         check("2027-01-16", "future");
-        for text in ["", "yesterday", "-2h", "2026-02-30", "2027-01-15T25:00", "14:30", "1800000000000"] {
+        for text in
+            ["", "yesterday", "-2h", "2026-02-30", "2027-01-15T25:00", "14:30", "1800000000000", "20261229"]
+        {
             check(text, "expected an age");
         }
     }

@@ -34,8 +34,8 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     let interrupted = || {
         if group.until_caught_up { Err(Failure::runtime("interrupted before catching up")) } else { Ok(()) }
     };
-    let command = ShellCommand::new(args.command, args.timeout, settings, &args.options);
-    let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
+    let Some(mesh) = session::join(args.mesh.as_deref(), args.options.clone(), settings, &mut stop).await?
+    else {
         return interrupted();
     };
     // Only the first subscription to events has those since the join, and the group subscribes too.
@@ -50,7 +50,7 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     tell(&format!("working in group {:?} as node {}", group.name, mesh.node_id()));
     let (lines, written) = Lines::stdout();
     let runner = Runner {
-        command,
+        command: ShellCommand::new(args.command, args.timeout, mesh.mesh_name(), settings, &args.options),
         group: group.name.clone(),
         json: args.json.then(|| lines.clone()),
         stop: stop.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use peerchannel::Mesh;
 use peerchannel_dashboard::Dashboard;
 
-use crate::args::{DashboardArgs, MeshOptions, Settings};
+use crate::args::{DashboardArgs, MeshOptions, PageArgs, Settings};
 use crate::failure::Failure;
 use crate::output::{say, tell};
 use crate::session;
@@ -21,24 +21,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until a signal, or until the mesh refuses the credential.
 pub(super) async fn run(args: DashboardArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let mut dashboard = match args.http_listen {
-        Some(address) => Dashboard::bind_address(address).await.map_err(|error| {
-            Failure::runtime(format!(
-                "cannot listen on TCP address {address}: {error}; choose another --http-listen"
-            ))
-        })?,
-        None => bind(args.port).await?,
-    };
-    if let Some(url) = args.public_url {
-        tell(&format!("note: {url} must forward to http://{}", dashboard.local_address()));
-        dashboard = dashboard.with_public_url(url);
-    }
-    if dashboard.is_plain_http_beyond_loopback() {
-        tell(
-            "warning: the dashboard uses plain HTTP beyond loopback, so its token and all messages can be read \
-             on the network; let only a reverse proxy with TLS reach it",
-        );
-    }
+    let dashboard = bind(&args.page).await?;
     let options = MeshOptions { echo: Some(true), ..named(NAME, args.options, settings) };
     let Some(mesh) = session::visit(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());
@@ -64,7 +47,30 @@ pub(super) fn named(name: &str, mut options: MeshOptions, settings: &Settings) -
     options
 }
 
-pub(super) async fn bind(port: Option<u16>) -> Result<Dashboard, Failure> {
+/// Binds the page's address, and warns if it is exposed.
+pub(super) async fn bind(args: &PageArgs) -> Result<Dashboard, Failure> {
+    let mut dashboard = match args.http_listen {
+        Some(address) => Dashboard::bind_address(address).await.map_err(|error| {
+            Failure::runtime(format!(
+                "cannot listen on TCP address {address}: {error}; choose another --http-listen"
+            ))
+        })?,
+        None => bind_loopback(args.port).await?,
+    };
+    if let Some(url) = args.public_url.clone() {
+        tell(&format!("note: {url} must forward to http://{}", dashboard.local_address()));
+        dashboard = dashboard.with_public_url(url);
+    }
+    if dashboard.is_plain_http_beyond_loopback() {
+        tell(
+            "warning: the dashboard uses plain HTTP beyond loopback, so its token and all messages can be read \
+             on the network; let only a reverse proxy with TLS reach it",
+        );
+    }
+    Ok(dashboard)
+}
+
+async fn bind_loopback(port: Option<u16>) -> Result<Dashboard, Failure> {
     let port = port.unwrap_or(0);
     Dashboard::bind(port).await.map_err(|error| {
         Failure::runtime(format!(

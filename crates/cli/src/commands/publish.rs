@@ -6,6 +6,7 @@ mod template;
 
 use std::collections::VecDeque;
 use std::io::IsTerminal as _;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -16,9 +17,9 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use self::template::Template;
-use crate::args::{PublishArgs, Settings, WithoutPayload};
+use crate::args::{Doubt, PublishArgs, Settings, WithoutPayload};
 use crate::failure::Failure;
-use crate::input::{self, InputLine};
+use crate::input::{self, InputLine, unread};
 use crate::output::say;
 use crate::signals::Stop;
 use crate::watch::watch;
@@ -51,7 +52,13 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     } else {
         WithoutPayload::Proceeds
     };
-    let (name, payload) = args.operands.resolve(&args.options, settings, without_payload)?;
+    let (name, payload, doubt) = args.operands.resolve(&args.options, settings, without_payload)?;
+    // A run without input sends an outbox. A folder in use rejects any other mesh, so that leaves no doubt.
+    let folder = options.store.as_ref().or(options.outbox.as_ref());
+    let is_in_use = |folder: &PathBuf| folder.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+    if doubt == Some(Doubt::MayBeMessage) && !folder.is_some_and(is_in_use) {
+        require_input(&mut stop).await?;
+    }
     let source = match payload {
         Some(payload) => {
             Source::Single(Some(payload::read(payload, limit, TOO_LARGE_HINT, &mut stop).await?))
@@ -67,6 +74,10 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     else {
         return Err(Failure::runtime("stopped before anything was published"));
     };
+    // After the join, the other end of a pipe has had time to write.
+    if doubt == Some(Doubt::MayBeMesh) {
+        unread::warn_if_piped();
+    }
     let channel = mesh.channel(channel.as_str());
     if args.background {
         channel.set_priority(Priority::Background).await?;
@@ -107,6 +118,18 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         )),
         failure => failure,
     })
+}
+
+/// Waits for the start of the input, and fails if there is none.
+async fn require_input(stop: &mut Stop) -> Result<(), Failure> {
+    tokio::select! {
+        is_empty = unread::is_empty() => if is_empty {
+            Err(Failure::usage("published nothing: there is no MESSAGE, and the input was empty"))
+        } else {
+            Ok(())
+        },
+        () = stop.requested() => Err(Failure::runtime("stopped before anything was published")),
+    }
 }
 
 /// The kind of message to publish.

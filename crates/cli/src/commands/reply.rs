@@ -18,14 +18,17 @@ use crate::watch::watch;
 /// Takes requests until `--count` is reached or a signal arrives, and then finishes the running ones.
 pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
-    let command = Arc::new(ShellCommand::new(args.command, Some(args.timeout), settings, &args.options));
     let interrupted = |taken| match args.count {
         Some(count) => Err(Failure::runtime(format!("interrupted after {taken} of {count} requests"))),
         None => Ok(()),
     };
-    let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
+    let Some(mesh) = session::join(args.mesh.as_deref(), args.options.clone(), settings, &mut stop).await?
+    else {
         return interrupted(0);
     };
+    let command =
+        ShellCommand::new(args.command, Some(args.timeout), mesh.mesh_name(), settings, &args.options);
+    let command = Arc::new(command);
     let mut requests = mesh.channel(channel.as_str()).requests().concurrency(args.concurrency.into());
     tell(&format!("answering requests in channel {:?} as node {}", channel.as_str(), mesh.node_id()));
     let mut running = JoinSet::new();

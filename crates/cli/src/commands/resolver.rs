@@ -78,7 +78,7 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
     websocket::listen(&mut server, &args).await?;
     let certificate = Certificate::named(&args);
     let name = certificate.as_ref().map(|certificate| certificate.install(&server)).transpose()?;
-    metrics::begin(settings).await?;
+    metrics::begin(settings)?;
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let dialable_addresses =
         dialable_addresses(server.local_address(), interfaces.iter().map(if_addrs::Interface::ip));

@@ -8,7 +8,7 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use peerchannel::REQUEST_MAX;
+use peerchannel::{MeshName, REQUEST_MAX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
@@ -19,6 +19,8 @@ pub(super) struct ShellCommand {
     timeout: Option<Duration>,
     // Environment variables that the command does not inherit.
     hidden: Vec<OsString>,
+    // Variables that give a `peerchannel` in the command the same mesh and configuration file.
+    passed: Vec<(&'static str, OsString)>,
 }
 
 impl ShellCommand {
@@ -26,6 +28,7 @@ impl ShellCommand {
     pub(super) fn new(
         text: String,
         timeout: Option<Duration>,
+        mesh: &MeshName,
         settings: &Settings,
         options: &MeshOptions,
     ) -> Self {
@@ -40,7 +43,9 @@ impl ShellCommand {
             passwords.contains(value)
                 || name.to_string_lossy().to_ascii_uppercase().starts_with("PEERCHANNEL_")
         });
-        Self { text, timeout, hidden: hidden.map(|(name, _)| name).collect() }
+        let mut passed = vec![("PEERCHANNEL_MESH", mesh.as_str().into())];
+        passed.extend(settings.file_for_child(options));
+        Self { text, timeout, hidden: hidden.map(|(name, _)| name).collect(), passed }
     }
 
     /// Runs the command with further environment variables, and returns its output or why it failed. The
@@ -70,6 +75,7 @@ impl ShellCommand {
         for name in &self.hidden {
             command.env_remove(name);
         }
+        command.envs(self.passed.iter().cloned());
         Ok((command.envs(variables).stdin(Stdio::piped()).stdout(stdout).kill_on_drop(true).spawn()?, group))
     }
 }

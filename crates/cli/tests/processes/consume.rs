@@ -139,7 +139,7 @@ fn metadata_reaches_the_command_as_data() {
         json!({
             "JOB_GROUP": "g", "JOB_CHANNEL": "c/;touch x", "JOB_FROM": publisher.id(), "JOB_EPOCH": epoch,
             "JOB_NAME": "$(touch x)", "JOB_SEQ": "1", "JOB_ATTEMPT": "1", "JOB_KEY_BASE64": "AA==",
-            "JOB_ID": "'",
+            "JOB_ID": "'", "MESH": "m", "NO_CONFIG": "1",
             "JOB_HEADER_A_B_C": "`touch x`", "JOB_HEADER_PATH": "/nowhere", "JOB_HEADER_VIA": "1",
         })
     );

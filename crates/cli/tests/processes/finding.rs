@@ -5,7 +5,7 @@
 //! for a mesh without members.
 
 #[path = "../../../resolver/tests/resolvers/dns_server.rs"]
-mod dns_server;
+pub(crate) mod dns_server;
 
 use std::any::Any;
 use std::net::{Ipv4Addr, UdpSocket};

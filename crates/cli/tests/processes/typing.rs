@@ -1,6 +1,8 @@
 //! End-to-end tests of what people type: times, sizes and addresses, short flags, the configured mesh, the
 //! default configuration file and the help.
 
+mod wrong_mesh;
+
 use std::fs;
 use std::process::Command;
 
@@ -61,7 +63,7 @@ fn options_variables_and_file_share_one_grammar() {
                 --tuning retention_bytes=1.5GB --tuning audit_interval=1d --keep 'a,age=1h30m,bytes=1TB'";
     let mut command = typed(&place, line);
     command.env("PEERCHANNEL_TUNING", "repair_limit=5 min resolve_interval=1h30m");
-    let addresses = ["listen = \"[::]:4555\"", "advertise = [\"127.0.0.1:4555\"]", "\"0.0.0.0:9464\""];
+    let addresses = ["listen = \"[::]:4555\"", "advertise = [\"127.0.0.1:4555\"]", "\"[::]:9464\""];
     let times = ["\"336h\"", "\"1.5s\"", "audit_interval = \"24h\"", "repair_limit = \"5m\"", "\"90m\""];
     assert_prints(&run(command, "", ONLINE), &[&addresses[..], &times, &["1500000000"]].concat());
     enter(&place, "cert ca ca --days '2 weeks'").expect(0, &[]);
@@ -77,6 +79,8 @@ fn value_out_of_range_names_the_range_of_its_option() {
         ("config show --tuning slow_after=2y", "must be 100ms to"),
         ("config show --tuning retention_bytes=99999999TB", "65536 to 17179869184"),
         ("invite m --admit --lifetime 31d", "at most 30 days"),
+        ("invite m --lifetime 20261229", "above 7d needs a unit"),
+        ("sub m -c c --since 20261229", "a date such as"),
         ("cert ca ca --days 101y", "1 to 36500"),
     ] {
         enter(&place, line).expect(2, &[range]);
@@ -86,7 +90,7 @@ fn value_out_of_range_names_the_range_of_its_option() {
 #[test]
 fn admitting_ticket_lasts_30_days_and_overrides_the_default_credential() {
     let place = Place::new();
-    let ann = configure(&place, "other");
+    let ann = configure(&place, "m");
     let ran = enter(&place, "invite m -p password --admit --lifetime 30d -o ticket");
     ran.expect(0, &[]);
     let ticket: Ticket = fs::read_to_string(place.path("ticket")).unwrap().parse().unwrap();
@@ -104,7 +108,7 @@ fn admitting_ticket_lasts_30_days_and_overrides_the_default_credential() {
 fn daily_commands_need_only_the_default_file() {
     let place = Place::open();
     let ann = configure(&place, "m");
-    assert_eq!(published(&ann, typed(&place, "pub -c chat hello"), "not read", "hello"), "");
+    assert_eq!(published(&ann, typed(&place, "pub -c chat hello"), "", "hello"), "");
     assert_eq!(published(&ann, typed(&place, "pub -c chat"), "piped", "piped"), "");
     let read = enter(&place, "sub -c chat --since '2 weeks' --cursor cursor -C 1 -t 1min --raw");
     assert_prints(&read, &["hello"]);
@@ -117,6 +121,7 @@ fn daily_commands_need_only_the_default_file() {
 fn operand_flag_and_variable_override_the_mesh_of_the_file() {
     let place = Place::open();
     let ann = configure(&place, "other");
+    let typed = |place, line| typed(place, &format!("{line} --open -r {}", ann.addr()));
     assert_eq!(published(&ann, typed(&place, "pub m one --channel c"), "", "one"), "");
     let note = published(&ann, typed(&place, "pub --channel c m"), "two", "two");
     assert!(note.contains("\"m\" is taken as the mesh"), "{note}");
@@ -135,8 +140,8 @@ fn send_file_tells_files_from_the_mesh_if_one_is_configured() {
     }
     let mut receiver = Proc::start("receiver", typed(&place, "receive-files -d inbox -C 3 --max-size 1.5GB"));
     receiver.expect_text();
-    enter(&place, "send-file a.txt b.txt").expect(0, &[]);
-    enter(&place, "send-file c.txt").expect(0, &[]);
+    enter(&place, "send-file ./a.txt b.txt").expect(0, &[]);
+    enter(&place, "send-file ./c.txt").expect(0, &[]);
     assert!(receiver.wait_end(ONLINE).0.success());
     assert_eq!(fs::read_to_string(place.path("inbox/a.txt")).unwrap(), "a.txt");
     enter(&place, "send-file ops absent").expect(1, &["\"ops\" is taken as the mesh"]);

@@ -34,7 +34,7 @@ const INTERVAL_DOUBLES_AT: f64 = 64.0;
 const REMARKS: [&str; 4] = ["the kettle is on", "deploying the new build", "all green here", "back in five"];
 
 pub(super) async fn run(args: &DemoArgs, mut stop: Stop) -> Result<(), Failure> {
-    let mut page = dashboard::bind(args.port).await?;
+    let mut page = dashboard::bind(&args.page).await?;
     let requests = page.demo_controls();
     let password = random_passphrase();
     let observer =

@@ -77,8 +77,8 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
     })
 }
 
-/// Returns whether the first of several operands is the mesh rather than a file. `--ticket-file` and a
-/// configured mesh make that operand optional.
+/// Returns whether the first operand is the mesh rather than a file. `--ticket-file` and a configured mesh make
+/// that operand optional.
 fn is_mesh(first: &str, args: &SendFileArgs, settings: &Settings) -> Result<bool, Failure> {
     let options = settings.complete(args.options.clone());
     if first.parse::<Ticket>().is_ok() || (options.mesh_name.is_none() && options.ticket_file.is_none()) {
@@ -86,22 +86,13 @@ fn is_mesh(first: &str, args: &SendFileArgs, settings: &Settings) -> Result<bool
     }
     let mesh = session::mesh_name(None, &options)?;
     let normalized = |name| MeshName::new(name).map(|name| name.normalized()).ok();
-    let (path, has_separator) = (Path::new(first), first.contains(std::path::is_separator));
-    let exists = path.symlink_metadata().is_ok();
-    let is_mesh = match (normalized(first) == normalized(&mesh), &options.ticket_file) {
-        (true, _) => true,
-        (false, Some(_)) if exists => false,
-        (false, Some(_)) => {
-            let why = format!("{first:?} is neither a file nor the mesh of the ticket, which is {mesh:?}");
-            return Err(Failure::usage(why));
-        }
-        (false, None) if !exists && (has_separator || first.contains('.')) => {
-            output::tell(&format!("note: {first:?} is taken as the mesh, because there is no such file"));
-            true
-        }
-        // A folder or a program is often named like its mesh, so existing is not enough.
-        (false, None) => !(has_separator || (first.contains('.') && path.is_file())),
-    };
+    let exists = Path::new(first).symlink_metadata().is_ok();
+    // A folder or a program is often named like its mesh, so existing does not make the operand a file.
+    let is_mesh = args.mesh().is_some() || normalized(first) == normalized(&mesh);
+    if !is_mesh && !exists && args.options.ticket_file.is_some() {
+        let why = format!("{first:?} is neither a file nor the mesh of the ticket, which is {mesh:?}");
+        return Err(Failure::usage(why));
+    }
     if is_mesh && exists {
         output::tell(&format!(
             "note: {first:?} is taken as the mesh; to send the file or folder, write {}",

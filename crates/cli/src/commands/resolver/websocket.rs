@@ -1,5 +1,7 @@
 //! The `--relay-listen` option, which makes the directory also accept clients over TLS and WebSocket.
 
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
 use peerchannel::CertificateFiles;
 use peerchannel_resolver_service::{Server, TlsIdentity};
 
@@ -15,7 +17,12 @@ pub(super) async fn listen(server: &mut Server, args: &ServeArgs) -> Result<(), 
         return Ok(());
     }
     let tls = identity(args)?;
-    for address in &args.relay_listen {
+    // `[::]` includes IPv4, so a second socket on `0.0.0.0` would conflict with it.
+    let is_covered = |address: &SocketAddr| {
+        address.ip() == Ipv4Addr::UNSPECIFIED
+            && args.relay_listen.contains(&(Ipv6Addr::UNSPECIFIED, address.port()).into())
+    };
+    for address in args.relay_listen.iter().filter(|address| !is_covered(address)) {
         let bound = server.listen_websocket(*address, tls.clone()).await;
         let port =
             bound.map_err(|error| Failure::runtime(format!("--relay-listen {address}: {error}")))?.port();

@@ -279,7 +279,9 @@ fn reply_command_does_not_inherit_password() {
     let environment = replied(run(request, "", ONLINE));
     assert!(environment.contains("KEPT=yes") && !environment.contains(PASSWORD));
     let own = environment.lines().filter_map(|line| line.strip_prefix("PEERCHANNEL_")?.split('=').next());
-    assert_eq!(own.collect::<Vec<_>>(), ["REQUEST_FROM"]);
+    let mut own: Vec<_> = own.collect();
+    own.sort_unstable();
+    assert_eq!(own, ["MESH", "NO_CONFIG", "REQUEST_FROM"]);
 }
 
 #[cfg(target_os = "linux")]

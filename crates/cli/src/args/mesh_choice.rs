@@ -1,0 +1,41 @@
+//! Which mesh a name, a ticket or a set of options stands for.
+
+use peerchannel::{MeshName, Ticket};
+
+use super::MeshOptions;
+use crate::credential::open_ticket;
+
+/// Returns the normalized name of the mesh that a name or ticket stands for.
+pub(super) fn mesh_of(text: &str) -> Option<MeshName> {
+    match text.parse::<Ticket>() {
+        Ok(ticket) => Some(ticket.facts().mesh.normalized()),
+        Err(_) => MeshName::new(text).ok().map(|name| name.normalized()),
+    }
+}
+
+/// Returns the normalized name of the mesh that the argument `MESH` or else `options` name. An invalid name or
+/// ticket file yields `None`, and is reported by the join.
+pub(super) fn named_mesh(operand: Option<&str>, options: &MeshOptions) -> Option<MeshName> {
+    match operand.or(options.mesh_name.as_deref()) {
+        Some(text) => mesh_of(text),
+        None => Some(open_ticket(options.ticket_file.as_ref()?).ok()?.0.facts().mesh.normalized()),
+    }
+}
+
+/// Returns `given`, or else `configured`. A mesh's bare name does not override a ticket for the same mesh.
+pub(crate) fn with_ticket<'a>(given: Option<&'a str>, configured: Option<&'a str>) -> Option<&'a str> {
+    let is_ticket = |text: &str| text.parse::<Ticket>().is_ok();
+    match (given, configured) {
+        (Some(name), Some(ticket))
+            if is_ticket(ticket) && !is_ticket(name) && mesh_of(name) == mesh_of(ticket) =>
+        {
+            configured
+        }
+        _ => given.or(configured),
+    }
+}
+
+/// Returns whether `text` is an admitting ticket.
+pub(super) fn admits(text: &str) -> bool {
+    text.parse::<Ticket>().is_ok_and(|ticket| ticket.grant().is_some())
+}
