@@ -66,14 +66,10 @@ pub(super) fn warn_if_exposed(path: &Path, file: &File, options: &MeshOptions) {
 /// Fails if the file is world-writable, or belongs to neither this user nor root.
 #[cfg(unix)]
 pub(super) fn check_owner(file: &File) -> Result<(), String> {
-    use std::os::fd::OwnedFd;
     use std::os::unix::fs::MetadataExt as _;
 
-    let fault = |error: std::io::Error| format!("cannot check its owner: {error}");
-    let facts = file.metadata().map_err(fault)?;
-    // The standard library has no `geteuid`, but a new pipe belongs to the effective user.
-    let pipe = File::from(OwnedFd::from(std::io::pipe().map_err(fault)?.0));
-    if ![0, pipe.metadata().map_err(fault)?.uid()].contains(&facts.uid()) {
+    let facts = file.metadata().map_err(|error| format!("cannot check its owner: {error}"))?;
+    if ![0, rustix::process::geteuid().as_raw()].contains(&facts.uid()) {
         return Err(format!("it belongs to another user (uid {}): name it with --config", facts.uid()));
     }
     // A link to /dev/null is a common way to turn a file off.
