@@ -116,7 +116,7 @@ impl Exchange {
         download.object = Some(object.clone());
         download.stall.note_progress(Instant::now());
         let dialer = Dialer { channel: self.channel.clone(), cause: download.stall.cause() };
-        let fetched = fetch(object.clone(), dialer, download.holders.subscribe(), first);
+        let fetched = fetch(object, dialer, download.holders.subscribe(), first);
         let (fetching, superseded) = oneshot::channel();
         download.fetching = Some(fetching);
         self.announce(key);
