@@ -46,6 +46,9 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(22);
 /// Interval between member table comparisons with a neighbor whose table differed last time.
 const COMPARE_RETRY: Duration = Duration::from_secs(5);
 
+/// Time after a digest in which the neighbor's records count as part of that comparison (a guess).
+const EXCHANGE_WITHIN: Duration = Duration::from_secs(5);
+
 /// Maximum number of members at which a range of node ids counts as nearly empty in a neighbor's member
 /// table. If this node has many members in such a range, it sends the neighbor all their records without
 /// waiting for a request.
@@ -219,6 +222,7 @@ impl Membership {
         let Some(link) = env.links.get(id).filter(|link| link.compares()) else { return };
         self.peers.of_mut(link).compare_at =
             now + if self.peers.of(link).agreed { COMPARE_INTERVAL } else { COMPARE_RETRY };
+        self.peers.of_mut(link).exchanges_until = now + EXCHANGE_WITHIN;
         if self.peers.of(link).differs {
             let at = self.peers.of(link).compare_at;
             env.cx.timers.set_by(Timer::Digest(id), at);
@@ -330,6 +334,9 @@ impl Membership {
         }
         if digest.ranges.is_empty() {
             return self.note_agreement(env, now, from, true);
+        }
+        if let Some(link) = env.links.get(from).filter(|_| !is_hint(&digest)) {
+            self.peers.of_mut(link).exchanges_until = now + EXCHANGE_WITHIN;
         }
         // Equal tables may both be incomplete while both nodes are still joining.
         let is_conclusive = self.is_authoritative()

@@ -48,7 +48,7 @@ use self::presence::Withheld;
 use self::rumor::Rumors;
 use self::snapshot::Snapshot;
 use self::suspicion::Suspects;
-use crate::context::{Context, Depth, Leaving, Timer, check_bound};
+use crate::context::{Context, Depth, Leaving, Timer, TokenBucket, check_bound};
 use crate::input::LinkId;
 use crate::links::{LINKS_MAX, Links, PerLink};
 use crate::time::Time;
@@ -86,6 +86,8 @@ pub(crate) struct Membership {
     withheld: Withheld,
     suspects: Suspects,
     just_failed: JustFailed,
+    /// Rate limit on the departures of unknown members that comparisons bring, shared by all neighbors.
+    compared_departures: TokenBucket,
     gossip: PerLink<GossipQueue>,
     peers: PerLink<Peer>,
     events: VecDeque<MembershipEvent>,
@@ -127,6 +129,7 @@ impl Membership {
             withheld: Withheld::default(),
             suspects: Suspects::default(),
             just_failed: JustFailed::default(),
+            compared_departures: TokenBucket::default(),
             gossip: PerLink::default(),
             peers: PerLink::default(),
             events: VecDeque::default(),

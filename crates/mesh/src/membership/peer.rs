@@ -32,10 +32,10 @@ pub(crate) struct Peer {
     /// If so, the neighbor is closer to the established members than this node is. This node can then expect
     /// a complete member table from the neighbor, even if the neighbor is itself still joining.
     pub(super) sent_baseline: bool,
-    /// Rate limit on the neighbor's reports that known members have departed.
+    /// Rate limit on the neighbor's reports of departed members.
     pub(super) ends: TokenBucket,
-    /// Rate limit on the neighbor's records of departed members that this node never knew.
-    pub(super) unknown_ends: TokenBucket,
+    /// The time until which the neighbor's records count as part of a comparison of member tables.
+    pub(super) exchanges_until: Time,
     /// Rate limit on the neighbor's doubts, which ask members to prove that they are alive.
     pub(super) doubt_limit: TokenBucket,
     /// Rate limit on the neighbor's probes, which ask whether any node has a link to a member that may have

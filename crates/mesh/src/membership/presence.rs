@@ -11,7 +11,7 @@ use peerchannel_wire::{
     Epoch, Features, LinkPurpose, Member, MemberMark, MemberRecord, MemberStatus, NodeId,
 };
 
-use super::members::{Change, FACTS_INTERVAL, rank, share_epoch};
+use super::members::{Change, FACTS_INTERVAL, TOMBSTONE_LIFETIME, rank, share_epoch};
 use super::{Env, Membership, MembershipEvent};
 use crate::context::{Context, Leaving, Timer};
 use crate::input::LinkId;
@@ -29,6 +29,13 @@ const DEPARTURES_BURST: usize = 64;
 /// Time in which a neighbor's token bucket for departure reports refills completely. A full bucket is enough
 /// to report the failure of all members.
 const DEPARTURES_WINDOW: Duration = Duration::from_secs(60);
+
+/// Number of departures of unknown members that comparisons may bring beyond a neighbor's rate limit, per
+/// tombstone lifetime. It suffices to join a mesh with 16 departures per second.
+///
+/// A neighbor can invent members and start comparisons at will. The allowance is therefore shared by all
+/// links, and is far smaller than the default number of tombstones.
+const COMPARED_DEPARTURES_MAX: usize = 1024;
 
 /// Maximum random delay before this node gossips a new member record of itself, after the sample of stored
 /// members has grown to include it.
@@ -109,16 +116,14 @@ impl Membership {
     /// Returns whether the rate limit admits a neighbor's report that a member left or failed. Dropping a
     /// report is safe: other neighbors send it too, and anti-entropy repairs any remaining loss.
     ///
-    /// The departure of an unknown member removes no member, and a neighbor's table can hold thousands of
-    /// them after many short-lived nodes. They have a separate limit, which admits a full table.
+    /// A comparison of tables can bring all departures of the last minute, which exceed that limit after many
+    /// short-lived nodes. Those of unknown members draw on a separate allowance first.
     fn may_report_departure(&mut self, env: &Env<'_>, now: Time, from: LinkId, is_unknown: bool) -> bool {
         let Some(link) = env.links.get(from) else { return false };
         let peer = self.peers.of_mut(link);
-        if is_unknown {
-            peer.unknown_ends.take(now, env.cx.config.members_max.saturating_mul(2), DEPARTURES_WINDOW)
-        } else {
-            peer.ends.take(now, DEPARTURES_BURST + self.members.len(), DEPARTURES_WINDOW)
-        }
+        let is_compared = is_unknown && now < peer.exchanges_until;
+        (is_compared && self.compared_departures.take(now, COMPARED_DEPARTURES_MAX, TOMBSTONE_LIFETIME))
+            || peer.ends.take(now, DEPARTURES_BURST + self.members.len(), DEPARTURES_WINDOW)
     }
 
     fn take_statement(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, member: Member) {

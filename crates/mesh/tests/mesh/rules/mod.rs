@@ -2,6 +2,7 @@
 
 mod amplification;
 mod candidates;
+mod departures;
 mod direct;
 mod epochs;
 mod failure;
