@@ -12,6 +12,7 @@
 //! fails the TLS handshake. No queries leave the local network.
 
 mod announced;
+mod assembly;
 mod browser;
 mod cache;
 mod daemon;

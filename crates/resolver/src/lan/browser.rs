@@ -4,11 +4,13 @@
 //! that starts right after another. The first queries are therefore also sent as one-shot queries, which are
 //! answered at once by unicast (section 5.1). After those, only lookups cause queries.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use peerchannel_wire::NodeId;
 
+use crate::lan::assembly::Assembly;
 use crate::lan::cache::{Cache, INSTANCES_MAX, Sighting};
 use crate::lan::link::{Interfaces, LinkId};
 use crate::lan::own::OwnAddresses;
@@ -23,16 +25,15 @@ const QUERY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Time after a query in which answers are expected: twice their random delay (RFC 6762 section 6).
 const ANSWERS_WITHIN: Duration = Duration::from_millis(250);
 
-/// Time for which any host's query serves the lookups of a mesh with cached instances (a guess). Answers are
-/// multicast, so the number of queries need not grow with the number of nodes (RFC 6762 section 7.3).
+/// Time for which any host's query on a link serves the lookups of a mesh with cached instances (a guess).
+/// Answers are multicast, so queries need not grow with the number of nodes (RFC 6762 section 7.3).
 const QUERY_SHARED_FOR: Duration = Duration::from_secs(10);
 
 /// Number of queries after the first lookup or on a new link. The second one covers packet loss.
 const INITIAL_QUERIES: u8 = 2;
 
-/// Maximum number of instances that are queried by name after each query, because their answers lacked
-/// records (a guess). Only a responder with more instances than fit into a packet omits records.
-const FOLLOW_UPS_MAX: usize = 256;
+/// Minimum lead of the wall clock over the monotonic clock that counts as a system suspend (a guess).
+const SUSPEND_MIN: Duration = Duration::from_secs(2);
 
 /// Maximum number of meshes whose instances a full cache prefers. The oldest is dropped.
 const WANTED_MAX: usize = 256;
@@ -41,23 +42,28 @@ const WANTED_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Browser {
     cache: Cache,
+    assembly: Assembly,
     own: OwnAddresses,
     /// The meshes that were looked up.
     wanted: Vec<Tag>,
     /// When this process last sent a query.
     asked: Option<Instant>,
-    /// When any process last sent a query.
-    observed: Option<Instant>,
+    /// When any process last sent a query on each link.
+    observed: BTreeMap<LinkId, Instant>,
     due: Option<Instant>,
+    /// Whether the query that is due is also sent on the links with a recent query.
+    is_due_everywhere: bool,
     initial_queries_left: u8,
-    follow_ups_left: usize,
+    /// The last readings of the monotonic clock and the wall clock.
+    clocks: Option<(Instant, SystemTime)>,
     /// Number of instances that the full cache has evicted.
     evicted: usize,
 }
 
 impl Browser {
-    /// Schedules a query for a lookup, unless the cache is current and `has_nodes` of the mesh.
-    pub(super) fn look_up(&mut self, now: Instant, tag: Tag, has_nodes: bool) {
+    /// Schedules a query for a lookup. If the cache `has_nodes` of the mesh, the query omits the links on
+    /// which any host has queried recently.
+    pub(super) fn look_up(&mut self, now: Instant, tag: Tag, has_nodes: bool, interfaces: &Interfaces) {
         if self.wanted.is_empty() {
             self.initial_queries_left = INITIAL_QUERIES;
         }
@@ -65,13 +71,13 @@ impl Browser {
             self.wanted.insert(0, tag);
             self.wanted.truncate(WANTED_MAX);
         }
-        let is_current = self.asked.is_some() && self.observed.is_some_and(|at| now < at + QUERY_SHARED_FOR);
-        if !(has_nodes && is_current) {
+        self.is_due_everywhere |= !has_nodes;
+        if interfaces.links().any(|link| self.needs_query(now, link)) {
             self.schedule(now);
         }
     }
 
-    /// Queries again because the machine has a new link, unless there has been no lookup.
+    /// Queries again because the machine may be on a new network, unless there has been no lookup.
     pub(super) fn on_new_link(&mut self, now: Instant) {
         if !self.wanted.is_empty() {
             self.initial_queries_left = INITIAL_QUERIES;
@@ -79,12 +85,29 @@ impl Browser {
         }
     }
 
-    /// Records that a process has queried for all instances, and asked for multicast answers.
-    pub(super) const fn on_query(&mut self, now: Instant) {
-        self.observed = Some(now);
+    /// Ages the cache and queries again if the machine was suspended since the last call.
+    ///
+    /// On Linux and macOS, only the wall clock advances during a suspend. Setting that clock forward has the
+    /// same effect, which costs only the queries.
+    pub(super) fn on_clocks(&mut self, now: Instant, wall: SystemTime) {
+        let Some((before, wall_before)) = self.clocks.replace((now, wall)) else { return };
+        let passed = wall.duration_since(wall_before).unwrap_or_default();
+        let suspended = passed.saturating_sub(now.duration_since(before));
+        if suspended >= SUSPEND_MIN {
+            self.cache.age(now, suspended);
+            self.assembly = Assembly::default();
+            self.on_new_link(now);
+        }
+    }
+
+    /// Records that a process has queried for all instances on `link`, and asked for multicast answers.
+    pub(super) fn on_query(&mut self, now: Instant, link: LinkId) {
+        self.observed.insert(link, now);
     }
 
     /// Caches the instances of a response from `host`. `is_own` tells the names that this process announces.
+    ///
+    /// Returns whether one of them belongs to a mesh that was looked up.
     pub(super) fn on_response(
         &mut self,
         now: Instant,
@@ -92,9 +115,18 @@ impl Browser {
         response: Response,
         is_own: impl Fn(&InstanceName) -> bool,
         transmits: &mut Transmits,
-    ) {
-        response.withdrawn.iter().for_each(|name| self.cache.remove(name));
-        for (instance, lifetime) in response.instances {
+    ) -> bool {
+        let Response { mut instances, withdrawn, incomplete, hosts } = response;
+        for name in withdrawn.iter().chain(instances.iter().map(|(instance, _)| &instance.name)) {
+            self.assembly.remove(link, name);
+        }
+        withdrawn.iter().for_each(|name| self.cache.remove(name));
+        for partial in incomplete.into_iter().filter(|(name, _)| !self.cache.is_fresh(name, link, now)) {
+            self.assembly.add(now, link, partial, transmits);
+        }
+        instances.extend(self.assembly.complete(link, &hosts));
+        let mut is_wanted = false;
+        for (instance, lifetime) in instances {
             let mut addresses = instance.addresses(link);
             let (mut node, mut further) = (Some(instance.properties.node), instance.properties.further);
             if is_own(&instance.name) {
@@ -105,14 +137,11 @@ impl Browser {
             }
             if !addresses.is_empty() {
                 let (tag, expires) = (instance.properties.tag, now + lifetime);
+                is_wanted |= self.wanted.contains(&tag);
                 self.insert(instance.name, Sighting { tag, node, host, link, addresses, further, expires });
             }
         }
-        let unknown = response.incomplete.iter().filter(|name| !self.cache.contains(name));
-        for name in unknown.take(self.follow_ups_left) {
-            self.follow_ups_left -= 1;
-            transmits.push(Destination::OneShot(link), packet::instance_query(name));
-        }
+        is_wanted
     }
 
     /// Sends the query that is due, if any.
@@ -121,13 +150,18 @@ impl Browser {
             return;
         }
         for link in interfaces.links() {
+            if !self.needs_query(now, link) {
+                continue;
+            }
             let query = packet::browse_query(self.cache.fresh_on(link, now));
             if self.initial_queries_left > 0 {
                 transmits.push(Destination::OneShot(link), query.clone());
             }
             transmits.push(Destination::Group(link), query);
+            self.observed.insert(link, now);
         }
-        (self.asked, self.observed, self.follow_ups_left) = (Some(now), Some(now), FOLLOW_UPS_MAX);
+        (self.asked, self.is_due_everywhere) = (Some(now), false);
+        self.assembly.on_browse();
         self.initial_queries_left = self.initial_queries_left.saturating_sub(1);
         if self.initial_queries_left > 0 {
             self.schedule(now);
@@ -136,7 +170,10 @@ impl Browser {
 
     /// Removes the instances that have expired, or whose link is gone.
     pub(super) fn expire(&mut self, now: Instant, interfaces: &Interfaces) {
-        self.cache.expire(now, |link| interfaces.address_on(link).is_some());
+        let exists = |link| interfaces.address_on(link).is_some();
+        self.cache.expire(now, exists);
+        self.assembly.expire(now);
+        self.observed.retain(|link, _| exists(*link));
     }
 
     /// Records addresses that this process announces. They distinguish its own announcements from those of
@@ -159,6 +196,11 @@ impl Browser {
         self.due
     }
 
+    fn needs_query(&self, now: Instant, link: LinkId) -> bool {
+        let is_current = self.observed.get(&link).is_some_and(|at| now < *at + QUERY_SHARED_FOR);
+        !is_current || self.is_due_everywhere || self.initial_queries_left > 0
+    }
+
     fn schedule(&mut self, now: Instant) {
         self.due = Some(self.asked.map_or(now, |asked| now.max(asked + QUERY_INTERVAL_MIN)));
     }
@@ -178,70 +220,134 @@ impl Browser {
 
 #[cfg(test)]
 mod tests {
+    use simple_dns::TYPE;
+
     use super::*;
+    use crate::lan::assembly::Missing;
     use crate::lan::record::Instance;
 
     const LINK: LinkId = LinkId::v4(2);
+    const FROM: (LinkId, IpAddr) = (LINK, IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 7)));
     const SECOND: Duration = Duration::from_secs(1);
 
     fn tag() -> Tag {
         Instance::numbered(1, 1).properties.tag
     }
 
+    fn interfaces() -> Interfaces {
+        Interfaces::of(&[(LINK.index, "192.0.2.1")])
+    }
+
+    /// Returns a browser that sent its initial queries at `start` and one second later.
+    fn browsing(start: Instant) -> Browser {
+        let mut browser = Browser::default();
+        browser.look_up(start, tag(), false, &interfaces());
+        sent(&mut browser, start);
+        sent(&mut browser, start + SECOND);
+        browser
+    }
+
     fn sent(browser: &mut Browser, now: Instant) -> Vec<Destination> {
         let mut transmits = Transmits::default();
-        browser.on_timeout(now, &Interfaces::of(&[(LINK.index, "192.0.2.1")]), &mut transmits);
+        browser.on_timeout(now, &interfaces(), &mut transmits);
         transmits.into_iter().map(|(to, _)| to).collect()
     }
 
-    /// Passes a response to the browser, and returns the number of packets that it sends in return.
-    fn receive(browser: &mut Browser, response: Response, is_own: bool) -> usize {
+    /// Passes a response to the browser, and returns the packets that it sends in return.
+    fn receive(browser: &mut Browser, now: Instant, response: Response) -> Vec<(Destination, Vec<u8>)> {
         let mut transmits = Transmits::default();
-        let from = (LINK, [192, 0, 2, 7].into());
-        browser.on_response(Instant::now(), from, response, |_| is_own, &mut transmits);
-        transmits.into_iter().count()
+        browser.on_response(now, FROM, response, |_| false, &mut transmits);
+        transmits.into_iter().collect()
+    }
+
+    fn announcement(instance: Instance) -> Response {
+        Response { instances: vec![(instance, 120 * SECOND)], ..Response::default() }
     }
 
     #[test]
     fn first_queries_also_ask_for_unicast_answers() {
         let (mut browser, start) = (Browser::default(), Instant::now());
         let both = [Destination::OneShot(LINK), Destination::Group(LINK)];
-        browser.look_up(start, tag(), false);
+        browser.look_up(start, tag(), false, &interfaces());
         assert_eq!(sent(&mut browser, start), both);
-        browser.look_up(start, tag(), false);
+        browser.look_up(start, tag(), false, &interfaces());
         assert_eq!(sent(&mut browser, start + SECOND / 2), []);
         assert_eq!(sent(&mut browser, start + SECOND), both);
         assert_eq!(browser.poll_timeout(), None);
-        browser.look_up(start + 2 * SECOND, tag(), false);
+        browser.look_up(start + 2 * SECOND, tag(), false, &interfaces());
         assert_eq!(sent(&mut browser, start + 2 * SECOND), [Destination::Group(LINK)]);
         assert_eq!(browser.answers_pending_for(start + 2 * SECOND), ANSWERS_WITHIN);
     }
 
     #[test]
     fn query_of_another_host_serves_a_mesh_with_cached_nodes() {
-        let (mut browser, start) = (Browser::default(), Instant::now());
-        browser.look_up(start, tag(), false);
-        sent(&mut browser, start);
-        sent(&mut browser, start + SECOND);
-        browser.on_query(start + 60 * SECOND);
-        browser.look_up(start + 65 * SECOND, tag(), true);
+        let start = Instant::now();
+        let mut browser = browsing(start);
+        browser.on_query(start + 60 * SECOND, LINK);
+        browser.look_up(start + 65 * SECOND, tag(), true, &interfaces());
         assert_eq!(browser.poll_timeout(), None);
-        browser.look_up(start + 70 * SECOND, tag(), true);
+        browser.look_up(start + 70 * SECOND, tag(), true, &interfaces());
         assert_eq!(browser.poll_timeout(), Some(start + 70 * SECOND));
     }
 
     #[test]
-    fn incomplete_answers_cause_a_bounded_number_of_queries() {
-        let (mut browser, start) = (Browser::default(), Instant::now());
-        let incomplete = || Response {
-            incomplete: (0..200).map(|number| Instance::numbered(1, number).name).collect(),
-            ..Response::default()
+    fn query_of_another_host_serves_only_its_own_link() {
+        let start = Instant::now();
+        let (mut browser, now, mut transmits) = (browsing(start), start + 60 * SECOND, Transmits::default());
+        let both = Interfaces::of(&[(LINK.index, "192.0.2.1"), (3, "172.17.0.1")]);
+        browser.on_query(now, LinkId::v4(3));
+        browser.look_up(now, tag(), true, &both);
+        browser.on_timeout(now, &both, &mut transmits);
+        assert_eq!(transmits.into_iter().map(|(to, _)| to).collect::<Vec<_>>(), [Destination::Group(LINK)]);
+    }
+
+    /// A reflector answers each query with only the records that it asks for.
+    #[test]
+    fn split_answers_are_completed_by_multicast_queries() {
+        let (now, instance) = (Instant::now(), Instance::numbered(1, 1));
+        let mut browser = browsing(now);
+        let asking_for = |missing| {
+            let query = packet::instance_query(&instance.name, &missing).unwrap();
+            [(Destination::OneShot(LINK), query.clone()), (Destination::Group(LINK), query)]
         };
-        assert_eq!(receive(&mut browser, incomplete(), false), 0, "nothing was asked");
-        browser.look_up(start, tag(), false);
-        sent(&mut browser, start);
-        let queries: usize = (0..3).map(|_| receive(&mut browser, incomplete(), false)).sum();
-        assert_eq!(queries, FOLLOW_UPS_MAX);
+        let mut answer = |kind| receive(&mut browser, now, Response::with_only(&instance, &[kind]));
+        assert_eq!(answer(TYPE::PTR), asking_for(Missing::Description));
+        assert_eq!(answer(TYPE::TXT), []);
+        assert_eq!(answer(TYPE::SRV), asking_for(Missing::AddressOf(instance.name.clone())));
+        assert_eq!(answer(TYPE::A), []);
+        assert_eq!(answer(TYPE::PTR), [], "the instance is cached");
+        let found = Found { node: Some(instance.properties.node), addresses: instance.addresses(LINK) };
+        assert_eq!(browser.sample(tag(), 16, &[]), [found]);
+        let listed = Response::with_only(&instance, &[TYPE::PTR]);
+        assert_eq!(receive(&mut browser, now + 90 * SECOND, listed), asking_for(Missing::Description));
+    }
+
+    #[test]
+    fn suspend_ages_the_cache_and_causes_a_query() {
+        let (start, wall) = (Instant::now(), SystemTime::UNIX_EPOCH + 1000 * SECOND);
+        let (mut browser, now) = (browsing(start), start + 5 * SECOND);
+        receive(&mut browser, start, announcement(Instance::numbered(1, 1)));
+        browser.on_clocks(start, wall);
+        let mut at_wall = |secs| {
+            browser.on_clocks(now, wall + secs * SECOND);
+            browser.expire(now, &interfaces());
+            (browser.sample(tag(), 16, &[]).len(), browser.poll_timeout())
+        };
+        assert_eq!(at_wall(5), (1, None));
+        assert_eq!(at_wall(0), (1, None), "the wall clock was set back");
+        assert_eq!(at_wall(100), (1, Some(now)));
+        assert_eq!(at_wall(115), (0, Some(now)));
+    }
+
+    #[test]
+    fn only_announcements_of_wanted_meshes_wake_lookups() {
+        let now = Instant::now();
+        let mut browser = browsing(now);
+        let wakes = [1, 2].map(|mesh| {
+            let response = announcement(Instance::numbered(mesh, 1));
+            browser.on_response(now, FROM, response, |_| false, &mut Transmits::default())
+        });
+        assert_eq!(wakes, [true, false]);
     }
 
     #[test]
@@ -250,10 +356,12 @@ mod tests {
         browser.note_own(own.addresses(LINK).into_iter());
         let clone = Instance { port: 4001, ..own.clone() };
         for instance in [clone.clone(), own] {
-            receive(
-                &mut browser,
-                Response { instances: vec![(instance, SECOND)], ..Response::default() },
-                true,
+            browser.on_response(
+                Instant::now(),
+                FROM,
+                announcement(instance),
+                |_| true,
+                &mut Transmits::default(),
             );
         }
         assert_eq!(

@@ -1,7 +1,8 @@
 //! A bounded cache of discovered mDNS instances, by name.
 //!
 //! Any host can announce unlimited names. Hosts therefore take turns, both in what a full cache retains and
-//! in what a lookup returns, so that a host with many instances cannot displace a host with few.
+//! in what a lookup returns. Among the meshes that were looked up, a host with many instances cannot displace
+//! a host with few.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -100,14 +101,21 @@ impl Cache {
         });
     }
 
-    pub(super) fn contains(&self, name: &InstanceName) -> bool {
-        self.entries.contains_key(name)
+    /// Shortens all lifetimes by `time`, which has passed without advancing the monotonic clock.
+    pub(super) fn age(&mut self, now: Instant, time: Duration) {
+        for known in self.entries.values_mut().flat_map(|entry| &mut entry.links) {
+            known.expires = now + known.expires.duration_since(now).saturating_sub(time);
+        }
+    }
+
+    /// Returns whether an instance need not answer a query on `link`.
+    pub(super) fn is_fresh(&self, name: &InstanceName, link: LinkId, now: Instant) -> bool {
+        self.entries.get(name).is_some_and(|entry| entry.is_fresh(link, now))
     }
 
     /// Returns the instances that need not answer a query on `link`.
     pub(super) fn fresh_on(&self, link: LinkId, now: Instant) -> impl Iterator<Item = &InstanceName> {
-        let is_fresh = move |known: &OnLink| known.link == link && known.expires > now + FRESH;
-        self.entries.iter().filter(move |(_, entry)| entry.links.iter().any(is_fresh)).map(|(name, _)| name)
+        self.entries.iter().filter(move |(_, entry)| entry.is_fresh(link, now)).map(|(name, _)| name)
     }
 
     /// Returns a random sample of at most `max` instances of one mesh, without the nodes that are `excluded`.
@@ -133,6 +141,10 @@ impl Cache {
 }
 
 impl Entry {
+    fn is_fresh(&self, link: LinkId, now: Instant) -> bool {
+        self.links.iter().any(|known| known.link == link && known.expires > now + FRESH)
+    }
+
     fn found(&self) -> Found {
         let mut on_links: Vec<_> = self.links.iter().flat_map(|known| &known.addresses).collect();
         // Loopback is the shortest path, and is announced only on this machine.

@@ -2,13 +2,14 @@
 //! them.
 //!
 //! The thread handles one packet at a time, and queues nothing: what it cannot keep up with, the kernel
-//! drops. A flood therefore costs no memory, and no time of the application's runtime.
+//! drops. A flood therefore fills no queue. It can delay the application's runtime only through the lock on
+//! the state, and by waking pending lookups with announcements of a mesh that was looked up.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use mio::{Events, Poll, Token, Waker};
 use peerchannel_wire::MeshKey;
@@ -20,7 +21,7 @@ use crate::lan::link::{Interfaces, LinkId};
 use crate::lan::packet::Message;
 use crate::lan::record::{InstanceName, Tag};
 use crate::lan::responder::Responder;
-use crate::lan::sockets::{Arrival, Membership, PACKET_BYTES_MAX, Sockets, Transmits};
+use crate::lan::sockets::{Arrival, Membership, PACKET_BYTES_MAX, Read, Sockets, Transmits};
 use crate::resolver::{Found, Registration, ResolverError};
 
 /// Interval at which the interfaces are read and the cache is expired, besides at each call (a guess).
@@ -28,6 +29,13 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Random delay in ms of a multicast answer, which spreads the answers of many nodes (RFC 6762 section 6).
 const ANSWER_DELAY_MS: Range<u64> = 20..120;
+
+/// Number of turns with only read errors after which the thread pauses (a guess). An error usually concerns a
+/// single packet, as when Windows reports that a unicast answer was refused.
+const FAILED_TURNS_MAX: u32 = 64;
+
+/// Length of the pause that keeps a persistent read error from occupying a core.
+const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The token of all events. The thread reads every socket whenever it wakes.
 const ANY: Token = Token(0);
@@ -43,7 +51,7 @@ struct Shared {
     interface_names: Vec<String>,
     state: Mutex<State>,
     waker: Waker,
-    /// Notified when a response may have changed the cache.
+    /// Notified when an instance of a mesh that was looked up is cached.
     changed: Notify,
 }
 
@@ -54,6 +62,12 @@ struct State {
     memberships: BTreeMap<LinkId, Membership>,
     next_scan: Instant,
     is_stopped: bool,
+}
+
+/// Decides how long the thread waits for events after it has read each socket once.
+#[derive(Default)]
+struct Backoff {
+    failed_turns: u32,
 }
 
 impl Daemon {
@@ -89,10 +103,10 @@ impl Daemon {
         })
     }
 
-    /// Withdraws a registration. Its goodbye is sent when this returns.
+    /// Withdraws a registration. Its first goodbye is sent when this returns.
     pub(super) fn unregister(&self, registration: &Registration) {
         let name = InstanceName::of(registration.mesh, registration.node);
-        self.call(|state, _, transmits| state.responder.unregister(&name, transmits));
+        self.call(|state, now, transmits| state.responder.unregister(now, &name, transmits));
     }
 
     /// Queries for the nodes of a mesh, unless the cache is current.
@@ -100,7 +114,7 @@ impl Daemon {
         self.call(|state, now, _| {
             self.shared.scan(state, now);
             let has_nodes = !state.others(mesh, 1).is_empty();
-            state.browser.look_up(now, Tag::of(mesh), has_nodes);
+            state.browser.look_up(now, Tag::of(mesh), has_nodes, &state.interfaces);
         });
     }
 
@@ -162,20 +176,21 @@ impl std::fmt::Debug for Daemon {
 impl Shared {
     fn run(&self, mut poll: Poll) {
         let (mut events, mut buffer) = (Events::with_capacity(8), vec![0; PACKET_BYTES_MAX]);
+        let (mut reads, mut backoff) = (Vec::new(), Backoff::default());
         while let Some(deadline) = self.on_wake() {
             // One packet per socket and turn, so that a flood starves neither a socket nor the timers.
-            let mut is_drained = true;
+            reads.clear();
             for receiver in self.sockets.receivers() {
-                let Ok(arrival) = receiver.receive(&mut buffer) else { continue };
-                is_drained = false;
-                if let Some(arrival) = arrival
+                let read = receiver.receive(&mut buffer);
+                if let Read::Packet(arrival) = read
                     && let Some(message) = buffer.get(..arrival.bytes).and_then(Message::decode)
                 {
                     self.on_message(arrival, message);
                 }
+                reads.push(read);
             }
-            if is_drained
-                && let Err(error) = poll.poll(&mut events, Some(deadline.duration_since(Instant::now())))
+            if let Some(wait) = backoff.wait_after(&reads, deadline.duration_since(Instant::now()))
+                && let Err(error) = poll.poll(&mut events, Some(wait))
                 && error.kind() != io::ErrorKind::Interrupted
             {
                 return tracing::error!(%error, "mDNS has stopped: its sockets cannot be polled");
@@ -209,19 +224,15 @@ impl Shared {
                     let delay = Duration::from_millis(rand::random_range(ANSWER_DELAY_MS));
                     responder.on_query(now + delay, link, &query);
                     if query.browses {
-                        browser.on_query(now);
+                        browser.on_query(now, link);
                     }
                 }
                 Message::Query(query) => responder.on_one_shot_query(now, (link, source), &query, transmits),
                 Message::Response(response) if is_from_mdns_port => {
-                    browser.on_response(
-                        now,
-                        (link, source.ip()),
-                        response,
-                        |name| responder.holds(name),
-                        transmits,
-                    );
-                    self.changed.notify_waiters();
+                    let is_own = |name: &InstanceName| responder.holds(name);
+                    if browser.on_response(now, (link, source.ip()), response, is_own, transmits) {
+                        self.changed.notify_waiters();
+                    }
                 }
                 Message::Response(_) => {}
             }
@@ -241,7 +252,7 @@ impl Shared {
         result
     }
 
-    /// Reads the interfaces, joins the multicast group on new links, and expires the cache.
+    /// Reads the interfaces, updates the multicast group memberships, and expires the cache.
     fn scan(&self, state: &mut State, now: Instant) {
         state.next_scan = now + SCAN_INTERVAL;
         match if_addrs::get_if_addrs() {
@@ -249,8 +260,14 @@ impl Shared {
             Err(error) => tracing::debug!(%error, "the interfaces cannot be read"),
         }
         let State { browser, interfaces, memberships, .. } = state;
+        browser.on_clocks(now, SystemTime::now());
         browser.expire(now, interfaces);
-        memberships.retain(|link, _| interfaces.address_on(*link).is_some());
+        for (link, membership) in memberships.extract_if(.., |link, _| interfaces.address_on(*link).is_none())
+        {
+            if let Err(error) = self.sockets.leave(link, membership) {
+                tracing::debug!(%error, ?link, "cannot leave the mDNS group");
+            }
+        }
         for link in interfaces.links() {
             let Some(own) = interfaces.address_on(link).filter(|_| !memberships.contains_key(&link)) else {
                 continue;
@@ -286,7 +303,38 @@ impl State {
     }
 }
 
+impl Backoff {
+    /// Returns the time to wait after a turn's `reads`, at most `limit`, or `None` to read again at once.
+    fn wait_after(&mut self, reads: &[Read], limit: Duration) -> Option<Duration> {
+        if reads.iter().any(|read| matches!(read, Read::Packet(_) | Read::Empty)) {
+            return None;
+        }
+        if reads.iter().all(|read| matches!(read, Read::Drained)) {
+            self.failed_turns = 0;
+            return Some(limit);
+        }
+        self.failed_turns = (self.failed_turns + 1) % FAILED_TURNS_MAX;
+        (self.failed_turns == 0).then(|| limit.min(FAILURE_PAUSE))
+    }
+}
+
 /// Locks a mutex and ignores poisoning, since no panic leaves these maps and handles inconsistent.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn read_errors_are_retried_without_an_event_but_not_in_a_busy_loop() {
+        let mut backoff = Backoff::default();
+        let mut wait_after = |read| backoff.wait_after(&[Read::Drained, read], SCAN_INTERVAL);
+        assert_eq!(wait_after(Read::Empty), None);
+        assert_eq!(wait_after(Read::Failed), None);
+        assert_eq!(wait_after(Read::Drained), Some(SCAN_INTERVAL));
+        let waits: Vec<_> = (0..3 * FAILED_TURNS_MAX).filter_map(|_| wait_after(Read::Failed)).collect();
+        assert_eq!(waits, [FAILURE_PAUSE; 3]);
+    }
 }

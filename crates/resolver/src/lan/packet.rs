@@ -1,9 +1,9 @@
 //! The mDNS packets of the service type `_peerchannel._udp.local.`, encoded and decoded with `simple-dns`.
 //!
-//! Decoding discards everything that concerns other services. An instance counts only if one packet has its
-//! SRV, TXT and address records (RFC 6763 section 12), so no partial records are ever stored.
+//! Decoding discards everything that concerns other services. It groups the SRV, TXT and address records of a
+//! packet by instance, and leaves the instances that lack some to `assembly`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use simple_dns::{
     CLASS, Label, Name, OPCODE, Packet, PacketFlag, QTYPE, Question, RCODE, ResourceRecord, TYPE,
 };
 
+use crate::lan::assembly::{Endpoint, Hosts, Missing, Parts};
 use crate::lan::record::{Instance, InstanceName, Properties};
 
 /// The service type under which nodes announce themselves.
@@ -65,8 +66,10 @@ pub(super) struct Response {
     pub(super) instances: Vec<(Instance, Duration)>,
     /// The instances that are withdrawn by a TTL of zero (RFC 6762 section 10.1).
     pub(super) withdrawn: Vec<InstanceName>,
-    /// The instances that are listed without all of their records.
-    pub(super) incomplete: Vec<InstanceName>,
+    /// The instances that are mentioned without all of their records.
+    pub(super) incomplete: Vec<(InstanceName, Parts)>,
+    /// All address records, which may complete an instance of an earlier response.
+    pub(super) hosts: Hosts,
 }
 
 /// The purpose of a response, which determines its header and its TTLs.
@@ -131,32 +134,40 @@ impl Query {
 impl Response {
     fn of(packet: &Packet<'_>) -> Self {
         let records = || packet.answers.iter().chain(&packet.additional_records);
-        let live = || records().filter(|record| record.ttl > 0);
         let mut response = Self::default();
-        let mut described = BTreeSet::new();
-        for record in live() {
-            let RData::TXT(txt) = &record.rdata else { continue };
-            let Some(name) = child_of(record.name.get_labels(), &SERVICE_TYPE) else { continue };
-            let Some(properties) = Properties::parse(txt) else {
-                described.insert(name);
-                continue;
-            };
-            let service = live().find_map(|other| match &other.rdata {
-                RData::SRV(service) if other.name == record.name => Some((service, other.ttl)),
-                _ => None,
-            });
-            let Some((service, ttl)) = service else { continue };
-            let ips: Vec<_> = live().filter(|other| other.name == service.target).filter_map(ip_of).collect();
-            if !ips.is_empty() && described.insert(name.clone()) {
-                let lifetime = Duration::from_secs(ttl.min(HOST_TTL).into());
-                response.instances.push((Instance { name, properties, port: service.port, ips }, lifetime));
+        let (mut mentioned, mut invalid) = (BTreeMap::<_, Parts>::new(), BTreeSet::new());
+        for record in records() {
+            if let Some(name) = listed_instance(record) {
+                if record.ttl == 0 {
+                    response.withdrawn.push(name);
+                } else {
+                    mentioned.entry(name).or_default();
+                }
             }
         }
-        for (name, ttl) in records().filter_map(|record| Some((listed_instance(record)?, record.ttl))) {
-            if ttl == 0 {
-                response.withdrawn.push(name);
-            } else if !described.contains(&name) {
-                response.incomplete.push(name);
+        for record in records().filter(|record| record.ttl > 0) {
+            let owner = record.name.get_labels();
+            if let Some((ip, host)) = ip_of(record).zip(child_of(owner, &HOST_DOMAIN)) {
+                response.hosts.entry(host).or_default().push(ip);
+            }
+            let Some(name) = child_of(owner, &SERVICE_TYPE) else { continue };
+            match &record.rdata {
+                RData::TXT(txt) => match Properties::parse(txt) {
+                    Some(properties) => mentioned.entry(name).or_default().properties = Some(properties),
+                    None => _ = invalid.insert(name),
+                },
+                RData::SRV(service) => match endpoint_of(service, record.ttl) {
+                    Some(endpoint) => mentioned.entry(name).or_default().endpoint = Some(endpoint),
+                    None => _ = invalid.insert(name),
+                },
+                _ => {}
+            }
+        }
+        for (name, mut parts) in mentioned.into_iter().filter(|(name, _)| !invalid.contains(name)) {
+            parts.add_addresses(&response.hosts);
+            match parts.to_instance(&name) {
+                Ok(instance) => response.instances.push(instance),
+                Err(_) => response.incomplete.push((name, parts)),
             }
         }
         response
@@ -179,10 +190,14 @@ pub(super) fn browse_query<'a>(known: impl Iterator<Item = &'a InstanceName>) ->
     packet.build_bytes_vec_compressed().ok()
 }
 
-/// Encodes a query for the SRV and TXT records of one instance.
-pub(super) fn instance_query(name: &InstanceName) -> Option<Vec<u8>> {
+/// Encodes a query for the records that an instance lacks.
+pub(super) fn instance_query(name: &InstanceName, missing: &Missing) -> Option<Vec<u8>> {
+    let (owner, kinds) = match missing {
+        Missing::Description => (child(name, &SERVICE_TYPE), [TYPE::SRV, TYPE::TXT]),
+        Missing::AddressOf(host) => (child(host, &HOST_DOMAIN), [TYPE::A, TYPE::AAAA]),
+    };
     let mut packet = Packet::new_query(0);
-    packet.questions.extend([TYPE::SRV, TYPE::TXT].map(|kind| question(child(name, &SERVICE_TYPE), kind)));
+    packet.questions.extend(kinds.map(|kind| question(owner.clone(), kind)));
     packet.build_bytes_vec_compressed().ok()
 }
 
@@ -270,6 +285,11 @@ fn listed_instance(record: &ResourceRecord<'_>) -> Option<InstanceName> {
     }
 }
 
+fn endpoint_of(service: &SRV<'_>, ttl: u32) -> Option<Endpoint> {
+    let host = child_of(service.target.get_labels(), &HOST_DOMAIN)?;
+    Some(Endpoint { host, port: service.port, lifetime: Duration::from_secs(ttl.min(HOST_TTL).into()) })
+}
+
 fn ip_of(record: &ResourceRecord<'_>) -> Option<IpAddr> {
     match &record.rdata {
         RData::A(a) => Some(IpAddr::V4(a.address.into())),
@@ -294,12 +314,21 @@ impl Response {
         let Some(Message::Response(response)) = Message::decode(bytes) else { panic!("not a response") };
         response
     }
+
+    /// Returns a response with only those records of an instance that have one of the `kinds`.
+    pub(super) fn with_only(instance: &Instance, kinds: &[TYPE]) -> Self {
+        let bytes = instance_response(instance, Purpose::Multicast).unwrap();
+        let mut packet = Packet::parse(&bytes).unwrap();
+        packet.answers.retain(|record| kinds.contains(&record.rdata.type_code()));
+        Self::of(&packet)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
     use proptest::sample::Index;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -315,6 +344,7 @@ mod tests {
         let decoded = |purpose| Response::decoded(&instance_response(&instance(), purpose).unwrap());
         let living_for = |secs| Response {
             instances: vec![(instance(), Duration::from_secs(secs))],
+            hosts: [(instance().name, instance().ips)].into(),
             ..Response::default()
         };
         let query = Query::decoded(&browse_query([].iter()).unwrap());
@@ -327,11 +357,12 @@ mod tests {
     #[test]
     fn instance_without_its_records_is_incomplete() {
         let name = instance().name;
-        let bytes = response(vec![pointer(&SERVICE_TYPE, child(&name, &SERVICE_TYPE))], Purpose::Multicast);
-        let expected = Response { incomplete: vec![name.clone()], ..Response::default() };
-        assert_eq!(Response::decoded(&bytes.unwrap()), expected);
-        let query = Query::decoded(&instance_query(&name).unwrap());
-        assert!(query.asks_for(&name) && !query.asks_for(&Instance::numbered(1, 2).name));
+        let expected = Response { incomplete: vec![(name.clone(), Parts::default())], ..Response::default() };
+        assert_eq!(Response::with_only(&instance(), &[TYPE::PTR]), expected);
+        for missing in [Missing::Description, Missing::AddressOf(name.clone())] {
+            let query = Query::decoded(&instance_query(&name, &missing).unwrap());
+            assert!(query.asks_for(&name) && !query.asks_for(&Instance::numbered(1, 2).name));
+        }
     }
 
     #[test]
@@ -343,24 +374,86 @@ mod tests {
         assert!(!query.asks_for(&names[0]) && query.asks_for(&names[99]));
     }
 
+    /// Returns a packet of each kind that a node sends.
+    fn packets() -> Vec<Vec<u8>> {
+        let (instance, name) = (instance(), instance().name);
+        let query = Query::decoded(&browse_query([].iter()).unwrap());
+        let purposes = [Purpose::Multicast, Purpose::Goodbye, Purpose::OneShot(&query)];
+        let others = [
+            browse_query([&name].into_iter()),
+            instance_query(&name, &Missing::Description),
+            instance_query(&name, &Missing::AddressOf(name.clone())),
+            type_response(Purpose::Multicast),
+        ];
+        let responses = purposes.map(|purpose| instance_response(&instance, purpose));
+        responses.into_iter().chain(others).map(Option::unwrap).collect()
+    }
+
+    #[derive(Debug, Clone)]
+    enum Mutation {
+        Replace(u8),
+        Insert(u8),
+        Remove,
+        Truncate,
+        /// Writes a compression pointer to this offset, which may form a loop.
+        Point(u8),
+    }
+
+    impl Mutation {
+        fn any() -> impl Strategy<Value = Self> {
+            prop_oneof![
+                6 => any::<u8>().prop_map(Self::Replace),
+                1 => any::<u8>().prop_map(Self::Insert),
+                1 => Just(Self::Remove),
+                1 => Just(Self::Truncate),
+                2 => any::<u8>().prop_map(Self::Point),
+            ]
+        }
+
+        /// Changes `bytes`, which is not empty before or afterwards.
+        fn apply(&self, bytes: &mut Vec<u8>, at: usize) {
+            match *self {
+                Self::Replace(byte) => bytes[at] = byte,
+                Self::Insert(byte) => bytes.insert(at, byte),
+                Self::Remove if bytes.len() > 1 => _ = bytes.remove(at),
+                Self::Remove | Self::Truncate => bytes.truncate(at + 1),
+                Self::Point(to) => drop(bytes.splice(at..bytes.len().min(at + 2), [0xc0, to])),
+            }
+        }
+    }
+
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(4096))]
+        #![proptest_config(ProptestConfig {
+            rng_seed: RngSeed::Fixed(1),
+            ..ProptestConfig::with_cases(20_000)
+        })]
 
         #[test]
-        fn damaged_packet_yields_only_instances_that_can_be_encoded(
-            changes in prop::collection::vec(any::<(Index, u8)>(), 0..4),
-            cut: Option<Index>,
+        fn mutated_packet_is_rejected_or_can_be_answered(
+            mut bytes in prop::sample::select(packets()),
+            mutations in prop::collection::vec((any::<Index>(), Mutation::any()), 1..4),
         ) {
-            let mut bytes = instance_response(&instance(), Purpose::Multicast).unwrap();
-            for (at, byte) in changes {
-                *at.get_mut(&mut bytes) = byte;
+            for (at, mutation) in mutations {
+                let at = at.index(bytes.len());
+                mutation.apply(&mut bytes, at);
             }
-            bytes.truncate(cut.map_or(usize::MAX, |at| at.index(bytes.len())));
-            if let Some(Message::Response(response)) = Message::decode(&bytes) {
-                for (instance, _) in response.instances {
-                    let again = Response::decoded(&instance_response(&instance, Purpose::Multicast).unwrap());
-                    prop_assert_eq!(&again.instances[0].0, &instance);
+            match Message::decode(&bytes) {
+                Some(Message::Query(query)) => {
+                    let answer = instance_response(&instance(), Purpose::OneShot(&query)).unwrap();
+                    prop_assert_eq!(&Response::decoded(&answer).instances[0].0, &instance());
                 }
+                Some(Message::Response(response)) => {
+                    for (instance, lifetime) in response.instances {
+                        prop_assert!(lifetime.as_secs() <= HOST_TTL.into());
+                        let again = instance_response(&instance, Purpose::Multicast).unwrap();
+                        prop_assert_eq!(&Response::decoded(&again).instances[0].0, &instance);
+                    }
+                    for (name, parts) in response.incomplete {
+                        let query = instance_query(&name, &parts.to_instance(&name).unwrap_err()).unwrap();
+                        prop_assert_eq!(Query::decoded(&query).named.len(), 1);
+                    }
+                }
+                None => {}
             }
         }
     }

@@ -26,12 +26,17 @@ const MULTICAST_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of unicast answers per second (a guess). Beyond it, queriers rely on multicast answers.
 const UNICASTS_PER_SECOND_MAX: usize = 512;
 
+/// Delay before a goodbye is repeated, in case it was lost. Releases 0.1.0 and 0.2.0 use the same delay.
+const GOODBYE_REPEAT_AFTER: Duration = Duration::from_millis(120);
+
 /// This process's registrations.
 #[derive(Debug)]
 pub(super) struct Responder {
     /// See `LanOptions::listening`.
     listening: Option<SocketAddr>,
     services: BTreeMap<InstanceName, Service>,
+    /// The registrations that were just withdrawn, each with the time of its second goodbye.
+    withdrawn: BTreeMap<InstanceName, (Instant, Service)>,
     /// When to multicast the service type on each link.
     type_pacing: BTreeMap<LinkId, Pacing>,
     /// The start of the current second of unicast answers, and their number.
@@ -56,7 +61,13 @@ struct Pacing {
 
 impl Responder {
     pub(super) const fn new(listening: Option<SocketAddr>) -> Self {
-        Self { listening, services: BTreeMap::new(), type_pacing: BTreeMap::new(), unicasts: None }
+        Self {
+            listening,
+            services: BTreeMap::new(),
+            withdrawn: BTreeMap::new(),
+            type_pacing: BTreeMap::new(),
+            unicasts: None,
+        }
     }
 
     /// Adds or replaces a registration, and schedules its announcement.
@@ -76,17 +87,20 @@ impl Responder {
         }
         let mut service = Service { registration: registration.clone(), links: BTreeMap::new() };
         service.update(now, self.listening, interfaces);
+        self.withdrawn.remove(&name);
         self.services.insert(name, service);
         Ok(())
     }
 
-    /// Withdraws a registration, if it exists.
-    pub(super) fn unregister(&mut self, name: &InstanceName, transmits: &mut Transmits) {
+    /// Withdraws a registration, if it exists, and schedules the repetition of its goodbye.
+    pub(super) fn unregister(&mut self, now: Instant, name: &InstanceName, transmits: &mut Transmits) {
         if let Some(service) = self.services.remove(name) {
             service.withdraw(transmits);
+            self.withdrawn.insert(name.clone(), (now + GOODBYE_REPEAT_AFTER, service));
         }
     }
 
+    /// Withdraws all registrations with a single goodbye each, so that an exit need not wait.
     pub(super) fn unregister_all(&mut self, transmits: &mut Transmits) {
         std::mem::take(&mut self.services).into_values().for_each(|service| service.withdraw(transmits));
     }
@@ -141,6 +155,9 @@ impl Responder {
                     .push(Destination::Group(*link), packet::instance_response(instance, Purpose::Multicast));
             }
         }
+        for (_, (_, service)) in self.withdrawn.extract_if(.., |_, (due, _)| *due <= now) {
+            service.withdraw(transmits);
+        }
         for (link, pacing) in &mut self.type_pacing {
             if pacing.take_due(now) {
                 transmits.push(Destination::Group(*link), packet::type_response(Purpose::Multicast));
@@ -150,7 +167,8 @@ impl Responder {
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let instances = self.services.values().flat_map(|service| service.links.values());
-        instances.map(|(_, pacing)| pacing).chain(self.type_pacing.values()).filter_map(|it| it.due).min()
+        let pacings = instances.map(|(_, pacing)| pacing).chain(self.type_pacing.values());
+        pacings.filter_map(|it| it.due).chain(self.withdrawn.values().map(|(due, _)| *due)).min()
     }
 
     pub(super) fn holds(&self, name: &InstanceName) -> bool {
@@ -196,9 +214,9 @@ impl Service {
         }
     }
 
-    fn withdraw(self, transmits: &mut Transmits) {
-        for (link, (instance, _)) in self.links {
-            transmits.push(Destination::Group(link), packet::instance_response(&instance, Purpose::Goodbye));
+    fn withdraw(&self, transmits: &mut Transmits) {
+        for (link, (instance, _)) in &self.links {
+            transmits.push(Destination::Group(*link), packet::instance_response(instance, Purpose::Goodbye));
         }
     }
 }
@@ -299,6 +317,24 @@ mod tests {
         let interfaces = Interfaces::of(&[(LINK.index, "192.0.2.7"), (3, "169.254.1.1")]);
         responder.on_interfaces_changed(start + 5 * SECOND, &interfaces);
         assert_eq!(sent(&mut responder, start + 5 * SECOND), [Destination::Group(LinkId::v4(3))]);
+    }
+
+    #[test]
+    fn goodbye_is_repeated_unless_the_node_registers_again() {
+        for returns in [false, true] {
+            let (start, node) = (Instant::now(), registration("192.0.2.7:4000"));
+            let (mut responder, name) = (announced(start), InstanceName::of(node.mesh, node.node));
+            let (now, mut transmits) = (start + 5 * SECOND, Transmits::default());
+            responder.unregister(now, &name, &mut transmits);
+            assert_eq!(responder.poll_timeout(), Some(now + GOODBYE_REPEAT_AFTER));
+            if returns {
+                responder.register(now, &node, &Interfaces::of(&[(LINK.index, "192.0.2.7")])).unwrap();
+            }
+            responder.on_timeout(now + GOODBYE_REPEAT_AFTER, &mut transmits);
+            responder.on_timeout(now + 2 * GOODBYE_REPEAT_AFTER, &mut transmits);
+            let goodbyes = transmits.into_iter().flat_map(|(_, bytes)| Response::decoded(&bytes).withdrawn);
+            assert_eq!(goodbyes.count(), if returns { 1 } else { 2 });
+        }
     }
 
     #[test]

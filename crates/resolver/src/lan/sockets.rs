@@ -63,12 +63,26 @@ pub(super) struct Arrival {
     pub(super) is_multicast: bool,
 }
 
-/// A link's membership of the multicast group.
+/// The result of reading a socket.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Read {
+    Packet(Arrival),
+    /// A packet without contents was removed.
+    Empty,
+    /// An error other than `WouldBlock`. Packets may still wait, and on Windows they cause no event.
+    Failed,
+    /// No packet waits, and the next one causes an event.
+    Drained,
+}
+
+/// A link's membership of the multicast group. End it with [`Sockets::leave`].
 #[derive(Debug)]
-pub(super) struct Membership {
-    // Linux limits a socket to 20 IPv4 groups, but delivers a group's packets to all sockets on the port once
-    // any socket has joined. Beyond that limit, this socket holds the membership.
-    _holder: Option<Socket>,
+pub(super) enum Membership {
+    /// The socket on the mDNS port has joined, when the machine had this address on the link.
+    Shared(IpAddr),
+    /// Another socket has joined. Linux limits a socket to 20 IPv4 groups, but delivers a group's packets to
+    /// all sockets on the port once any socket has joined.
+    Held(Socket),
 }
 
 /// The sockets of the IP versions that the machine supports.
@@ -113,13 +127,37 @@ impl Sockets {
             IpAddr::V4(own) => socket.join_multicast_v4(&GROUP_V4, &own),
             IpAddr::V6(_) => socket.join_multicast_v6(&GROUP_V6, link.index),
         };
-        match join(&SockRef::from(&self.pair(link.family)?.shared.polled)) {
-            Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
-                let holder = Socket::new(domain(link.family), Type::DGRAM, None)?;
-                join(&holder)?;
-                Ok(Membership { _holder: Some(holder) })
+        let shared = SockRef::from(&self.pair(link.family)?.shared.polled);
+        let mut joined = join(&shared);
+        if joined.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
+            // The socket's membership may be that of an earlier interface with the same index.
+            joined = self.leave(link, Membership::Shared(own)).and_then(|()| join(&shared));
+        }
+        if joined.is_ok() {
+            return Ok(Membership::Shared(own));
+        }
+        let holder = Socket::new(domain(link.family), Type::DGRAM, None)?;
+        join(&holder)?;
+        Ok(Membership::Held(holder))
+    }
+
+    /// Leaves the multicast group on a link. A socket otherwise remains a member after the interface is gone,
+    /// and cannot join on an interface that gets the same index.
+    pub(super) fn leave(&self, link: LinkId, membership: Membership) -> io::Result<()> {
+        let shared = SockRef::from(&self.pair(link.family)?.shared.polled);
+        match membership {
+            // The address may have moved to another interface, which must remain a member.
+            #[cfg(target_os = "linux")]
+            Membership::Shared(IpAddr::V4(_)) => {
+                shared.leave_multicast_v4_n(&GROUP_V4, &socket2::InterfaceIndexOrAddress::Index(link.index))
             }
-            _ => Ok(Membership { _holder: None }),
+            #[cfg(not(target_os = "linux"))]
+            Membership::Shared(IpAddr::V4(own)) => shared.leave_multicast_v4(&GROUP_V4, &own),
+            Membership::Shared(IpAddr::V6(_)) => shared.leave_multicast_v6(&GROUP_V6, link.index),
+            Membership::Held(holder) => {
+                drop(holder);
+                Ok(())
+            }
         }
     }
 
@@ -184,21 +222,27 @@ impl Receiver {
         Ok(Self { with_interface, polled })
     }
 
-    /// Reads one packet into `buffer`. Returns `None` for an unusable packet, and an error if no packet
-    /// waits.
-    pub(super) fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<Arrival>> {
+    /// Reads one packet into `buffer`.
+    pub(super) fn receive(&self, buffer: &mut [u8]) -> Read {
         // `recv` reports an empty packet as an arbitrary error, so only the peek shows that none is left.
         let peeked = self.polled.peek_from(buffer);
         if peeked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-            return peeked.map(|_| None);
+            return Read::Drained;
         }
-        let Ok((bytes, info)) = self.with_interface.recv(buffer) else { return peeked.map(|_| None) };
+        let Ok((bytes, info)) = self.with_interface.recv(buffer) else {
+            return if matches!(peeked, Ok((0, _))) { Read::Empty } else { Read::Failed };
+        };
         let index = match info.addr_src {
             SocketAddr::V6(source) if source.scope_id() != 0 => source.scope_id(),
             _ => u32::try_from(info.if_index).unwrap_or(0),
         };
         let link = LinkId { index, family: Family::of(info.addr_src.ip()) };
-        Ok(Some(Arrival { bytes, link, source: info.addr_src, is_multicast: info.addr_dst.is_multicast() }))
+        Read::Packet(Arrival {
+            bytes,
+            link,
+            source: info.addr_src,
+            is_multicast: info.addr_dst.is_multicast(),
+        })
     }
 }
 

@@ -103,6 +103,32 @@ async fn earlier_releases_find_this_node_until_it_leaves() {
         .unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn interface_that_returns_with_the_same_index_joins_the_group_again() {
+    if !is_isolated("interface_that_returns_with_the_same_index_joins_the_group_again") {
+        return;
+    }
+    let shell = |script| {
+        let output = Command::new("sh").args(["-ec", script]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let (lan, node) = (on("e0"), registration(1, &[at(4001)]));
+    for round in 0..2 {
+        shell("ip link add e0 index 50 type veth peer name e1; ip address add 192.0.2.1/24 dev e0");
+        shell("ip link set e0 up; ip link set e1 up");
+        let start = Instant::now();
+        while !shell("ip maddress show e0").contains("224.0.0.251") {
+            assert!(start.elapsed() < HANG, "no membership in round {round}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            // Each registration makes the resolver read the interfaces.
+            let _ = lan.register(&node).await.unwrap();
+        }
+        shell("ip link delete e0");
+        let _ = lan.register(&node).await.unwrap();
+    }
+}
+
 /// The flood comes from another address than the real node, and claims to be of the same mesh.
 #[test]
 fn flood_neither_grows_memory_nor_prevents_discovery() {
