@@ -24,6 +24,22 @@ use crate::tuning;
 /// half a second in a release build and many times that in a debug build.
 const SLOW_JOIN_NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
+/// Returns the note to print if a join is slow.
+///
+/// Mere progress is shown only on a terminal, because cron mails any output of a successful command. A mesh
+/// name that is not normalized is a delay that the user can remove, so it is always reported.
+fn slow_join_note(mesh: &str, has_store: bool, is_terminal: bool) -> Option<&'static str> {
+    if MeshName::new(mesh).is_ok_and(|name| name.normalized() != name) {
+        Some("note: looking for members that use the mesh name as written")
+    } else if !is_terminal {
+        None
+    } else if has_store {
+        Some("note: checking the message store and the credential, which takes a while")
+    } else {
+        Some("note: deriving the key from the password, which is slow by design")
+    }
+}
+
 /// Validates `--channel`. Call this before joining, so that a typo does not make a member join and leave.
 pub(crate) fn channel_name(text: &str) -> Result<ChannelName, Failure> {
     ChannelName::new(text).map_err(|error| Failure::usage(format!("--channel {text:?}: {error}")))
@@ -101,19 +117,12 @@ async fn join_with(
     }
     // Record the file's state before reading it, so that a concurrent write is detected.
     let password_file = PasswordFile::of(&options);
-    let slow_step = if MeshName::new(mesh).is_ok_and(|name| name.normalized() != name) {
-        "note: looking for members that use the mesh name as written"
-    } else if options.store.is_some() {
-        "note: checking the message store and the credential, which takes a while"
-    } else {
-        "note: deriving the key from the password, which is slow by design"
-    };
+    let slow_note = slow_join_note(mesh, options.store.is_some(), std::io::stderr().is_terminal());
     let join = prepare(mesh, options, stop).await?.role(role);
     let slow = async {
         sleep(SLOW_JOIN_NOTICE_DELAY).await;
-        // This shows progress to a person. Under cron, any output of a successful command is mailed.
-        if std::io::stderr().is_terminal() {
-            tell(slow_step);
+        if let Some(note) = slow_note {
+            tell(note);
         }
         std::future::pending::<()>().await;
     };
@@ -293,5 +302,19 @@ pub(crate) async fn leave_as_consumer(mesh: &Mesh, consumed: impl Fn(&ChannelNam
         tell(&format!(
             "warning: no other member took over the messages that this node kept ({unplaced}); members that are offline may miss them"
         ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_of_a_slow_join_is_shown_only_on_a_terminal() {
+        for has_store in [false, true] {
+            assert!(slow_join_note("mesh", has_store, true).is_some());
+            assert_eq!(slow_join_note("mesh", has_store, false), None);
+            assert!(slow_join_note("cafe\u{301}", has_store, false).unwrap().contains("as written"));
+        }
     }
 }
