@@ -125,6 +125,17 @@ mod tests {
         check(1, 4, "acaaa");
     }
 
+    #[test]
+    fn discarding_drops_queued_arrivals_and_refuses_later_ones() {
+        let (mut inbox, commands, arrivals) = Inbox::new();
+        let arrival = || Arrival::Link { link: LinkId(1), event: LinkEvent::LaneFinished };
+        arrivals.try_send(arrival()).unwrap();
+        inbox.discard_arrivals();
+        assert!(inbox.try_recv().is_none());
+        assert!(arrivals.try_send(arrival()).is_err());
+        assert!(!commands.is_closed(), "a leave waits for this channel to close");
+    }
+
     #[tokio::test]
     async fn inbox_drains_its_commands_before_reporting_that_all_handles_were_dropped() {
         let (mut inbox, commands, _arrivals) = Inbox::new();

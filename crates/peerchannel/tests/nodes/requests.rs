@@ -53,9 +53,10 @@ async fn responder_can_identify_the_sender_of_a_request_and_reply_to_it() {
 async fn leave_after_requests_releases_the_port() {
     let (ann, bob) = pair("port after requests").await;
     answer_all(&bob, "c");
-    for _ in 0..2 {
-        within(ask(&ann, &bob)).await.unwrap().unwrap();
-    }
+    within(ask(&ann, &bob)).await.unwrap().unwrap();
+    // A reused session survives the first expiry check, and the second one comes after a leave's deadline.
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    within(ask(&ann, &bob)).await.unwrap().unwrap();
     within(ann.leave()).await;
     std::net::UdpSocket::bind(ann.local_address()).expect("no idle session holds the port");
 }
