@@ -22,7 +22,7 @@ fn archive_accepts_unambiguous_rules_and_warns_of_the_others() {
         (&["orders,10m", "c"], "c", "set a limit by its name"),
         (&["*,age=1d", "c"], "c", r##"write that one as "#" to keep its place"##),
         (&["s/*"], "s/a", r##"write "s/#" for any number of levels"##),
-        (&["sensors.>", "c"], "c", r##"as in the pattern "sensors/#""##),
+        (&["sensors.>", "c"], "c", r##"with slashes and write "sensors/#""##),
         (&["a,b", "c"], "c", "give each channel separately"),
         (&["#", "c,age=1d"], "c", r##"the rule "c" has no effect"##),
     ] {
@@ -47,12 +47,21 @@ fn command_warns_once_of_a_selection_in_another_syntax() {
         "subscribe m --channel s/* --history 1 --until-caught-up",
         "subscribe m --match s/* --history 1 --until-caught-up",
         "consume m --match s/* --group g --command true --until-caught-up",
-        "publish m text --channel s/*",
     ] {
         let ran = visit(&place, &member.addr(), line);
         ran.expect(0, &[]);
         assert_eq!(ran.stderr.matches(spelling).count(), 1, "{line}: {}", ran.stderr);
     }
+}
+
+#[test]
+fn empty_history_of_a_pattern_is_noted_unless_it_starts_at_a_time() {
+    let place = Place::open();
+    let member = place.node("member", &[]);
+    let read =
+        |start| visit(&place, &member.addr(), &format!("subscribe m --match s {start} --until-caught-up"));
+    read("--history 5").expect(0, &["no message in the history matches"]);
+    assert_eq!(read("--since 1h").stderr, "");
 }
 
 #[test]

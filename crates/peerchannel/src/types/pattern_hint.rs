@@ -8,6 +8,8 @@ use std::sync::{Mutex, PoisonError};
 
 use peerchannel_wire::{ChannelPattern, Channels};
 
+use super::quantity::{parse_duration, parse_size};
+
 /// Maximum number of texts that a node remembers having warned about (a guess). Further ones warn each time.
 const WARNED_MAX: usize = 256;
 
@@ -39,8 +41,10 @@ enum Mistake {
     Wildcards(ChannelPattern),
     /// A final `*`, which is one level in some tools and any number in others. The pattern ends in `+`.
     FinalStar(ChannelPattern),
-    /// Wildcards between dots, or in a part of a level. The pattern is the nearest valid one.
-    NotLevel(Option<ChannelPattern>),
+    /// Wildcards between dots. The pattern has slashes instead, if that is valid.
+    Dotted(Option<ChannelPattern>),
+    /// Syntax without an equivalent, such as a wildcard in a part of a level or a character class.
+    NotLevel,
     /// A pattern that ends in `/`, as if it were a prefix.
     Prefix,
     List,
@@ -62,13 +66,13 @@ impl PatternHint {
         Some(Self { mistake: Mistake::of(text, is_name)?, text: text.to_owned(), is_name })
     }
 
-    /// Returns the narrowest pattern that was probably meant, or `None` if the mistake is not about wildcards.
+    /// Returns the narrowest pattern that was probably meant, or `None` if no pattern can be derived.
     #[must_use]
     pub const fn suggestion(&self) -> Option<&ChannelPattern> {
         match &self.mistake {
             Mistake::Wildcards(pattern) | Mistake::FinalStar(pattern) => Some(pattern),
-            Mistake::NotLevel(pattern) => pattern.as_ref(),
-            Mistake::Prefix | Mistake::List | Mistake::Quotes => None,
+            Mistake::Dotted(pattern) => pattern.as_ref(),
+            Mistake::NotLevel | Mistake::Prefix | Mistake::List | Mistake::Quotes => None,
         }
     }
 
@@ -81,9 +85,12 @@ impl PatternHint {
                 let (one, any) = (pattern.as_str(), any_levels(pattern));
                 format!("write the pattern {one:?} for one level, or {any:?} for any number of levels")
             }
-            Mistake::NotLevel(pattern) => {
-                let example = pattern.as_ref().map_or("sensors/+", ChannelPattern::as_str);
-                format!("a wildcard is a whole level between slashes, as in the pattern {example:?}")
+            Mistake::Dotted(pattern) => format!(
+                "only slashes separate levels, so list the channels, or rename them with slashes and write {:?}",
+                pattern.as_ref().map_or("sensors/+", ChannelPattern::as_str)
+            ),
+            Mistake::NotLevel => {
+                "a wildcard is a whole level: + for one, or a final # for any number, as in \"sensors/+/temperature\"".to_owned()
             }
             Mistake::Prefix => format!("write {:?} for the channels below it", format!("{}#", self.text)),
             Mistake::List => "a comma is part of the name, so give each channel separately".to_owned(),
@@ -122,12 +129,14 @@ impl Mistake {
                 && level.contains('.')
                 && level.split('.').any(|part| wildcard(part).is_some())
         };
-        let is_partial = |level: &&str| wildcard(level).is_none() && level.contains('*');
+        // Only `*` is rare enough in names. In a pattern, the rest of a glob or a regular expression counts too.
+        let special: &[char] = if is_name { &['*'] } else { &['*', '?', '[', '{', '|', '^', '%'] };
+        let is_partial = |level: &&str| wildcard(level).is_none() && level.contains(special);
         if levels.iter().any(is_dotted) {
-            return Some(Self::NotLevel(translate(text.split(['/', '.']))));
+            return Some(Self::Dotted(translate(text.split(['/', '.']))));
         }
         if levels.iter().any(is_partial) {
-            return Some(Self::NotLevel(translate(levels)));
+            return Some(Self::NotLevel);
         }
         let is_mistaken = |level: &&str| wildcard(level).is_some_and(|meant| is_name || meant != *level);
         if !levels.iter().any(is_mistaken) {
@@ -138,7 +147,7 @@ impl Mistake {
             Some(_) if ends_in_star && levels.len() == 1 => Self::Wildcards(ChannelPattern::new("#").ok()?),
             Some(pattern) if ends_in_star => Self::FinalStar(pattern),
             Some(pattern) => Self::Wildcards(pattern),
-            None => Self::NotLevel(None),
+            None => Self::NotLevel,
         })
     }
 }
@@ -154,7 +163,7 @@ fn wildcard(level: &str) -> Option<&'static str> {
 
 /// Joins levels to a pattern with our wildcards. Returns `None` if the result is invalid.
 fn translate<'a>(levels: impl IntoIterator<Item = &'a str>) -> Option<ChannelPattern> {
-    let level = |level: &'a str| wildcard(level).unwrap_or(if level.contains('*') { "+" } else { level });
+    let level = |level: &'a str| wildcard(level).unwrap_or(level);
     ChannelPattern::new(&levels.into_iter().map(level).collect::<Vec<_>>().join("/")).ok()
 }
 
@@ -168,10 +177,10 @@ fn any_levels(pattern: &ChannelPattern) -> String {
 pub(super) fn translate_rule(pattern: &ChannelPattern) -> Option<ChannelPattern> {
     let text = pattern.as_str();
     let Some(hint) = PatternHint::of(&Channels::Matching(pattern.clone())) else {
-        if text.contains(',') {
+        if ends_in_limit(text) {
             tracing::warn!(
-                "the comma in the rule {text:?} is part of the channel name: set a limit by its name, such as \
-                 age=30d in --keep or max_age in Python"
+                "all of the rule {text:?} is a channel name or pattern: set a limit by its name, as in --keep \
+                 'orders,age=30d', or with max_age in Python"
             );
         }
         return None;
@@ -188,6 +197,13 @@ pub(super) fn translate_rule(pattern: &ChannelPattern) -> Option<ChannelPattern>
         _ => tracing::warn!("this rule may archive nothing, because {hint}"),
     }
     None
+}
+
+/// Returns whether a rule's pattern seems to end in a limit, as in `orders:30d`.
+fn ends_in_limit(text: &str) -> bool {
+    let last = text.rsplit([',', ';', ':', '=', ' ']).next().unwrap_or_default();
+    let has_unit = last.ends_with(char::is_alphabetic);
+    text.contains(',') || (has_unit && (parse_duration(last).is_ok() || parse_size(last).is_ok()))
 }
 
 /// Logs hints, each once. A program may subscribe to the same channel many times.
@@ -236,15 +252,18 @@ mod tests {
             for text in ["s/*", "s/.*"] {
                 check(selection(text), r##""s/+" for one level, or "s/#" for any number of levels"##);
             }
-            check(selection("sensors.>"), r##"as in the pattern "sensors/#""##);
-            check(selection("s.*.t"), r#"as in the pattern "s/+/t""#);
-            check(selection("s/temp*"), r#"as in the pattern "s/+""#);
-            check(selection("s/**/t"), r#"as in the pattern "sensors/+""#);
+            check(selection("sensors.>"), r##"rename them with slashes and write "sensors/#""##);
+            check(selection("s.*.t"), r#"and write "s/+/t""#);
+            check(selection("s/temp*"), r#""sensors/+/temperature""#);
+            check(selection("s/**/t"), r#""sensors/+/temperature""#);
             check(selection("a,b"), "give each channel separately");
             check(selection("'a/+/b'"), "remove them");
         }
         check(name("s/#"), r##"write the pattern "s/#""##);
-        check(name("s.#"), r##"as in the pattern "s/#""##);
+        check(name("s.#"), r##"and write "s/#""##);
+        for text in ["s/room?", "s/[ab]", "a|b", "^s", "s/%"] {
+            check(pattern(text), r#""sensors/+/temperature""#);
+        }
         check(pattern("s/"), r##"write "s/#" for the channels below it"##);
     }
 
@@ -285,6 +304,16 @@ mod tests {
         ];
         for (written, used) in rules {
             assert_eq!(translate_rule(&written.parse().unwrap()), used.parse().ok(), "{written}");
+        }
+    }
+
+    #[test]
+    fn limit_after_any_separator_is_recognized() {
+        for text in ["orders:30d", "orders=30d", "orders 2GB", "orders;age=30d", "orders,10m", "30d"] {
+            assert!(ends_in_limit(text), "{text}");
+        }
+        for text in ["orders", "host:8080", "candles/1h", "room 12"] {
+            assert!(!ends_in_limit(text), "{text}");
         }
     }
 
