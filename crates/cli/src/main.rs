@@ -12,6 +12,7 @@ mod commands;
 mod credential;
 mod failure;
 mod group_options;
+mod held_notes;
 mod input;
 mod json;
 mod loopback;
@@ -77,6 +78,8 @@ fn start_log(filter: &str) -> Result<(), Failure> {
     // The DHT crate logs an error every second while there is no network; the resolver reports that once.
     let directives =
         if filter.contains("mainline") { filter.to_owned() } else { format!("mainline=off,{filter}") };
+    // quinn warns of each datagram that a firewall or a missing route rejects, even if another path works.
+    let directives = if filter == LOG_DEFAULT { format!("quinn_udp=error,{directives}") } else { directives };
     // The commands print these hints themselves, in terms of their options.
     let directives = format!("{}=off,{directives}", peerchannel::channel::PatternHint::LOG_TARGET);
     let filter = EnvFilter::try_new(directives).map_err(|error| {

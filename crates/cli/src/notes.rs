@@ -7,7 +7,6 @@ use peerchannel::{
     CertificateRefusal, DisconnectReason, MemberLoss, MemberName, MeshEvent, NeighborLoss, NodeId, Refusal,
 };
 
-use crate::output;
 use crate::printable::printable;
 use crate::refusals::explained;
 
@@ -184,13 +183,6 @@ impl Notes {
                 Some(event.to_string())
             }
             _ => news,
-        }
-    }
-
-    /// Prints the event's note, if any, to stderr.
-    pub(crate) fn tell(&mut self, event: &MeshEvent) {
-        if let Some(text) = self.of(event) {
-            output::tell(&format!("note: {text}"));
         }
     }
 

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use peerchannel::channel::PatternHint;
 use peerchannel::{
-    ChannelName, ChannelPattern, Channels, Config, ConfigError, Join, MemberStatus, Mesh, MeshEvent,
-    MeshName, Role, StoreOptions, Ticket,
+    ChannelName, ChannelPattern, Channels, Config, ConfigError, Join, JoinError, MemberStatus, Mesh,
+    MeshEvent, MeshName, Role, StoreOptions, Ticket,
 };
 use tokio::time::sleep;
 
 use crate::args::{Keep, MeshOptions, NO_MESH, Preset, Settings, channel_hint, with_ticket};
 use crate::credential::{self, Credential, Secret};
-use crate::failure::Failure;
+use crate::failure::{Failure, with_causes};
 use crate::metrics;
 use crate::output::tell;
 use crate::password_file::PasswordFile;
@@ -41,30 +41,26 @@ fn slow_join_note(mesh: &str, has_store: bool, is_terminal: bool) -> Option<&'st
     }
 }
 
-/// Validates `--channel`, and warns if it looks like a pattern. `advice` says where wildcards belong. Call this
-/// before joining, so that a typo does not make a member join and leave.
-fn channel_name_with(text: &str, advice: &str) -> Result<ChannelName, Failure> {
+/// Validates `--channel`, and warns if it looks like a pattern. `advice` says what to do about its wildcards.
+/// Call this before joining, so that a typo does not make a member join and leave.
+fn channel_name_with(text: &str, advice: fn(&PatternHint) -> String) -> Result<ChannelName, Failure> {
     let name =
         ChannelName::new(text).map_err(|error| Failure::usage(format!("--channel {text:?}: {error}")))?;
-    match PatternHint::of(&Channels::One(name.clone())) {
-        Some(hint) if hint.suggestion().is_some() => tell(&format!(
-            "warning: --channel {text:?} is one channel with exactly that name: {advice}; {}",
-            hint.advice()
-        )),
-        Some(hint) => tell(&format!("warning: --channel {hint}")),
-        None => {}
+    if let Some(hint) = PatternHint::of(&Channels::One(name.clone())) {
+        let advice = if hint.suggestion().is_some() { advice(&hint) } else { hint.advice() };
+        tell(&format!("warning: --channel {text:?} is one channel with exactly that name: {advice}"));
     }
     Ok(name)
 }
 
 /// Validates `--channel` of a command that has no `--match`; see [`channel_name_with`].
 pub(crate) fn channel_name(text: &str) -> Result<ChannelName, Failure> {
-    channel_name_with(text, "wildcards are for `subscribe --match`")
+    channel_name_with(text, |_| "wildcards are for `subscribe --match`".to_owned())
 }
 
 /// Validates `--channel` of a command that also has `--match`; see [`channel_name_with`].
 pub(crate) fn selected_channel(text: &str) -> Result<ChannelName, Failure> {
-    channel_name_with(text, "use --match for wildcards")
+    channel_name_with(text, |hint| format!("use --match for wildcards; {}", hint.advice()))
 }
 
 /// Returns the pattern of `--match`, and warns if it is written in the syntax of another tool.
@@ -152,6 +148,7 @@ async fn join_with(
     // Record the file's state before reading it, so that a concurrent write is detected.
     let password_file = PasswordFile::of(&options);
     let slow_note = slow_join_note(mesh, options.has_store(), std::io::stderr().is_terminal());
+    let has_outbox = options.outbox.is_some();
     let join = prepare(mesh, options, settings, stop).await?.role(role);
     let slow = async {
         sleep(SLOW_JOIN_NOTICE_DELAY).await;
@@ -161,7 +158,10 @@ async fn join_with(
         std::future::pending::<()>().await;
     };
     let mesh = tokio::select! {
-        joined = join.into_future() => joined?,
+        joined = join.into_future() => joined.map_err(|error| match error {
+            JoinError::Store(_) if has_outbox => Failure::runtime(format!("--outbox: {}", with_causes(&error))),
+            error => error.into(),
+        })?,
         () = stop.requested() => return Ok(None),
         () = slow => return Ok(None),
     };

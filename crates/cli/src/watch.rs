@@ -3,18 +3,36 @@
 
 use std::time::Duration;
 
-use peerchannel::{Events, Mesh, ResolverInfo};
-use tokio::time::timeout;
+use peerchannel::{Events, Mesh, MeshEvent, ResolverInfo};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::args::duration_text;
 use crate::failure::Failure;
+use crate::held_notes::HeldNotes;
 use crate::notes::Notes;
+use crate::output::tell;
 use crate::refusals::RefusalTracker;
 use crate::session::hint;
 
 /// Prints connection problems to stderr. Returns only if this node's credential is refused, or if no member
 /// is found within `alone_timeout`; `None` waits indefinitely.
-pub(crate) async fn watch(mesh: &Mesh, mut events: Events, alone_timeout: Option<Duration>) -> Failure {
+pub(crate) async fn watch(mesh: &Mesh, events: Events, alone_timeout: Option<Duration>) -> Failure {
+    watch_with(mesh, events, alone_timeout, Printer(None)).await
+}
+
+/// Like [`watch`], for a command that scripts run. It prints a connection problem only if the node stays
+/// offline, or is offline when the command ends.
+pub(crate) async fn watch_quietly(mesh: &Mesh, events: Events, alone_timeout: Option<Duration>) -> Failure {
+    let printer = Printer(Some(HeldNotes::new(Instant::now(), mesh.is_online())));
+    watch_with(mesh, events, alone_timeout, printer).await
+}
+
+async fn watch_with(
+    mesh: &Mesh,
+    mut events: Events,
+    alone_timeout: Option<Duration>,
+    mut printer: Printer,
+) -> Failure {
     let (mut notes, mut refusals) = (Notes::default(), RefusalTracker::default());
     let alone = async {
         let Some(alone_timeout) = alone_timeout else { return std::future::pending().await };
@@ -25,20 +43,48 @@ pub(crate) async fn watch(mesh: &Mesh, mut events: Events, alone_timeout: Option
     };
     tokio::pin!(alone);
     loop {
+        let deadline = printer.0.as_ref().and_then(HeldNotes::deadline);
         tokio::select! {
             biased;
             event = events.next() => match event {
                 None => std::future::pending().await,
                 Some(event) => {
                     if !refusals.note(&event) {
-                        notes.tell(&event);
+                        printer.print(&event, notes.of(&event));
                     }
                 }
             },
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => printer.release(),
             why = refusals.final_refusal(), if !mesh.is_online() => return Failure::runtime(why),
             waited = &mut alone => return no_member_failure(mesh, waited, refusals.why()).await,
         }
     }
+}
+
+/// Prints notes, at once or through [`HeldNotes`]. Dropping it prints the held ones.
+struct Printer(Option<HeldNotes>);
+
+impl Printer {
+    fn print(&mut self, event: &MeshEvent, note: Option<String>) {
+        match &mut self.0 {
+            Some(held) => tell_all(held.on_event(Instant::now(), event, note)),
+            None => tell_all(note),
+        }
+    }
+
+    fn release(&mut self) {
+        tell_all(self.0.iter_mut().flat_map(HeldNotes::release));
+    }
+}
+
+impl Drop for Printer {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+fn tell_all(notes: impl IntoIterator<Item = String>) {
+    notes.into_iter().for_each(|note| tell(&format!("note: {note}")));
 }
 
 /// Delay before a command prints a notice that it has found no member. By then, multicast and directory
@@ -70,6 +116,9 @@ pub(crate) async fn no_member_failure(mesh: &Mesh, waited: Duration, why: Option
                 .to_owned()
         }
     };
+    let is_local = mesh.local_address().ip().is_loopback() && !resolvers.iter().all(is_discovery_disabled);
+    let why =
+        if is_local { format!("{why} With this --listen, the node reaches only this machine.") } else { why };
     Failure::runtime(format!("{}. {why} Run `{doctor}` to diagnose", no_member_text(mesh, waited).await))
 }
 

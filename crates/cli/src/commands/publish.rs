@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::input::{self, InputLine, unread};
 use crate::output::say;
 use crate::signals::Stop;
-use crate::watch::watch;
+use crate::watch::watch_quietly;
 use crate::{payload, session};
 
 /// Maximum number of unacknowledged messages. Further publishes wait.
@@ -97,7 +97,7 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         tokio::select! {
             why = work => why,
             () = stop.requested() => Some("stopped".to_owned()),
-            failure = watch(&mesh, mesh.events(), Some(args.timeout)) => Some(failure.to_string()),
+            failure = watch_quietly(&mesh, mesh.events(), Some(args.timeout)) => Some(failure.to_string()),
         }
     };
     ledger.was_online |= mesh.is_online();

@@ -19,7 +19,7 @@ use crate::input::{self, InputLine, unread};
 use crate::output::Lines;
 use crate::printable::printable;
 use crate::signals::Stop;
-use crate::watch::{no_member_failure, watch};
+use crate::watch::{no_member_failure, watch_quietly};
 use crate::{payload, session};
 
 /// Interval between reads of the member list while waiting for members. The list is local, so reading it is
@@ -92,7 +92,7 @@ pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) 
         } else {
             "interrupted: the request may have been handled"
         })),
-        failure = watch(&mesh, mesh.events(), None) => Err(failure),
+        failure = watch_quietly(&mesh, mesh.events(), None) => Err(failure),
     };
     session::leave(&mesh).await;
     // The timeout applies to the members, not to a slow reader of stdout.

@@ -14,7 +14,7 @@ use crate::output::say;
 use crate::printable::printable;
 use crate::session;
 use crate::signals::Stop;
-use crate::watch::watch;
+use crate::watch::watch_quietly;
 
 /// Quiet period after joining (a guess). When no mesh event has arrived for this long, the command assumes
 /// that its initial links are established.
@@ -124,7 +124,7 @@ pub(super) async fn found(mesh: &Mesh, time_limit: Duration) -> Result<(), Failu
     tokio::select! {
         biased;
         online = mesh.wait_online() => online?,
-        failure = watch(mesh, watched, Some(time_limit)) => return Err(failure),
+        failure = watch_quietly(mesh, watched, Some(time_limit)) => return Err(failure),
     }
     let limit = Instant::now() + QUIET_LIMIT;
     mesh.wait_members().await?;

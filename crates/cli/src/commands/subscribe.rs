@@ -19,7 +19,7 @@ use crate::losses::{DRAIN_TIMEOUT, Losses};
 use crate::output::{Closed, Lines, tell};
 use crate::session;
 use crate::signals::Stop;
-use crate::watch::{no_member_text, watch};
+use crate::watch::{no_member_text, watch, watch_quietly};
 
 /// Tuning values that enlarge a subscription's queue, so that it can hold a long history.
 ///
@@ -83,10 +83,17 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         }
         printer.finish().await
     };
+    let watching = async {
+        if goal.is_catching_up {
+            watch_quietly(&mesh, mesh.events(), member_timeout).await
+        } else {
+            watch(&mesh, mesh.events(), member_timeout).await
+        }
+    };
     let mut read = tokio::select! {
         read = work => read,
         () = stop.requested() => { stopped = true; Ok(()) }
-        failure = watch(&mesh, mesh.events(), member_timeout) => { refused = Some(failure); Ok(()) }
+        failure = watching => { refused = Some(failure); Ok(()) }
         () = lines.closed() => Err(Ended::Closed),
     };
     if stopped {
@@ -98,6 +105,12 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         }
     }
     let (printed, complete) = (printer.printed, printer.losses.verdict());
+    // With a cursor or a start time, having nothing to read is routine.
+    let reads_all = printer.checkpoint.is_none() && matches!(start, Some(Start::Last(1..) | Start::Latest));
+    let has_caught_up = read.is_ok() && refused.is_none() && !timed_out && !stopped && goal.is_catching_up;
+    if printed == 0 && reads_all && has_caught_up && !args.patterns.is_empty() {
+        tell("note: no message in the history matches --match, whose wildcards are + and #");
+    }
     drop((lines, printer));
     // The node also commits what arrives after --count or --timeout. A skipped retry counts as read.
     let printed_all =

@@ -107,11 +107,32 @@ fn node_with_an_outbox_keeps_its_messages_and_is_no_archive() {
     ));
     let sensor = Proc::start("sensor", command(&place, nobody, &["node", "m", "--outbox", "o"]));
     let reader = place.node("reader", &[&sensor.addr()]);
+    ran(&place, nobody, "publish m x --channel c --outbox o", "").expect(1, &["--outbox: ", "in use"]);
     assert_eq!(reader.wait("message", ONLINE).event["payload"], "21.5");
     ran(&place, &sensor.addr(), "publish m x --channel c --stored 1 --timeout 2s", "")
         .expect(1, &["--stored 1"]);
     assert!(!place.path("other").exists());
     ran(&place, nobody, "node m --outbox p --store q", "").expect(2, &["--outbox", "--store"]);
+}
+
+#[test]
+fn successful_publish_says_nothing_of_a_seed_that_refuses_it() {
+    let place = Place::open();
+    let member = place.node("member", &[]);
+    let foreign = Proc::start("foreign", command(&place, "127.0.0.1:1", &["node", "other"]));
+    let mut publish = Proc::start_unread(
+        "publish",
+        command(
+            &place,
+            &format!("{},{}", foreign.addr(), member.addr()),
+            &["publish", "m", "--channel", "c"],
+        ),
+    );
+    publish.send_line("text");
+    member.wait("message", ONLINE);
+    drop(publish.take_stdin());
+    assert!(publish.wait_end(ONLINE).0.success());
+    assert_eq!(publish.stderr(), "");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::commands::bars::Bars;
 use crate::failure::Failure;
 use crate::printable::{printable, shell_word};
 use crate::signals::Stop;
-use crate::watch::{no_member_failure, watch};
+use crate::watch::{no_member_failure, watch_quietly};
 use crate::{output, session};
 
 /// Time after which `send-file` prints a hint if no member has started a download. It is longer than the 5 s
@@ -65,7 +65,7 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
             else { Err(no_member_failure(&mesh, waited, None).await) }
         }
         () = stop.requested() => Err(Failure::runtime("interrupted")),
-        failure = watch(&mesh, mesh.events(), None) => Err(failure),
+        failure = watch_quietly(&mesh, mesh.events(), None) => Err(failure),
     };
     session::leave_as_consumer(&mesh, |other| *other == channel).await;
     let has = deliveries.complete();
@@ -205,8 +205,12 @@ async fn offer_and_wait(
 fn describe(source: &Source) -> Vec<String> {
     let (info, skipped) = (source.info(), source.skipped());
     let warn = |path: &PathBuf| {
-        let kind = if path.is_symlink() { "symbolic link" } else { "special file" };
-        format!("warning: {} is a {kind} and is not sent", shown(path))
+        if path.is_symlink() {
+            let why = "only relative links that stay inside the folder are";
+            format!("warning: {} is a symbolic link and is not sent: {why}", shown(path))
+        } else {
+            format!("warning: {} is a special file and is not sent", shown(path))
+        }
     };
     let mut lines: Vec<String> = skipped.iter().take(SKIPPED_SHOWN_MAX).map(warn).collect();
     if skipped.len() > lines.len() {

@@ -12,7 +12,7 @@ use crate::input::InputLine;
 use crate::output::say;
 use crate::session;
 use crate::signals::Stop;
-use crate::watch::watch;
+use crate::watch::watch_quietly;
 
 /// Time that a pending write to the outbox gets to finish after a shutdown signal.
 ///
@@ -49,7 +49,7 @@ pub(super) async fn run(
     let result = tokio::select! {
         result = work => result,
         () = async { stop.requested().await; sleep(STOP_GRACE).await } => Err(Failure::runtime("stopped")),
-        failure = watch(mesh, events, None) => Err(failure),
+        failure = watch_quietly(mesh, events, None) => Err(failure),
     };
     let left = waiting(mesh).await;
     let awaited = awaited(mesh);
