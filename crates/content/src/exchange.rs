@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use peerchannel::prost::Message as _;
 use peerchannel::{Channel, Incoming, MemberStream, NodeId, Streams, Subscription};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
@@ -112,6 +112,8 @@ pub(crate) struct Exchange {
     queues: Queues,
     accepting: Vec<NodeId>,
     publishing: usize,
+    /// Resolves when the latest task of `spawn_in_order` has ended.
+    last_in_order: Option<oneshot::Receiver<()>>,
     /// The time of this node's latest offer of each name, in nanoseconds since the Unix epoch.
     last_offered: Recent<String, i64>,
     /// Whether an offer is being recorded. Later offers wait, so that they keep their order.
@@ -134,6 +136,7 @@ impl Exchange {
             queues: Queues::default(),
             accepting: Vec::new(),
             publishing: 0,
+            last_in_order: None,
             last_offered: Recent::default(),
             is_recording: false,
             tasks: JoinSet::new(),
@@ -197,9 +200,20 @@ impl Exchange {
     /// Publishes a notice to all members in a background task.
     fn publish_notice(&mut self, news: News, receipt: Receipt) {
         let channel = self.channel.clone();
+        self.spawn_in_order(async move { publish(&channel, news, receipt).await });
+    }
+
+    /// Runs a task that publishes, after the earlier ones. Receivers number versions in the order of their offers.
+    fn spawn_in_order(&mut self, publish: impl Future<Output = ()> + Send + 'static) {
+        let (ended, next) = oneshot::channel();
+        let previous = self.last_in_order.replace(next);
         self.publishing += 1;
         self.tasks.spawn(async move {
-            publish(&channel, news, receipt).await;
+            if let Some(previous) = previous {
+                let _ = previous.await;
+            }
+            publish.await;
+            drop(ended);
             Done::Published(None)
         });
     }
@@ -366,8 +380,7 @@ impl Exchange {
     /// longer exist.
     fn repeat_offers(&mut self, mut due: Vec<(Offer, Arc<Object>)>) {
         let channel = self.channel.clone();
-        self.publishing += 1;
-        self.tasks.spawn(async move {
+        self.spawn_in_order(async move {
             let present = blocking(move || {
                 due.retain(|(_, object)| object.check_present().is_ok());
                 Ok(due.into_iter().map(|(offer, _)| offer).collect())
@@ -381,7 +394,6 @@ impl Exchange {
             for offer in &offers {
                 publish(&channel, News::offer(offer), Receipt::default()).await;
             }
-            Done::Published(None)
         });
     }
 
