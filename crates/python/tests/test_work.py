@@ -51,12 +51,15 @@ def test_another_worker_takes_over_from_one_that_left(ann, bob, pool):
     started, release = Queue(), threading.Event()
 
     def hang(task):
-        started.put(task)
-        release.wait(PATIENCE)
+        if not task.payload:
+            started.put(task)
+            release.wait(PATIENCE)
 
-    listener = bob.work_queue("q").serve(hang)
+    listener = bob.work_queue("q").serve(hang, concurrency=2)
     submitted = pool.submit(ann.work_queue("q").submit, "", timeout=PATIENCE)
     first = started.get(timeout=PATIENCE)
+    # Bob's notices arrive in order, so after this outcome Ann knows of his claim on the first task.
+    ann.work_queue("q").submit("probe", timeout=PATIENCE)
     with ann.work_queue("q").serve(lambda task: f"{task.id} {task.attempt}"):
         bob.leave()
         assert submitted.result(PATIENCE) == f"{first.id} 2".encode()
