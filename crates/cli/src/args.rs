@@ -42,7 +42,7 @@ pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
 pub(crate) use mesh_choice::with_ticket;
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
-pub(crate) use operands::{Doubt, NO_MESH, Operands, Payload, WithoutPayload, channel_hint};
+pub(crate) use operands::{Doubt, NO_MESH, Operands, Payload, Resolved, WithoutPayload, channel_hint};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::parse_since;
 pub(crate) use store::{ArchiveArgs, Keep};

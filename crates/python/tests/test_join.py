@@ -193,4 +193,5 @@ def test_addresses_have_the_grammar_of_the_command(join):
     first = join(listen="localhost:0")
     host, port = first.local_address.rsplit(":", 1)
     assert host == "127.0.0.1"
-    assert join(resolver=f"localhost:{port}").member(first.node_id, timeout=PATIENCE).node_id == first.node_id
+    second = join(resolver=f"localhost:{port}")
+    assert second.member(first.node_id, timeout=PATIENCE).node_id == first.node_id

@@ -79,6 +79,15 @@ pub(crate) enum Doubt {
     MayBeMesh,
 }
 
+/// The meaning of the operands.
+#[derive(Debug)]
+pub(crate) struct Resolved {
+    /// The operand `MESH`, if it was given.
+    pub(crate) mesh: Option<String>,
+    pub(crate) payload: Option<Payload>,
+    pub(crate) doubt: Option<Doubt>,
+}
+
 impl Operands {
     /// Returns the operand `MESH`, if it is given. `options` are those of the command line.
     pub(super) fn mesh(&self, options: &MeshOptions) -> Option<&str> {
@@ -90,14 +99,13 @@ impl Operands {
         options.mesh_name.is_some() || (self.is_single() && self.placement == Placement::AfterShortFlag)
     }
 
-    /// Returns the operand `MESH` and the payload source, each `None` if it was not given, and any doubt
-    /// about them. `options` are those of the command line.
+    /// Decides what each operand is. `options` are those of the command line.
     pub(crate) fn resolve(
         self,
         options: &MeshOptions,
         settings: &Settings,
         without_payload: WithoutPayload,
-    ) -> Result<(Option<String>, Option<Payload>, Option<Doubt>), Failure> {
+    ) -> Result<Resolved, Failure> {
         let complete = settings.complete(options.clone());
         let is_message = self.is_message(options);
         let doubt = match (&options.mesh_name, &self.second) {
@@ -128,7 +136,7 @@ impl Operands {
             (None, Some(file)) if file.as_os_str() == "-" => Some(Payload::Stdin),
             (None, file) => file.map(Payload::File),
         };
-        Ok((mesh, payload, doubt))
+        Ok(Resolved { mesh, payload, doubt })
     }
 
     /// Returns whether nothing but the first operand could be the payload.
@@ -201,10 +209,10 @@ mod tests {
         let note = args.operands.check(configured.and_then(mesh_of).as_ref(), without_payload);
         let mark = if args.options.mesh_name.is_none() && matches!(note, Ok(Some(_))) { "!" } else { "" };
         match args.operands.resolve(&args.options, &Settings::with_mesh(configured), without_payload) {
-            Ok((mesh, Some(Payload::Argument(message)), _)) => {
+            Ok(Resolved { mesh, payload: Some(Payload::Argument(message)), .. }) => {
                 format!("{}|{}{mark}", mesh.unwrap_or_default(), String::from_utf8(message).unwrap())
             }
-            Ok((mesh, ..)) => format!("{}|{mark}", mesh.unwrap_or_default()),
+            Ok(Resolved { mesh, .. }) => format!("{}|{mark}", mesh.unwrap_or_default()),
             Err(failure) => failure.to_string(),
         }
     }

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use self::template::Template;
-use crate::args::{Doubt, PublishArgs, Settings, WithoutPayload};
+use crate::args::{Doubt, PublishArgs, Resolved, Settings, WithoutPayload};
 use crate::failure::Failure;
 use crate::input::{self, InputLine, unread};
 use crate::output::say;
@@ -52,7 +52,8 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     } else {
         WithoutPayload::Proceeds
     };
-    let (name, payload, doubt) = args.operands.resolve(&args.options, settings, without_payload)?;
+    let Resolved { mesh: name, payload, doubt } =
+        args.operands.resolve(&args.options, settings, without_payload)?;
     // A run without input sends an outbox. A folder in use rejects any other mesh, so that leaves no doubt.
     let folder = options.store.as_ref().or(options.outbox.as_ref());
     let is_in_use = |folder: &PathBuf| folder.read_dir().is_ok_and(|mut entries| entries.next().is_some());

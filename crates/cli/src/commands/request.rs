@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use self::jobs::Report;
 use self::target::Target;
-use crate::args::{Doubt, Payload, RequestArgs, Settings, WithoutPayload};
+use crate::args::{Doubt, Payload, RequestArgs, Resolved, Settings, WithoutPayload};
 use crate::failure::Failure;
 use crate::input::{self, InputLine, unread};
 use crate::output::Lines;
@@ -40,7 +40,8 @@ pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) 
     let channel = session::channel_name(&args.channel)?;
     let waits = args.lines && std::io::stdin().is_terminal();
     let without_payload = if waits { WithoutPayload::WaitsForTyping } else { WithoutPayload::Proceeds };
-    let (name, source, doubt) = args.operands.resolve(&args.options, settings, without_payload)?;
+    let Resolved { mesh: name, payload: source, doubt } =
+        args.operands.resolve(&args.options, settings, without_payload)?;
     let input = if args.lines { open_lines(source)? } else { read_payload(source, &mut stop).await? };
     let Some(mesh) = session::visit(name.as_deref(), args.options, settings, &mut stop).await? else {
         return Err(Failure::runtime("stopped before anything was sent"));
