@@ -107,6 +107,18 @@ async fn public_url_adds_only_its_host_origin_and_prefix() {
 }
 
 #[tokio::test]
+async fn history_endpoint_warns_of_a_pattern_in_another_syntax() {
+    let server = Server::start(Dashboard::bind(0).await.unwrap()).await;
+    let ann = join().resolver(format!("static:{}", server.mesh.local_address())).await.unwrap();
+    ann.wait_members().await.unwrap();
+    for (channel, warns) in [("s/*/t", true), ("s.+.t", true), ("s/+/t", false)] {
+        let query = format!(r#"{{"channel":"{channel}","view":"last"}}"#);
+        let (status, response) = server.post("api/history", &query).await;
+        assert_eq!((status, response.contains(r#"\"s/+/t\""#)), (200, warns), "{response}");
+    }
+}
+
+#[tokio::test]
 async fn publish_endpoint_returns_confirmation_or_explains_error() {
     let server = Server::start(Dashboard::bind(0).await.unwrap()).await;
     let ann = join().resolver(format!("static:{}", server.mesh.local_address())).await.unwrap();
