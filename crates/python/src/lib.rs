@@ -26,6 +26,7 @@ mod answers;
 mod channel;
 mod files;
 mod group;
+mod guard;
 mod join;
 mod leave;
 mod log;

@@ -2,6 +2,8 @@
 //! those it uses.
 
 use std::borrow::Cow;
+use std::hash::{Hash, Hasher};
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel::{Bytes, ChannelName, Lane, MemberName, NodeId, Printable};
@@ -10,6 +12,7 @@ use pyo3::types::{PyBytes, PyDict, PyType};
 
 use crate::arguments::Payload;
 use crate::failure::Failure;
+use crate::guard::Guard;
 use crate::headers;
 
 /// The largest timestamp that a `datetime` can hold, in seconds. A publisher can send any value.
@@ -36,6 +39,29 @@ pub(crate) struct Message {
     history: bool,
     id: Option<String>,
     headers: Vec<(String, String)>,
+    guard: GuardSlot,
+}
+
+/// Holds the guard of one Python object. It is not part of the message's value, so a clone has none.
+#[derive(Default)]
+struct GuardSlot(OnceLock<Guard>);
+
+impl Clone for GuardSlot {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl PartialEq for GuardSlot {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for GuardSlot {}
+
+impl Hash for GuardSlot {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 /// The pickled form of a [`Message`]: its fields up to `history` in declaration order, with the publish time
@@ -62,6 +88,7 @@ impl From<peerchannel::Message> for Message {
             payload: message.payload,
             own: message.own,
             history: message.history,
+            guard: GuardSlot::default(),
         }
     }
 }
@@ -83,11 +110,16 @@ impl From<&peerchannel_work::Job> for Message {
             payload: job.payload.clone(),
             own: false,
             history: false,
+            guard: GuardSlot::default(),
         }
     }
 }
 
 impl Message {
+    pub(crate) fn set_guard(&self, guard: Guard) {
+        self.guard.0.get_or_init(|| guard);
+    }
+
     fn author(&self) -> String {
         if self.name.as_str().is_empty() { self.from.short() } else { self.name.as_str().to_owned() }
     }
@@ -252,6 +284,7 @@ impl Message {
             history,
             id,
             headers,
+            guard: GuardSlot::default(),
         })
     }
 }

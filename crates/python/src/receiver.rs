@@ -5,12 +5,13 @@
 //! one, and at a backward jump. It does not run them after a `for` statement has fetched a value. Items
 //! therefore reach Python only through the iterator [`Reading`], and never as the result of a call or a wait.
 //!
-//! The application itself may read through a native function, such as `next`. To narrow the window that this
-//! opens, [`Reading`] runs the handlers that became due while it took an item, and keeps the item if one raises.
+//! The application itself may read through a native function, such as `next`. Such a read names its call site,
+//! and its item gets a [`Guard`].
 
 use std::collections::VecDeque;
+use std::mem;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 
 use peerchannel::{Cursor, Directs, Events, Incoming, IncomingDirect, MeshEvent, Requests};
@@ -24,6 +25,7 @@ use crate::arguments::{Options, Seconds};
 use crate::failure::{Failure, is_exiting_elsewhere};
 use crate::files::Download;
 use crate::group::{Job, Jobs};
+use crate::guard::{CallSite, Guard};
 use crate::lock;
 use crate::message::Message;
 use crate::pending::{Pending, timed_out};
@@ -41,10 +43,8 @@ struct Shared {
     runtime: &'static Runtime,
     source: Mutex<Source>,
     /// Items that left `source` but did not reach the application, at most one per reader. Locked after
-    /// `source`. It never holds an item that a cursor counts.
-    returned: Mutex<VecDeque<Item>>,
-    /// Whether a cursor counts the items as they leave `source`. It cannot be moved back.
-    has_cursor: bool,
+    /// `source`.
+    returned: Mutex<VecDeque<Taken>>,
     readers: Arc<Readers>,
     /// A waker that wakes every task in `readers`. It is needed because the underlying stream stores only one
     /// waker.
@@ -60,6 +60,14 @@ pub(crate) enum Source {
     Tasks(mpsc::Receiver<Task>),
     Jobs(Jobs),
     Closed(Option<Cursor>),
+}
+
+/// An item that has left the source.
+struct Taken {
+    item: Item,
+    /// The source's cursor before the item. The source cannot move its own cursor back. Copying a cursor is
+    /// costly, so only a guarded read does it; nothing can interrupt other reads of a source with a cursor.
+    cursor: Option<Cursor>,
 }
 
 enum Item {
@@ -79,7 +87,6 @@ impl Receiver {
         let readers = Arc::new(Readers(Arc::default()));
         let shared = Shared {
             runtime,
-            has_cursor: matches!(&source, Source::Messages(messages) if messages.has_cursor()),
             source: Mutex::new(source),
             returned: Mutex::default(),
             waker: readers.clone().into(),
@@ -110,21 +117,24 @@ impl Receiver {
 
 #[pymethods]
 impl Receiver {
-    /// Begins to read one item. With `only_messages`, a loss report is raised as `MessagesLost`.
-    fn read(&self, timeout: Option<Seconds>, only_messages: bool) -> PyResult<Reading> {
+    /// Begins to read one item. With `only_messages`, a loss report is raised as `MessagesLost`. `wrap` converts
+    /// the item to its public class. With `site`, the item gets a guard.
+    fn read(
+        &self,
+        timeout: Option<Seconds>,
+        only_messages: bool,
+        wrap: Option<Py<PyAny>>,
+        site: Option<CallSite>,
+    ) -> PyResult<Reading> {
         let shared = Local::new(self.0.runtime(), self.0.get()?.clone());
         let deadline = timeout.and_then(|limit| Some((Instant::now().checked_add(limit.0)?, limit)));
-        Ok(Reading { shared, deadline, only_messages })
-    }
-
-    /// Makes `item`, which was just read, the next item again.
-    fn put_back(&self, item: Py<PyAny>) -> PyResult<()> {
-        self.0.get()?.put_back(Item::Converted(item));
-        Ok(())
+        Ok(Reading { shared, deadline, only_messages, wrap, site })
     }
 
     fn cursor(&self) -> PyResult<Option<String>> {
-        Ok(lock(&self.0.get()?.source).cursor().as_ref().map(Cursor::to_string))
+        let shared = self.0.get()?;
+        let cursor = shared.cursor(&lock(&shared.source));
+        Ok(cursor.as_ref().map(Cursor::to_string))
     }
 
     pub(crate) fn close(&self) {
@@ -132,9 +142,9 @@ impl Receiver {
         let Ok(shared) = self.0.get() else { return };
         let _context = shared.runtime.enter();
         let mut source = lock(&shared.source);
-        *source = Source::Closed(source.cursor());
+        *source = Source::Closed(shared.cursor(&source));
         drop(source);
-        let _discarded = std::mem::take(&mut *lock(&shared.returned));
+        let _discarded = mem::take(&mut *lock(&shared.returned));
         shared.waker.wake_by_ref();
     }
 }
@@ -147,6 +157,8 @@ pub(crate) struct Reading {
     /// When the waits time out, and the timeout that this time results from.
     deadline: Option<(Instant, Seconds)>,
     only_messages: bool,
+    wrap: Option<Py<PyAny>>,
+    site: Option<CallSite>,
 }
 
 #[pymethods]
@@ -157,18 +169,18 @@ impl Reading {
 
     fn __next__<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
         let shared = self.shared.get()?;
-        let item = match shared.poll() {
-            Poll::Ready(item) => item,
+        let taken = match shared.poll(self.site.is_some()) {
+            Poll::Ready(taken) => taken,
             Poll::Pending => {
                 // The second poll finds an item that arrived before this registration.
                 let woken = shared.readers.0.clone().notified_owned();
-                let Poll::Ready(item) = shared.poll() else {
+                let Poll::Ready(taken) = shared.poll(self.site.is_some()) else {
                     return self.wait(woken).into_bound_py_any(py).map(Some);
                 };
-                item
+                taken
             }
         };
-        let item = shared.convert(py, item)?;
+        let item = self.convert(py, shared, taken)?;
         if item.is_none() {
             Ok(None)
         } else if self.only_messages && !item.is_instance_of::<Message>() {
@@ -180,6 +192,40 @@ impl Reading {
 }
 
 impl Reading {
+    /// Converts an item for Python. The item is put back if a signal handler raises during the conversion, or
+    /// at the call site.
+    fn convert<'py>(
+        &self,
+        py: Python<'py>,
+        shared: &Arc<Shared>,
+        taken: Taken,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let Taken { mut item, cursor } = taken;
+        match item {
+            Item::End => return item.to_python(py),
+            Item::Message(_) if self.site.is_none() => return item.to_python(py),
+            _ => {}
+        }
+        let spare = Taken { item: item.spare(py)?, cursor };
+        let converted = item.to_python(py).and_then(|object| match &self.wrap {
+            Some(wrap) => wrap.bind(py).call1((object,)),
+            None => Ok(object),
+        });
+        match (&converted, self.site) {
+            (Err(_), _) => shared.put_back(spare),
+            (Ok(object), Some(site)) => {
+                let receiver = Local::new(shared.runtime, Arc::downgrade(shared));
+                Guard::attach(object, site, move || {
+                    if let Some(shared) = receiver.get().ok().and_then(Weak::upgrade) {
+                        shared.put_back(spare);
+                    }
+                })?;
+            }
+            (Ok(_), None) => {}
+        }
+        converted
+    }
+
     fn wait(&self, woken: impl Future<Output = ()> + Send + 'static) -> Pending {
         let deadline = self.deadline;
         Pending::inline(self.shared.runtime(), async move {
@@ -200,38 +246,31 @@ fn messages_lost(report: &Bound<'_, PyAny>) -> PyResult<PyErr> {
 }
 
 impl Shared {
-    /// Converts an item for Python, and puts it back if a signal handler raises.
-    fn convert<'py>(&self, py: Python<'py>, item: Item) -> PyResult<Bound<'py, PyAny>> {
-        let spare = item.spare();
-        let object = item.to_python(py).inspect_err(|_| {
-            if let Some(spare) = spare {
-                self.put_back(spare);
+    /// Returns the position before the next item.
+    fn cursor(&self, source: &Source) -> Option<Cursor> {
+        lock(&self.returned).front().map_or_else(|| source.cursor(), |taken| taken.cursor.clone())
+    }
+
+    fn put_back(&self, taken: Taken) {
+        match &mut *lock(&self.source) {
+            // A signal handler may close the receiver before it raises.
+            Source::Closed(cursor) => *cursor = taken.cursor,
+            _ => {
+                lock(&self.returned).push_front(taken);
+                self.waker.wake_by_ref();
             }
-        })?;
-        if !self.has_cursor
-            && let Err(error) = py.check_signals()
-        {
-            self.put_back(Item::Converted(object.unbind()));
-            return Err(error);
-        }
-        Ok(object)
-    }
-
-    fn put_back(&self, item: Item) {
-        let source = lock(&self.source);
-        if !matches!(*source, Source::Closed(_)) {
-            lock(&self.returned).push_front(item);
-            self.waker.wake_by_ref();
         }
     }
 
-    fn poll(&self) -> Poll<Item> {
-        if let Some(item) = lock(&self.returned).pop_front() {
-            return Poll::Ready(item);
+    fn poll(&self, with_cursor: bool) -> Poll<Taken> {
+        if let Some(taken) = lock(&self.returned).pop_front() {
+            return Poll::Ready(taken);
         }
         let _context = self.runtime.enter();
         let context = &mut Context::from_waker(&self.waker);
-        match &mut *lock(&self.source) {
+        let mut source = lock(&self.source);
+        let cursor = if with_cursor { source.cursor() } else { None };
+        let item = match &mut *source {
             Source::Messages(messages) => poll_item(messages.next(), context, Item::Message),
             Source::Events(events) => poll_item(events.next(), context, Item::Event),
             Source::Directs(directs) => poll_item(directs.next(), context, Item::Direct),
@@ -248,7 +287,8 @@ impl Shared {
                 jobs.poll(self.runtime, context).map(|job| job.map(Box::new).map_or(Item::End, Item::Job))
             }
             Source::Closed(_) => Poll::Ready(Item::End),
-        }
+        };
+        item.map(|item| Taken { item, cursor })
     }
 }
 
@@ -273,13 +313,18 @@ impl Source {
 }
 
 impl Item {
-    /// Returns a copy of an item whose conversion runs Python code, and so can be interrupted.
-    fn spare(&self) -> Option<Self> {
-        Some(match self {
+    /// Returns a copy of the item. An item that cannot be copied becomes a Python object, which both share.
+    fn spare(&mut self, py: Python<'_>) -> PyResult<Self> {
+        Ok(match self {
+            Self::Message(message) => Self::Message(message.clone()),
             Self::Event(event) => Self::Event(event.clone()),
             Self::Direct(direct) => Self::Direct(direct.clone()),
             Self::Download(download) => Self::Download(download.clone()),
-            _ => return None,
+            _ => {
+                let object = mem::replace(self, Self::End).to_python(py)?.unbind();
+                *self = Self::Converted(object.clone_ref(py));
+                Self::Converted(object)
+            }
         })
     }
 }

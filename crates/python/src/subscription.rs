@@ -50,7 +50,6 @@ impl Wanted {
 
     /// Applies the options. It waits only if history is wanted, for one exchange with the local driver.
     pub(crate) async fn apply(self, items: peerchannel::Subscription) -> Result<Subscription, Failure> {
-        let has_history = self.history.is_some() || self.since.is_some();
         let items = if self.is_lossless { items.lossless() } else { items };
         let items = match (self.history, self.since) {
             (Some(History::From(cursor)), _) if self.is_latest => items.resume_latest(cursor).await?,
@@ -58,13 +57,12 @@ impl Wanted {
             (None, Some(time)) => items.history_since(time).await?,
             (None, None) => items,
         };
-        Ok(Subscription { items, has_history, ends_with_history: self.ends_with_history })
+        Ok(Subscription { items, ends_with_history: self.ends_with_history })
     }
 }
 
 pub(crate) struct Subscription {
     items: peerchannel::Subscription,
-    has_history: bool,
     ends_with_history: bool,
 }
 
@@ -72,11 +70,6 @@ impl Subscription {
     /// Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<Incoming> {
         if self.ends_with_history { self.items.next_in_history().await } else { self.items.next().await }
-    }
-
-    /// Returns whether the subscription has a cursor, or will have one.
-    pub(crate) const fn has_cursor(&self) -> bool {
-        self.has_history
     }
 
     pub(crate) fn cursor(&self) -> Option<Cursor> {

@@ -1,10 +1,13 @@
 """An exception from a signal handler never takes an item from a receiver."""
 
 import _thread
+import copy
 import operator
+import pickle
 import signal
 import sys
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import count
 
 import pytest
@@ -170,19 +173,112 @@ def test_real_signals_in_a_loop(join):
     assert interruptions > 0
 
 
-@pytest.mark.parametrize("only_messages", [False, True])
-def test_a_signal_that_arrives_while_an_item_is_taken_leaves_it_in_place(ann, bob, only_messages):
-    inbox = bob.channel("c").subscribe()
-    publisher(ann)("kept")
-    reading = inbox._native.read(None, only_messages)
+def then_signal(read):
+    """Returns a native call that reads an item and then gets SIGINT, before its caller resumes."""
+    return partial(max, map(operator.call, [read, _thread.interrupt_main]), key=bool)
+
+
+@pytest.fixture
+def ctrl_c():
     previous = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
+    yield
+    signal.signal(signal.SIGINT, previous)
+
+
+@pytest.mark.usefixtures("ctrl_c")
+@pytest.mark.parametrize("only_messages", [False, True])
+@pytest.mark.parametrize("method", ["__next__", "receive"])
+def test_a_signal_after_a_native_call_leaves_the_message_and_the_cursor(
+    ann, bob, only_messages, method
+):
+    inbox = bob.channel("c").subscribe(last=0)
+    publisher(ann)("first")
+    take(inbox, 1)
+    ann.channel("c").publish("kept", id="one").delivered()
+    publisher(ann)("last")
+    read, before = getattr(inbox.messages() if only_messages else inbox, method), inbox.cursor
+    for _ in range(2):
         with pytest.raises(KeyboardInterrupt):
-            # Python runs no handler between these native calls.
-            list(map(operator.call, [_thread.interrupt_main, reading.__next__]))
-    finally:
-        signal.signal(signal.SIGINT, previous)
-    assert inbox.receive(timeout=5).text == "kept"
+            then_signal(read)()
+        assert inbox.cursor == before
+    assert read().text == "kept"
+    assert inbox.cursor != before
+    assert read().text == "last"
+
+
+@pytest.mark.parametrize("closed_by_handler", [False, True])
+@pytest.mark.usefixtures("ctrl_c")
+def test_a_closed_subscription_resumes_at_the_interrupted_message(ann, bob, closed_by_handler):
+    def handler(*_):
+        if closed_by_handler:
+            inbox.close()
+        raise TimeoutError
+
+    inbox = bob.channel("c").subscribe(last=0)
+    publisher(ann)("first")
+    take(inbox, 1)
+    publisher(ann)("kept")
+    signal.signal(signal.SIGINT, handler)
+    with pytest.raises(TimeoutError), inbox:
+        then_signal(inbox.__next__)()
+    assert take(bob.channel("c").subscribe(cursor=inbox.cursor), 1)[0].text == "kept"
+
+
+@pytest.mark.usefixtures("ctrl_c")
+def test_a_signal_after_a_native_call_leaves_every_kind_of_item(ann, bob, pool, tmp_path):
+    def reread(receiver):
+        with pytest.raises(KeyboardInterrupt):
+            then_signal(partial(receiver.receive, timeout=PATIENCE))()
+        return receiver.receive(timeout=5)
+
+    small, directs = bob.channel("c", max_message=1).subscribe(), bob.directs()
+    with bob.consume("group", channel="c") as consumer:
+        publisher(ann)("job")
+        assert reread(small).reason == "too_large"
+        with reread(consumer) as job:
+            assert (job.text, job.attempt) == ("job", 1)
+
+    ann.send_direct("direct", to="bob")
+    assert reread(directs).text == "direct"
+
+    requests = bob.channel("r").requests()
+    reply = pool.submit(ann.channel("r").request, "?", to="bob", timeout=PATIENCE)
+    reread(requests).reply("!")
+    assert reply.result(PATIENCE).text == "!"
+
+    (path := tmp_path / "file").write_text("text")
+    with ann.files() as outgoing, bob.files(folder=tmp_path / "inbox") as incoming:
+        outgoing.send(path, to="bob", timeout=PATIENCE)
+        assert reread(incoming).name == "file"
+
+
+def test_an_item_that_the_application_discards_is_not_repeated(ann, bob):
+    def fail(_):
+        raise ValueError
+
+    inbox = bob.channel("c").subscribe()
+    for number in range(6):
+        publisher(ann)(number)
+    next(inbox)
+    with pytest.raises(TypeError):
+        next(map(int, inbox))
+    with pytest.raises(ValueError, match=r"^$"):
+        next(map(fail, inbox))
+    with pytest.raises(ValueError, match=r"^$"):
+        fail(next(inbox))
+    with pytest.raises(ZeroDivisionError):
+        _ = next(inbox), 1 / 0
+    assert inbox.receive(timeout=5).text == "5"
+
+
+def test_a_guard_is_not_part_of_an_item(ann, bob):
+    inbox, directs = bob.channel("c").subscribe(), bob.directs()
+    publisher(ann)("message")
+    ann.send_direct("direct", to="bob")
+    message, direct = next(inbox), next(directs)
+    assert vars(direct).keys() == {"sender", "sender_name", "payload"}
+    for item in (message, direct):
+        assert {item} == {copy.copy(item), pickle.loads(pickle.dumps(item))}
 
 
 def test_exit_from_a_signal_handler_during_an_asyncio_callback_ends_the_program(script):

@@ -47,6 +47,11 @@ async def next_slice() -> float:
     return monotonic() + _TIME_SLICE
 
 
+def call_site() -> tuple[int, int] | None:
+    """Returns `None`: an item needs no guard, because no signal handler runs after an `await`."""
+    return None
+
+
 def _register(loop: asyncio.AbstractEventLoop) -> tuple[Wakeups, _Waiters]:
     # A task that still waited when its loop was closed keeps the loop alive through `waiters`.
     for reference in _loops.keyrefs():

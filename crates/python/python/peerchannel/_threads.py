@@ -12,12 +12,14 @@ from time import monotonic
 from typing import TypeAlias, TypeVar
 
 from . import _gevent, _hub
+from ._guarded import call_site
 from ._native import Pending
 
 __all__ = [
     "Callback",
     "Workers",
     "call",
+    "call_site",
     "check_callback",
     "finish",
     "interruptions",

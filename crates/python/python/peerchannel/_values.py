@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
 from ._errors import RequestError
+from ._guarded import Guarded
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Described:
+class _Described(Guarded):
     description: str = field(repr=False, compare=False)
     """One line for people, with control characters escaped. Also what `str()` returns."""
 
@@ -167,7 +168,7 @@ class _Received:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Direct(_Received):
+class Direct(_Received, Guarded):
     """A message to this member alone."""
 
     sender_name: str
@@ -233,7 +234,7 @@ class GroupStatus:
 
 
 @dataclass(frozen=True, kw_only=True)
-class _File:
+class _File(Guarded):
     name: str
     """The offered name, without parent folders."""
     size: int

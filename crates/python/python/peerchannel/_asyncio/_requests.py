@@ -1,12 +1,13 @@
 """Requests from other members."""
 
 from .. import _native
+from .._guarded import Guarded
 from .._options import Payload
 from .._tasks import Callback, call
 from ._listener import describe
 
 
-class Request:
+class Request(Guarded):
     """A request from another member, who gets an error if it is dropped without an answer."""
 
     def __init__(self, native: _native.Request) -> None:

@@ -9,6 +9,7 @@ from typing import Self
 
 from .. import _native
 from .._errors import Closed, Error
+from .._guarded import Guarded
 from .._threads import finish
 from .._options import Seconds
 from .._process import logger
@@ -20,7 +21,7 @@ from ._receiver import Receiver
 _INTERRUPTED_TIMEOUT = 3
 
 
-class Job:
+class Job(Guarded):
     """A message that this worker must `ack` or `fail`, which may take any time.
 
     An `with` block acknowledges it at its end, or fails it on an exception.

@@ -8,7 +8,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from .. import _native
 from .._errors import Closed
-from .._threads import finish, next_slice
+from .._threads import call_site, finish, next_slice
 from .._native import Message, Pending
 from .._options import Seconds
 from .._threads import Callback
@@ -22,8 +22,8 @@ class Receiver(Generic[_T]):
     """An iterator that ends when it is closed or the mesh is left. A `with` block closes it.
 
     With several readers, each item goes to one of them.
-    A `receive` or a step of a loop that is interrupted takes no item, whether by a timeout, a
-    cancellation, Ctrl-C or another exception from a signal handler.
+    A read that is interrupted takes no item, whether by a timeout, a cancellation, Ctrl-C or
+    another exception from a signal handler.
     """
 
     _only_messages = False
@@ -32,8 +32,8 @@ class Receiver(Generic[_T]):
         self, native: _native.Receiver[Any], subject: str, wrap: Callable[[Any], _T] | None = None
     ) -> None:
         self._native = native
-        # Without a deadline, a reading has no state, so one serves every call.
-        self._untimed = native.read(None, self._only_messages)
+        # Without a deadline and a call site, a reading has no state, so one serves every call.
+        self._untimed = native.read(None, self._only_messages, wrap, None)
         self._subject = subject
         self._wrap = wrap
         self._slice_ends = 0.0
@@ -73,21 +73,15 @@ class Receiver(Generic[_T]):
         if monotonic() >= self._slice_ends:
             self._slice_ends = next_slice()
         reading = self._untimed
-        if timeout is not None:
-            reading = self._native.read(timeout, self._only_messages)
+        if (site := call_site()) or timeout is not None:
+            reading = self._native.read(timeout, self._only_messages, self._wrap, site)
         # Any call lets Python run a signal handler. Between taking an item and returning it, this
-        # method and its callers therefore make no call, except one that is undone if it raises.
+        # method and its callers therefore make no call.
         for item in reading:
             if item.__class__ is Pending:
                 finish(item)
-            elif self._wrap is None:
-                return item  # type: ignore[return-value]
             else:
-                try:
-                    return self._wrap(item)
-                except BaseException:
-                    self._native.put_back(item)
-                    raise
+                return item  # type: ignore[return-value]
         raise StopIteration
 
     def __enter__(self) -> Self:
