@@ -103,5 +103,5 @@ pub use policy::{BANS_MAX, BanError, Filter, FilterView, Origination, Verdict};
 pub use publish::{Priority, Role, TooManyCounts, Unsent};
 pub use publish_error::{PublishError, Published};
 pub use stats::Stats;
-pub use store::Retention;
+pub use store::{Retention, VerifyFn};
 pub use time::Time;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::DisconnectReason;
+use peerchannel_wire::{DisconnectReason, NodeId};
 
 use super::Node;
 use crate::best_effort::BestEffortEvent;
@@ -30,6 +30,8 @@ impl Node {
         loop {
             if let Some(Violation { link, what }) = self.cx.poll_violation() {
                 self.violation(now, link, what);
+            } else if let Some(publisher) = self.store.take_offender() {
+                self.on_bad_signature(publisher);
             } else if let Some(event) = self.membership.poll_event() {
                 self.on_membership_event(now, event);
             } else if let Some(event) = self.overlay.poll_event() {
@@ -50,6 +52,14 @@ impl Node {
         }
         if self.cx.pacing.is_ready() {
             self.cx.timers.set_by(Timer::Pacing, now + PACING_INTERVAL);
+        }
+    }
+
+    /// Handles a failed deferred verification. The batch came from its publisher, which is therefore at fault.
+    fn on_bad_signature(&mut self, publisher: NodeId) {
+        self.cx.stats.bad_signatures += 1;
+        if let Some(link) = self.links.up_to(publisher) {
+            self.cx.report_violation(link.id, "a batch with a bad signature");
         }
     }
 

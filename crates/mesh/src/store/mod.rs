@@ -8,9 +8,12 @@
 //! # Invariants
 //! - Accounted memory never exceeds `Config::retention_bytes`.
 //! - A batch is stored as it was signed, and is shared with the links that send it.
+//! - [`Store::find`], the latest values and the journal yield only batches with a verified signature.
 
+mod deferred;
 mod evicted;
 mod newest;
+mod ring;
 mod values;
 mod view;
 
@@ -19,18 +22,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use peerchannel_wire::{
-    Batch, Body, ChannelName, Epoch, HistoryPart, LoggedBatch, NodeId, Position, Route, Sequence, StreamId,
-    StreamRange,
+    Batch, Body, ChannelName, Epoch, HistoryPart, LoggedBatch, MeshId, NodeId, Position, Route, Sequence,
+    StreamId, StreamRange,
 };
 
+pub(crate) use self::deferred::Proof;
+pub use self::deferred::VerifyFn;
+use self::deferred::{Validity, Verifier};
 pub(crate) use self::newest::Newest;
+use self::ring::{Entry, Ring};
 use self::values::Values;
 pub use self::view::Retention;
 use crate::context::StreamList;
 
 /// Memory overhead of a batch beyond [`Batch::memory_bytes`]: its map entry, reference counts and allocator
 /// headers. Measured by `tests/mesh/memory.rs`.
-const ENTRY_OVERHEAD: usize = 160;
+const ENTRY_OVERHEAD: usize = 176;
 
 /// Maximum share of the retention budget that the last-value cache may use, in eighths.
 ///
@@ -60,38 +67,6 @@ impl Retained {
     }
 }
 
-/// The batches of one stream.
-#[derive(Debug, Default)]
-struct Ring {
-    /// The stream's batches, keyed by their first sequence number. Each batch is paired with a number that
-    /// gives the order in which it was inserted into the store.
-    batches: BTreeMap<Sequence, (u64, Retained)>,
-    /// The publish time of the last batch. Cached, because a history request ranks all streams by it.
-    newest_ms: u64,
-}
-
-impl Ring {
-    fn insert(&mut self, age: u64, retained: Retained) {
-        self.batches.insert(retained.batch.first(), (age, retained));
-        self.update_newest();
-    }
-
-    fn remove(&mut self, first: Sequence) -> Option<Retained> {
-        let (_, retained) = self.batches.remove(&first)?;
-        self.update_newest();
-        Some(retained)
-    }
-
-    /// Returns the position of this stream's first batch in the store's insertion order.
-    fn first_age(&self) -> Option<u64> {
-        self.batches.first_key_value().map(|(_, (age, _))| *age)
-    }
-
-    fn update_newest(&mut self) {
-        self.newest_ms = self.batches.last_key_value().map_or(0, |(_, (_, last))| last.batch.published_ms());
-    }
-}
-
 /// The retained batches and latest values of one mesh.
 #[derive(Debug)]
 pub(crate) struct Store {
@@ -110,6 +85,8 @@ pub(crate) struct Store {
     values: Values,
     /// Newly stored batches that the driver has not collected yet. `None` unless this node is an archive.
     journal: Option<Vec<LoggedBatch>>,
+    /// `None` unless the driver has enabled deferred verification.
+    verifier: Option<Box<Verifier>>,
 }
 
 impl Store {
@@ -125,7 +102,32 @@ impl Store {
             largest: BTreeSet::new(),
             values: Values::new(limit / 8 * VALUES_EIGHTHS),
             journal: None,
+            verifier: None,
         }
+    }
+
+    pub(crate) fn defer_verification(&mut self, mesh: MeshId, verify: VerifyFn) {
+        self.verifier = Some(Box::new(Verifier::new(mesh, verify)));
+    }
+
+    /// Returns whether a batch may be stored with [`Proof::Link`]. The journal and the last-value cache take
+    /// only verified batches.
+    pub(crate) fn can_defer(&self, batch: &Batch) -> bool {
+        self.verifier.is_some() && self.journal.is_none() && batch.keys().next().is_none()
+    }
+
+    /// Returns a publisher whose signature failed a deferred verification, and removes its unverified batches.
+    pub(crate) fn take_offender(&mut self) -> Option<NodeId> {
+        let offender = self.verifier.as_mut()?.take_offender()?;
+        let mut unverified = Vec::new();
+        for (stream, ring) in self.rings.of_origin(offender) {
+            let entries = ring.iter().filter(|entry| !entry.validity.is_confirmed());
+            unverified.extend(entries.map(|entry| (stream.clone(), entry.retained.batch.first())));
+        }
+        for (stream, first) in unverified {
+            self.remove(&stream, first);
+        }
+        Some(offender)
     }
 
     pub(crate) fn start_journal(&mut self) {
@@ -157,13 +159,19 @@ impl Store {
         self.largest.iter().rev().take_while(move |(share, _)| *share >= bytes).map(|(_, origin)| origin)
     }
 
-    /// Stores a batch. If two batches have the same first sequence number, the one with more payloads is
-    /// retained.
+    /// Stores a verified batch.
     pub(crate) fn keep(&mut self, stream: &StreamId, retained: Retained) {
+        self.keep_with(stream, retained, Proof::Signature);
+    }
+
+    /// Stores a batch. If two batches have the same first sequence number, the one with more payloads is
+    /// retained. [`Proof::Link`] requires [`can_defer`](Self::can_defer).
+    pub(crate) fn keep_with(&mut self, stream: &StreamId, retained: Retained, proof: Proof) {
+        debug_assert!(proof == Proof::Signature || self.can_defer(&retained.batch));
         self.keep_values(stream, &retained);
         let first = retained.batch.first();
-        if let Some((_, old)) = self.rings.get(stream).and_then(|ring| ring.batches.get(&first)) {
-            if payloads(&old.batch) >= payloads(&retained.batch) {
+        if let Some(old) = self.rings.get(stream).and_then(|ring| ring.range(first..=first).next()) {
+            if payloads(&old.retained.batch) >= payloads(&retained.batch) {
                 return;
             }
             self.remove(stream, first);
@@ -179,7 +187,7 @@ impl Store {
         let place = place.unwrap_or_else(|_| self.rings.insert(stream.clone(), Ring::default()));
         let ring = self.rings.at_mut(place);
         let before = ring.first_age();
-        ring.insert(age, retained);
+        ring.insert(Entry { age, retained, validity: Validity::new(proof) });
         let after = ring.first_age();
         self.move_front(stream, before, after);
         self.shrink();
@@ -212,18 +220,36 @@ impl Store {
         self.values.get(stream, sequence)
     }
 
-    /// Returns the batch that holds a message.
+    /// Returns the batch that holds a message, for sending it to another node. This verifies a batch whose
+    /// verification was deferred, and returns `None` if its signature is bad.
     pub(crate) fn find(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
-        let (_, (_, retained)) = self.rings.get(stream)?.batches.range(..=sequence).next_back()?;
-        (retained.batch.last() >= sequence).then_some(retained)
+        self.verified(stream, self.rings.get(stream)?.find(sequence)?)
+    }
+
+    /// Returns the batch that holds a message, for this node's own use. Its signature may be unverified.
+    pub(crate) fn peek(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
+        Some(&self.rings.get(stream)?.find(sequence)?.retained)
+    }
+
+    /// Returns whether [`find`](Self::find) would have to verify a signature.
+    pub(crate) fn is_unverified(&self, stream: &StreamId, sequence: Sequence) -> bool {
+        let entry = self.rings.get(stream).and_then(|ring| ring.find(sequence));
+        entry.is_some_and(|entry| !entry.validity.is_confirmed())
+    }
+
+    fn verified<'a>(&self, stream: &StreamId, entry: &'a Entry) -> Option<&'a Retained> {
+        let Entry { retained, validity, .. } = entry;
+        let check = |verifier: &Verifier| verifier.check(stream, &retained.batch, validity);
+        self.verifier.as_deref().is_none_or(check).then_some(retained)
     }
 
     /// Returns the first sequence number of the next retained batch after `sequence`.
     pub(crate) fn next_after(&self, stream: &StreamId, sequence: Sequence) -> Option<Sequence> {
-        self.rings.get(stream)?.batches.range(sequence.next()..).next().map(|(first, _)| *first)
+        self.rings.get(stream)?.range(sequence.next()..).next().map(|entry| entry.retained.batch.first())
     }
 
-    /// Iterates over the batches that hold messages in `first..=last`.
+    /// Iterates over the batches that hold messages in `first..=last`, for this node's own use. Their
+    /// signatures may be unverified.
     pub(crate) fn between(
         &self,
         stream: &StreamId,
@@ -231,10 +257,10 @@ impl Store {
         last: Sequence,
     ) -> impl Iterator<Item = &Retained> {
         let ring = self.rings.get(stream);
-        let start = self.find(stream, first).map_or(first, |retained| retained.batch.first());
+        let start = self.peek(stream, first).map_or(first, |retained| retained.batch.first());
         ring.into_iter()
-            .flat_map(move |ring| ring.batches.range(start..=last.max(start)))
-            .map(|(_, (_, retained))| retained)
+            .flat_map(move |ring| ring.range(start..=last.max(start)))
+            .map(|entry| &entry.retained)
     }
 
     /// Returns the ranges of retained messages in `channel` that match a history request.
@@ -257,7 +283,7 @@ impl Store {
         };
         let streams = newest_chains(&all, continues);
         let batches = streams.iter().map(|(_, ring)| {
-            ring.batches.values().rev().map(|(_, retained)| (retained.batch.published_ms(), &retained.batch))
+            ring.iter().rev().map(|Entry { retained, .. }| (retained.batch.published_ms(), &retained.batch))
         });
         let newest =
             Newest::chained(batches, |earlier, later| continues(streams[earlier].0, streams[later].0));
@@ -290,7 +316,7 @@ impl Store {
             .iter()
             .filter(|(stream, _)| !listed.contains(stream))
             .filter_map(|(stream, ring)| {
-                let (age, retained) = ring.batches.values().next_back()?;
+                let Entry { age, retained, .. } = ring.iter().next_back()?;
                 Some((*age, Position { stream: (*stream).clone(), contiguous: retained.batch.last() }))
             })
             .collect();
@@ -326,7 +352,7 @@ impl Store {
         if excess == 0 {
             return;
         }
-        let age = |ring: &Ring| ring.batches.values().map(|(age, _)| *age).max();
+        let age = |ring: &Ring| ring.iter().map(|entry| entry.age).max();
         let mut ages: Vec<(Option<u64>, StreamId)> =
             self.rings.iter().map(|(stream, ring)| (age(ring), stream.clone())).collect();
         ages.sort_unstable();
@@ -358,7 +384,7 @@ impl Store {
     fn forget(&mut self, stream: &StreamId) {
         let Some(ring) = self.rings.remove(stream) else { return };
         self.move_front(stream, ring.first_age(), None);
-        let bytes = ring.batches.values().map(|(_, retained)| retained.cost()).sum();
+        let bytes = ring.iter().map(|entry| entry.retained.cost()).sum();
         self.count(stream.origin, 0, bytes);
     }
 
@@ -374,8 +400,8 @@ impl Store {
     /// origin's streams, and the one that was stored earliest is chosen.
     fn oldest(&self, origin: NodeId) -> Option<(StreamId, Sequence)> {
         let (_, stream) = self.fronts.range((origin, 0)..=(origin, u64::MAX)).next()?;
-        let (first, _) = self.rings.get(stream)?.batches.first_key_value()?;
-        Some((stream.clone(), *first))
+        let entry = self.rings.get(stream)?.iter().next()?;
+        Some((stream.clone(), entry.retained.batch.first()))
     }
 
     /// Updates `fronts`, the index of each stream's first batch, after the first batch of `stream` changed.
@@ -426,7 +452,7 @@ fn newest_chains<'a>(
 ) -> Vec<(&'a StreamId, &'a Ring)> {
     let chains = || streams.chunk_by(|earlier, later| continues(earlier.0, later.0)).enumerate();
     let rank = |(index, chain): (usize, &[(&StreamId, &Ring)])| {
-        Reverse((chain.last().map(|(_, ring)| ring.newest_ms), index))
+        Reverse((chain.last().map(|(_, ring)| ring.newest_ms()), index))
     };
     let mut ranks: Vec<_> = chains().map(rank).collect();
     if ranks.len() <= LISTED_MAX {

@@ -5,11 +5,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_wire::{Batch, ChannelName, Channels, Listed, Sequence, StreamId};
+use peerchannel_wire::{Attributes, Batch, ChannelName, Channels, Listed, Sequence, StreamId};
 
 use super::Store;
 
 /// The batches and latest values that a node holds in memory.
+///
+/// Every batch that it returns has a valid signature. With
+/// [deferred verification](crate::Node::defer_verification), the first read of a batch may verify it.
 #[derive(Debug, Clone, Copy)]
 pub struct Retention<'a> {
     store: &'a Store,
@@ -26,7 +29,7 @@ impl<'a> Retention<'a> {
             self.store.rings.between(after, None).skip_while(move |(stream, _)| Some(*stream) == after);
         rings.filter(|(stream, _)| channels.contains(&stream.channel)).map(|(stream, ring)| {
             let mut listed = Listed::new(stream.clone());
-            ring.batches.values().for_each(|(_, retained)| listed.add(&retained.batch));
+            ring.iter().for_each(|entry| listed.add(&entry.retained.batch));
             listed
         })
     }
@@ -35,16 +38,23 @@ impl<'a> Retention<'a> {
     /// stream's next retained batch.
     #[must_use]
     pub fn at_or_after(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
-        let next = || self.store.find(stream, self.store.next_after(stream, sequence)?);
-        Some(&self.store.find(stream, sequence).or_else(next)?.batch)
+        let ring = self.store.rings.get(stream)?;
+        let mut entries = ring.find(sequence).into_iter().chain(ring.range(sequence.next()..));
+        entries.find_map(|entry| Some(&self.store.verified(stream, entry)?.batch))
     }
 
     /// Returns the retained batch that holds message `sequence` of `stream`. If there is none, returns the
     /// stream's previous retained batch.
     #[must_use]
     pub fn at_or_before(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
-        let (_, (_, retained)) = self.store.rings.get(stream)?.batches.range(..=sequence).next_back()?;
-        Some(&retained.batch)
+        let mut entries = self.store.rings.get(stream)?.range(..=sequence).rev();
+        entries.find_map(|entry| Some(&self.store.verified(stream, entry)?.batch))
+    }
+
+    /// Returns the id and the headers of a retained message, for local delivery. This verifies no signature.
+    #[must_use]
+    pub fn attributes(self, stream: &StreamId, sequence: Sequence) -> Option<Attributes> {
+        Some(self.store.peek(stream, sequence)?.batch.attributes(sequence))
     }
 
     /// Iterates over the latest values of `channels` in (channel, key) order, starting after `after`. Each

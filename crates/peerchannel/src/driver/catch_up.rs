@@ -56,9 +56,6 @@ impl Consumers {
 /// Looks up the attributes of an item that was just read from retention.
 fn with_attributes(core: &Node, item: PastItem) -> (PastItem, Attributes) {
     let PastItem::Message(delivery) = &item else { return (item, Attributes::NONE) };
-    let attributes = core
-        .retention()
-        .at_or_before(&delivery.stream, delivery.sequence)
-        .map(|batch| batch.attributes(delivery.sequence));
+    let attributes = core.retention().attributes(&delivery.stream, delivery.sequence);
     (item, attributes.unwrap_or_default())
 }

@@ -168,6 +168,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let now = clock.now();
     let leave_timeout = plan.config.mesh.leave_timeout;
     let mut core = peerchannel_mesh::Node::new(plan.config.mesh.clone(), me, rand::random(), now)?;
+    core.defer_verification(peerchannel_security::verify);
     core.set_role(now, plan.role);
     let certificates = reloader.map(Certificates::new);
     if let Some(certificates) = &certificates {

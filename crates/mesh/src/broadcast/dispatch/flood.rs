@@ -1,8 +1,8 @@
 //! The receive path of a batch: deduplication, signature verification, filtering, retention, forwarding and
 //! delivery, in that order.
 //!
-//! A node may receive several copies of a batch. It accepts the first copy whose signature is valid
-//! (docs/protocol.md section 4).
+//! A node may receive several copies of a batch. It accepts the first copy whose signature is valid, or
+//! that comes from the publisher itself (docs/protocol.md section 4.3).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use peerchannel_wire::{Flood, NodeId, Route, Sequence, StreamId};
 
 use super::{Broadcast, recovery_parts, striping_parts};
 use crate::broadcast::baseline::{is_presumed_history, skip_if_history};
+use crate::broadcast::chunked::is_sent_in_chunks;
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::repair::compare_with_parent;
 use crate::broadcast::stream::{BatchArrival, Evidence, FollowError, Inserted, Loss};
@@ -18,7 +19,7 @@ use crate::context::Job;
 use crate::input::LinkId;
 use crate::membership::Certification;
 use crate::output::Output;
-use crate::store::Retained;
+use crate::store::{Proof, Retained};
 use crate::time::Time;
 
 impl Broadcast {
@@ -67,11 +68,21 @@ impl Broadcast {
             return self.on_duplicate(env, now, from, &flood);
         }
         if !env.cx.config.origin_auth {
-            return self.accept(env, now, flood, &[from], &[]);
+            return self.accept(env, now, flood, Proof::Signature, &[from], &[]);
         }
         let Some(signature) = flood.batch.signature().copied() else {
             return env.cx.report_violation(from, "an unsigned batch in a mesh with origin authentication");
         };
+        // A stream's first batch is verified, which exposes a faulty signer at once. Later batches must not
+        // overtake one that is being verified.
+        if inbound.is_proven()
+            && !inbound.has_pending_verification()
+            && !inbound.flow().is_striped(first)
+            && can_rely_on_link(env, from, &flood)
+            && !self.tree.would_push(env, now, &flood)
+        {
+            return self.accept(env, now, flood, Proof::Link, &[from], &[]);
+        }
         if !env.cx.jobs.has_capacity_for_origin(flood.stream.origin, flood.batch.encoded().len()) {
             // The sender has the batch, so it is pulled when there is capacity.
             self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &flood.stream);
@@ -91,7 +102,7 @@ impl Broadcast {
             .and_then(|inbound| inbound.end_verifying(flood.batch.first()))
             .unwrap_or_default();
         if valid {
-            return self.accept(env, now, flood, &sources, &[]);
+            return self.accept(env, now, flood, Proof::Signature, &sources, &[]);
         }
         env.cx.stats.bad_signatures += 1;
         // Every node verifies before it forwards, so the sender of this copy is at fault. Copies from other
@@ -102,7 +113,7 @@ impl Broadcast {
         self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &flood.stream);
     }
 
-    /// Stores, forwards and delivers a batch whose signature is verified. `sources` are the neighbors that
+    /// Stores, forwards and delivers an authenticated batch. `sources` are the neighbors that
     /// sent the batch. For a large message, `forwarded_to` are the neighbors to which this node has already
     /// forwarded the manifest.
     pub(super) fn accept(
@@ -110,6 +121,7 @@ impl Broadcast {
         env: &mut Env<'_>,
         now: Time,
         flood: Flood,
+        proof: Proof,
         sources: &[LinkId],
         forwarded_to: &[LinkId],
     ) {
@@ -159,7 +171,7 @@ impl Broadcast {
         };
         let mut relayed = false;
         if let Some(batch) = forwardable {
-            env.store.keep(&stream, Retained { batch: batch.clone(), hops, route });
+            env.store.keep_with(&stream, Retained { batch: batch.clone(), hops, route }, proof);
             // A batch without new messages was forwarded before. Forwarding it again would make a batch with
             // a withheld body circulate for as long as that body is missing.
             if fresh > 0 {
@@ -169,9 +181,14 @@ impl Broadcast {
                     [sources, forwarded_to].concat().into()
                 };
                 let flood = Flood { stream: stream.clone(), hops, route, batch };
-                relayed = self.striping.forward_striped(env, &mut striping_parts!(self), now, &flood, &have)
-                    || self.tree.forward(env, &self.streams, &mut self.chunks, now, &flood, &have)
-                    || !forwarded_to.is_empty();
+                relayed = match proof {
+                    Proof::Signature => {
+                        self.striping.forward_striped(env, &mut striping_parts!(self), now, &flood, &have)
+                            || self.tree.forward(env, &self.streams, &mut self.chunks, now, &flood, &have)
+                            || !forwarded_to.is_empty()
+                    }
+                    Proof::Link => self.tree.announce_only(env, &self.streams, now, &flood, &have),
+                };
             }
         }
         // On a shared tree, this node may have to relay the next message without notice.
@@ -270,4 +287,14 @@ impl Broadcast {
     pub(crate) fn discard_uncertified(&mut self, origin: NodeId) {
         self.uncertified.take_from(origin);
     }
+}
+
+/// Returns whether a batch came directly from its publisher, and is of a kind that may be retained unverified.
+fn can_rely_on_link(env: &Env<'_>, from: LinkId, Flood { stream, batch, .. }: &Flood) -> bool {
+    env.store.can_defer(batch)
+        && !is_sent_in_chunks(batch.payload_bytes())
+        && env
+            .links
+            .get(from)
+            .is_some_and(|link| link.peer == stream.origin && link.epoch == Some(stream.epoch))
 }

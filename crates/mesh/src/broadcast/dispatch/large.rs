@@ -13,6 +13,7 @@ use crate::broadcast::stream::{Evidence, FollowError, Loss};
 use crate::context::{Job, MessageId};
 use crate::input::LinkId;
 use crate::output::{GapReason, Output};
+use crate::store::Proof;
 use crate::time::Time;
 
 impl Broadcast {
@@ -180,7 +181,7 @@ impl Broadcast {
             return;
         };
         if flood.route != Route::History {
-            self.accept(env, now, flood, &sources, &forwarded_to);
+            self.accept(env, now, flood, Proof::Signature, &sources, &forwarded_to);
         } else if let Some(from) = sources.first() {
             self.events.push_back(BroadcastEvent::HistoryBatch { link: *from, flood });
         }

@@ -106,7 +106,7 @@ impl LossRecovery {
             .streams
             .get(stream)
             .is_some_and(|inbound| parts.tree.is_busy(stream.origin, inbound.route()));
-        let Some(held) = env.store.find(stream, last).filter(|_| !is_busy) else { return false };
+        let Some(held) = env.store.peek(stream, last).filter(|_| !is_busy) else { return false };
         let request = StreamRange::new(stream.clone(), held.batch.first(), held.batch.last());
         if held.batch.content_bytes() > FALLBACK_CONTENT_MAX {
             return false;

@@ -434,6 +434,11 @@ impl Inbound {
         self.proven
     }
 
+    /// Returns whether any batch of this stream awaits the result of its verification.
+    pub(crate) fn has_pending_verification(&self) -> bool {
+        !self.verifying.is_empty()
+    }
+
     pub(crate) const fn is_past(&self) -> bool {
         self.is_past
     }

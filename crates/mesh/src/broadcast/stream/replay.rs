@@ -35,7 +35,7 @@ impl StreamTable {
         if first > last {
             return Vec::new();
         }
-        let Some(Retained { batch, hops, .. }) = store.find(stream, first) else {
+        let Some(Retained { batch, hops, .. }) = store.peek(stream, first) else {
             let end = store.next_after(stream, first).map_or(last, Sequence::previous);
             return vec![gap(first, end.min(last), GapReason::Gone)];
         };

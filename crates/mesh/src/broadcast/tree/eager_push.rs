@@ -57,6 +57,38 @@ impl Plumtree {
         has_eager
     }
 
+    /// Returns whether [`forward`](Self::forward) might push a batch that arrived from its publisher.
+    pub(crate) fn would_push(&self, env: &Env<'_>, now: Time, flood: &Flood) -> bool {
+        let origin = flood.stream.origin;
+        let tree = flood.route.tree(origin);
+        let state = tree.and_then(|tree| self.trees.get(&tree));
+        let mut others = env.links.flooding().filter(|link| link.peer != origin);
+        others.any(|link| is_edge(env.cx, env.links, now, link, tree, state))
+            || self.needs_fallback_for(env, now, origin, flood.route)
+    }
+
+    /// Does what [`forward`](Self::forward) does, but sends announcements in place of the batch, whose signature
+    /// has not been verified.
+    pub(crate) fn announce_only(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        flood: &Flood,
+        have: &[LinkId],
+    ) -> bool {
+        let (first, last) = (flood.batch.first(), flood.batch.last());
+        let Some(messages) = StreamRange::new(flood.stream.clone(), first, last) else { return false };
+        let (eager, lazy) = self.partition_peers(env, now, messages.clone(), flood.route, have);
+        for id in &eager {
+            self.queue_ihave(env, now, *id, std::slice::from_ref(&messages));
+        }
+        if flood.route == Route::OwnTree {
+            self.lazy_push(env, streams, now, flood, lazy, false);
+        }
+        !eager.is_empty()
+    }
+
     pub(crate) fn forward_manifest(
         &mut self,
         env: &mut Env<'_>,

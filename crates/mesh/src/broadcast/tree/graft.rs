@@ -87,7 +87,7 @@ impl Plumtree {
             // An existing child was already sent these batches.
             if !renews && !state.children.contains(&from) {
                 let recent = state.within(span, now);
-                let kept = |range: &StreamRange| env.store.find(range.stream(), range.first());
+                let kept = |range: &StreamRange| env.store.peek(range.stream(), range.first());
                 let batches = recent.iter().filter_map(kept);
                 let is_much = batches.map(|kept| kept.batch.content_bytes()).sum::<usize>() > CATCH_UP_MAX;
                 if is_much { &mut to_announce } else { &mut to_send }.extend(recent);

@@ -11,7 +11,7 @@ use peerchannel_wire::{
 use crate::context::Moment;
 use crate::node::Node;
 use crate::policy::{FilterView, Origination, Verdict};
-use crate::store::{Retained, Retention};
+use crate::store::{Retained, Retention, VerifyFn};
 use crate::time::Time;
 
 impl Node {
@@ -64,6 +64,15 @@ impl Node {
     /// whenever it polls outputs.
     pub fn take_retained(&mut self) -> Vec<LoggedBatch> {
         self.store.take_journal()
+    }
+
+    /// Lets this node deliver a batch that arrives directly from its publisher without an
+    /// [`Output::Verify`](crate::Output::Verify). The node calls `verify` if it later has to pass that batch on.
+    ///
+    /// A driver may enable this only if it authenticates the peer of every link by the key that is its node id,
+    /// and protects the integrity of the link's frames.
+    pub fn defer_verification(&mut self, verify: VerifyFn) {
+        self.store.defer_verification(self.cx.me.mesh, verify);
     }
 
     /// Returns a view of the messages retained in memory.

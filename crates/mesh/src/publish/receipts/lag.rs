@@ -126,7 +126,7 @@ impl Publisher {
             return false;
         }
         let stream = call.messages.stream();
-        let Some(latest) = env.store.find(stream, call.messages.last()) else { return false };
+        let Some(latest) = env.store.peek(stream, call.messages.last()) else { return false };
         let batch = window_cost(&latest.batch);
         // The neighbor also lacks the messages covered by its oldest call.
         let ahead = self.mesh_window_for(env.cx, 1) + call_interval(env.cx) + batch;

@@ -272,7 +272,7 @@ impl Publisher {
             let here = env.broadcast.streams().position_and_gap(env.cx, &stream).0;
             let before = before.get(&stream);
             for asked in &mut call.asked {
-                let next = env.store.find(&stream, asked.position().next());
+                let next = env.store.peek(&stream, asked.position().next());
                 let next = env
                     .cx
                     .config
@@ -318,7 +318,7 @@ impl Publisher {
     ) -> bool {
         let (mut bytes, mut found, mut next) = (0, 0, after.next());
         while next <= through && bytes < least {
-            if let Some(retained) = store.find(stream, next) {
+            if let Some(retained) = store.peek(stream, next) {
                 bytes += retained.batch.encoded().len() as u128;
                 found += retained.batch.count() as u128;
                 next = retained.batch.last().next();

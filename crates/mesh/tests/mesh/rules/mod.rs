@@ -2,6 +2,7 @@
 
 mod amplification;
 mod candidates;
+mod deferred_verification;
 mod departures;
 mod direct;
 mod epochs;

@@ -41,6 +41,9 @@ pub const ME: NodeId = NodeId::from_bytes([0x55; 32]);
 /// A node id that is greater than the ids of the peers.
 pub const GREATER: NodeId = NodeId::from_bytes([0xff; 32]);
 
+/// The only signature of a message that fails verification.
+pub const BAD_SIGNATURE: Signature = Signature::from_bytes([0xba; 64]);
+
 /// A peer's response to a dial.
 #[derive(Debug, Clone)]
 pub enum DialResponse {
@@ -82,6 +85,10 @@ pub struct Stage {
     pub hole_punches: Vec<SocketAddr>,
     /// Results of history requests.
     pub histories: Vec<Past>,
+    /// Number of messages delivered to the application.
+    pub delivered: usize,
+    /// Number of `Output::Verify` jobs.
+    pub verifications: usize,
     /// Recipient and route of each pushed batch.
     pub pushed: Vec<(u16, Route)>,
     /// Recipient and frame of each manifest or chunk sent.
@@ -159,6 +166,8 @@ impl Stage {
             events: Vec::new(),
             hole_punches: Vec::new(),
             histories: Vec::new(),
+            delivered: 0,
+            verifications: 0,
             pushed: Vec::new(),
             large: Vec::new(),
             rtt: BTreeMap::new(),
@@ -482,9 +491,12 @@ impl Stage {
             Output::Sign { job, .. } => {
                 self.input(Input::Signed { job, signature: Signature::from_bytes([7; 64]) });
             }
-            Output::VerifyMember { job, .. } | Output::Verify { job, .. } => {
-                self.input(Input::Verified { job, valid: true });
+            Output::VerifyMember { job, .. } => self.input(Input::Verified { job, valid: true }),
+            Output::Verify { job, signature, .. } => {
+                self.verifications += 1;
+                self.input(Input::Verified { job, valid: signature != BAD_SIGNATURE });
             }
+            Output::Deliver(_) => self.delivered += 1,
             Output::Resolve => {
                 self.resolved.push(self.now);
                 let resolver_peers = self.resolver_peers.iter().map(|n| self.candidate(*n)).collect();
