@@ -9,7 +9,7 @@ use crate::figures::{Metric, median, shown};
 use crate::rows::ROWS;
 use crate::spawn::Outcome;
 use crate::systems::System;
-use crate::target::{Bound, Reference};
+use crate::target::{Bound, Reference, Target};
 
 const METRIC_WIDTH: usize = 28;
 const WIDTH: usize = 11;
@@ -46,11 +46,11 @@ impl Report {
                 let mut line = format!("  {:<width$}", metric.title(), width = METRIC_WIDTH - 2);
                 for system in &systems {
                     let value = self.median(row, *system, metric).map_or("-".to_owned(), shown);
-                    let missed = self.verdict(row, *system, metric).is_some_and(|verdict| !verdict.holds());
+                    let missed = self.verdicts(row, *system, metric).any(|verdict| !verdict.holds());
                     let _ =
                         write!(line, "{value:>width$}{}", if missed { "!" } else { " " }, width = WIDTH - 1);
                 }
-                let verdicts = systems.iter().filter_map(|system| self.verdict(row, *system, metric));
+                let verdicts = systems.iter().flat_map(|system| self.verdicts(row, *system, metric));
                 line += &format!("  {}", verdicts.map(Verdict::text).collect::<Vec<_>>().join("; "));
                 let _ = writeln!(text, "{}", line.trim_end());
             }
@@ -70,14 +70,15 @@ impl Report {
         let rows = self.rows().into_iter().map(|row| {
             let systems = self.of_row(row).map(|(system, runs)| {
                 let medians = self.metrics(row).into_iter().filter_map(|metric| {
-                    let (median, verdict) = (self.median(row, system, metric)?, self.verdict(row, system, metric));
+                    let median = self.median(row, system, metric)?;
+                    let verdicts = || self.verdicts(row, system, metric);
                     Some(json!({
                         "metric": metric,
                         "title": metric.title(),
                         "median": median,
                         "shown": shown(median),
-                        "met": verdict.map(Verdict::holds),
-                        "target": verdict.map(Verdict::text),
+                        "met": verdicts().map(Verdict::holds).reduce(|all, holds| all && holds),
+                        "target": verdicts().map(Verdict::text).reduce(|all, text| format!("{all}, {text}")),
                     }))
                 });
                 json!({ "system": system.name(), "medians": medians.collect::<Vec<_>>(), "runs": runs })
@@ -109,7 +110,7 @@ impl Report {
     /// Returns the number of missed targets.
     pub(crate) fn missed(&self) -> usize {
         let verdicts = self.runs.keys().flat_map(|&(row, system)| {
-            ROWS[row].targets.iter().filter_map(move |target| self.verdict(row, system, target.metric))
+            ROWS[row].targets.iter().filter_map(move |target| self.verdict(row, system, target))
         });
         verdicts.filter(|verdict| !verdict.holds()).count()
     }
@@ -119,10 +120,15 @@ impl Report {
         median(runs.iter().filter_map(|run| run.figures()?.get(&metric).copied()).collect())
     }
 
-    /// Compares a median with its target. Returns `None` if there is no target, or its reference was not
-    /// measured.
-    fn verdict(&self, row: usize, system: System, metric: Metric) -> Option<Verdict> {
-        let bound = ROWS[row].targets.iter().find(|target| target.metric == metric)?.bound_for(system)?;
+    fn verdicts(&self, row: usize, system: System, metric: Metric) -> impl Iterator<Item = Verdict> {
+        let targets = ROWS[row].targets.iter().filter(move |target| target.metric == metric);
+        targets.filter_map(move |target| self.verdict(row, system, target))
+    }
+
+    /// Compares a median with a target. Returns `None` if the target does not apply to `system`, or its
+    /// reference was not measured.
+    fn verdict(&self, row: usize, system: System, target: &Target) -> Option<Verdict> {
+        let (metric, bound) = (target.metric, target.bound_for(system)?);
         let reference = match bound.reference() {
             Reference::System(other) => self.median(row, other, metric)?,
             Reference::Row(name) => {
@@ -182,6 +188,17 @@ mod tests {
         assert!(table.contains("0.50 (>= 0.9 x flood-64k-10)"), "{table}");
         assert_eq!(report.missed(), 2);
         assert_eq!(report.json()["rows"][0]["systems"][1]["medians"][0]["met"], true);
+    }
+
+    #[test]
+    fn metric_with_two_targets_must_meet_both() {
+        let mut report = Report::default();
+        for (system, delay) in [(System::Raw, 1.0), (System::Zenoh, 4.0), (System::Ours, 4.0)] {
+            add(&mut report, "lone-50", system, Metric::DelayP50Ms, &[delay]);
+        }
+        let ours = &report.json()["rows"][0]["systems"][1]["medians"][0];
+        assert_eq!(ours["target"], "1.00 (<= 1.25 x zenoh), 4.00 (<= 3 x raw)");
+        assert_eq!((ours["met"].as_bool(), report.missed()), (Some(false), 1));
     }
 
     #[test]

@@ -29,17 +29,21 @@ const RAW: Reference = Reference::System(System::Raw);
 const ZENOH: Reference = Reference::System(System::Zenoh);
 
 const fn target(metric: Metric, signed: Bound, unsigned: Bound) -> Target {
-    Target { metric, signed, unsigned }
+    Target { metric, signed, unsigned: Some(unsigned) }
+}
+
+const fn signed(metric: Metric, signed: Bound) -> Target {
+    Target { metric, signed, unsigned: None }
 }
 
 const fn both(metric: Metric, bound: Bound) -> Target {
     target(metric, bound, bound)
 }
 
-/// Returns a throughput target. With signatures, this library must reach zenoh's rate. Without them, it must
-/// reach the fraction `share` of raw QUIC's rate.
-const fn throughput(share: f64) -> Target {
-    target(DeliveriesPerSecond, AtLeast(1.0, ZENOH), AtLeast(share, RAW))
+/// Returns a throughput target. With signatures, this library must reach `factor` times zenoh's rate.
+/// Without them, it must reach the fraction `share` of raw QUIC's rate.
+const fn throughput(factor: f64, share: f64) -> Target {
+    target(DeliveriesPerSecond, AtLeast(factor, ZENOH), AtLeast(share, RAW))
 }
 
 const FRAMING: Target = both(WirePerPayload, AtMost(1.05, RAW));
@@ -65,18 +69,19 @@ const fn default(row: Row) -> Row {
 
 /// All benchmark cases, in the order in which the results table lists them.
 pub(crate) const ROWS: &[Row] = &[
-    row("flood-64-2", Workload::Flood, 2, 64, &[throughput(0.5)]),
-    row("flood-256-2", Workload::Flood, 2, 256, &[throughput(0.4), FRAMING]),
-    default(row("flood-256-10", Workload::Flood, 10, 256, &[throughput(0.65), FRAMING])),
-    default(row("flood-256-50", Workload::Flood, 50, 256, &[throughput(0.55), FRAMING])),
+    row("flood-64-2", Workload::Flood, 2, 64, &[throughput(1.0, 0.5)]),
+    default(row("flood-256-2", Workload::Flood, 2, 256, &[throughput(1.2, 0.4), FRAMING])),
+    default(row("flood-256-10", Workload::Flood, 10, 256, &[throughput(1.2, 0.65), FRAMING])),
+    default(row("flood-256-50", Workload::Flood, 50, 256, &[throughput(1.0, 0.55), FRAMING])),
     row("flood-1k-50", Workload::Flood, 50, 1024, &[FRAMING]),
     row("flood-4k-10", Workload::Flood, 10, 4096, &[]),
     row("flood-1m-2", Workload::Flood, 2, 1 << 20, &[BULK]),
     row("flood-64k-2", Workload::Flood, 2, 65_536, &[LARGE]),
-    default(row("flood-64k-10", Workload::Flood, 10, 65_536, &[throughput(0.75)])),
+    default(row("flood-64k-10", Workload::Flood, 10, 65_536, &[throughput(1.0, 0.75)])),
     row("flood-64k-50", Workload::Flood, 50, 65_536, &[LARGE, FRAMING]),
     row("fan-8", Workload::Fan, 9, 256, &[both(CpuPerMillion, AtMost(2.0, RAW))]),
-    row("blast-10", Workload::Blast, 10, 256, &[]),
+    default(row("blast-2", Workload::Blast, 2, 256, &[signed(DeliveriesPerSecond, AtLeast(1.2, ZENOH))])),
+    default(row("blast-10", Workload::Blast, 10, 256, &[signed(DeliveriesPerSecond, AtLeast(1.0, ZENOH))])),
     row("blast-50", Workload::Blast, 50, 256, &[]),
     default(row("blast-64k-10", Workload::Blast, 10, 65_536, &[NO_STALL])),
     row(
@@ -86,8 +91,9 @@ pub(crate) const ROWS: &[Row] = &[
         64,
         &[both(DelayP50Ms, AtMost(1.5, RAW)), both(DelayP99Ms, AtMost(2.0, RAW))],
     ),
+    default(row("lone-5", Workload::Lone, 5, 64, &[signed(DelayP50Ms, AtMost(0.8, ZENOH))])),
     row("lone-10", Workload::Lone, 10, 64, &[]),
-    default(row("lone-50", Workload::Lone, 50, 64, &[LONE])),
+    default(row("lone-50", Workload::Lone, 50, 64, &[signed(DelayP50Ms, AtMost(1.25, ZENOH)), LONE])),
     row("lone-100", Workload::Lone, 100, 64, &[]),
     row("lone-200", Workload::Lone, 200, 64, &[both(LastP50Ms, AtMost(3.0, RAW))]),
     default(row("chat-50", Workload::Chat, 50, 200, &[CHAT])),
@@ -175,6 +181,6 @@ mod tests {
     #[test]
     fn benchmark_rows_are_selected_by_exact_name_or_else_by_prefix() {
         let called = |name: &str| ROWS.iter().filter(|row| row.is_called(name)).count();
-        assert_eq!((called("lone"), called("lone-2"), called("join-10"), called("nothing")), (5, 1, 1, 0));
+        assert_eq!((called("lone"), called("lone-2"), called("join-10"), called("nothing")), (6, 1, 1, 0));
     }
 }

@@ -229,6 +229,9 @@ impl Ear {
     /// Sleeps for the time that a throttled application needs to read `bytes`.
     pub(crate) async fn rest(&self, bytes: usize) {
         let slow = &self.tally.slots[self.node].slow;
+        if !slow.load(Relaxed) {
+            return;
+        }
         let until = Instant::now() + Duration::from_millis(bytes as u64);
         while slow.load(Relaxed) && Instant::now() < until {
             tokio::time::sleep(LOOK).await;

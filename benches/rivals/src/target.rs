@@ -10,7 +10,7 @@ use crate::systems::System;
 pub(crate) struct Target {
     pub(crate) metric: Metric,
     pub(crate) signed: Bound,
-    pub(crate) unsigned: Bound,
+    pub(crate) unsigned: Option<Bound>,
 }
 
 /// A limit on the ratio of a figure to its reference.
@@ -36,7 +36,7 @@ impl Target {
     pub(crate) const fn bound_for(&self, system: System) -> Option<Bound> {
         match system {
             System::Ours => Some(self.signed),
-            System::Unsigned => Some(self.unsigned),
+            System::Unsigned => self.unsigned,
             _ => None,
         }
     }
