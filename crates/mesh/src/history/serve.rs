@@ -134,6 +134,7 @@ impl Histories {
             if *budget == 0 || answer.gone.len() + answer.barred.len() >= REFUSED_RANGES_MAX {
                 return answer.later.extend(named(first, last));
             }
+            *budget = budget.saturating_sub(env.store.cost_to_find(&stream, first));
             // A single message may be the latest value of a key, which is stored separately.
             let value = if first == last { env.store.value(&stream, first) } else { None };
             let Some(retained) = value.or_else(|| env.store.find(&stream, first)) else {

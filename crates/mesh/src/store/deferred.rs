@@ -6,7 +6,11 @@
 
 use std::sync::OnceLock;
 
-use peerchannel_wire::{Batch, MeshId, NodeId, Signature, StreamId};
+use peerchannel_wire::{Batch, MeshId, NodeId, Sequence, Signature, StreamId};
+
+/// Bytes that a deferred verification counts against the budget of an answer. An answer of 256 KiB then makes at
+/// most 256 verifications, which take about 10 ms.
+pub(super) const VERIFY_COST: usize = 1024;
 
 /// A pure function that returns whether a signature is valid. Its arguments are the signer, the signed bytes and
 /// the signature.
@@ -40,21 +44,17 @@ impl Validity {
 pub(super) struct Verifier {
     mesh: MeshId,
     verify: VerifyFn,
-    /// A publisher of a bad signature whose unverified batches have yet to be removed. They are rejected
-    /// without a check meanwhile, which bounds the work that one read can cause.
-    offender: OnceLock<NodeId>,
+    /// A batch with a bad signature that has yet to be removed. Any other is recorded when it is read again.
+    invalid: OnceLock<(StreamId, Sequence)>,
 }
 
 impl Verifier {
     pub(super) const fn new(mesh: MeshId, verify: VerifyFn) -> Self {
-        Self { mesh, verify, offender: OnceLock::new() }
+        Self { mesh, verify, invalid: OnceLock::new() }
     }
 
     /// Returns whether a batch may be passed on, and verifies it if that has not been done yet.
     pub(super) fn check(&self, stream: &StreamId, batch: &Batch, validity: &Validity) -> bool {
-        if !validity.is_confirmed() && self.offender.get() == Some(&stream.origin) {
-            return false;
-        }
         let is_valid = *validity.0.get_or_init(|| {
             let transcript = batch.transcript(&self.mesh, stream);
             batch
@@ -62,12 +62,12 @@ impl Verifier {
                 .is_some_and(|signature| (self.verify)(&stream.origin, transcript.as_bytes(), signature))
         });
         if !is_valid {
-            self.offender.get_or_init(|| stream.origin);
+            self.invalid.get_or_init(|| (stream.clone(), batch.first()));
         }
         is_valid
     }
 
-    pub(super) fn take_offender(&mut self) -> Option<NodeId> {
-        self.offender.take()
+    pub(super) fn take_invalid(&mut self) -> Option<(StreamId, Sequence)> {
+        self.invalid.take()
     }
 }

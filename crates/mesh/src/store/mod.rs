@@ -28,7 +28,7 @@ use peerchannel_wire::{
 
 pub(crate) use self::deferred::Proof;
 pub use self::deferred::VerifyFn;
-use self::deferred::{Validity, Verifier};
+use self::deferred::{VERIFY_COST, Validity, Verifier};
 pub(crate) use self::newest::Newest;
 use self::ring::{Entry, Ring};
 use self::values::Values;
@@ -116,18 +116,16 @@ impl Store {
         self.verifier.is_some() && self.journal.is_none() && batch.keys().next().is_none()
     }
 
-    /// Returns a publisher whose signature failed a deferred verification, and removes its unverified batches.
+    /// Returns the publisher of a batch that failed a deferred verification. Removes that batch and the later
+    /// unverified ones of its stream.
     pub(crate) fn take_offender(&mut self) -> Option<NodeId> {
-        let offender = self.verifier.as_mut()?.take_offender()?;
-        let mut unverified = Vec::new();
-        for (stream, ring) in self.rings.of_origin(offender) {
-            let entries = ring.iter().filter(|entry| !entry.validity.is_confirmed());
-            unverified.extend(entries.map(|entry| (stream.clone(), entry.retained.batch.first())));
-        }
-        for (stream, first) in unverified {
+        let (stream, first) = self.verifier.as_mut()?.take_invalid()?;
+        let later = self.rings.get(&stream).into_iter().flat_map(|ring| ring.range(first..));
+        let unverified = later.filter(|entry| !entry.validity.is_confirmed());
+        for first in unverified.map(|entry| entry.retained.batch.first()).collect::<Vec<_>>() {
             self.remove(&stream, first);
         }
-        Some(offender)
+        Some(stream.origin)
     }
 
     pub(crate) fn start_journal(&mut self) {
@@ -165,13 +163,14 @@ impl Store {
     }
 
     /// Stores a batch. If two batches have the same first sequence number, the one with more payloads is
-    /// retained. [`Proof::Link`] requires [`can_defer`](Self::can_defer).
+    /// retained, and on a tie the verified one. [`Proof::Link`] requires [`can_defer`](Self::can_defer).
     pub(crate) fn keep_with(&mut self, stream: &StreamId, retained: Retained, proof: Proof) {
         debug_assert!(proof == Proof::Signature || self.can_defer(&retained.batch));
         self.keep_values(stream, &retained);
         let first = retained.batch.first();
         if let Some(old) = self.rings.get(stream).and_then(|ring| ring.range(first..=first).next()) {
-            if payloads(&old.retained.batch) >= payloads(&retained.batch) {
+            let rank = (payloads(&retained.batch), proof == Proof::Signature);
+            if (payloads(&old.retained.batch), old.validity.is_confirmed()) >= rank {
                 return;
             }
             self.remove(stream, first);
@@ -231,10 +230,10 @@ impl Store {
         Some(&self.rings.get(stream)?.find(sequence)?.retained)
     }
 
-    /// Returns whether [`find`](Self::find) would have to verify a signature.
-    pub(crate) fn is_unverified(&self, stream: &StreamId, sequence: Sequence) -> bool {
+    /// Returns the work that [`find`](Self::find) would do, as bytes to deduct from the budget of an answer.
+    pub(crate) fn cost_to_find(&self, stream: &StreamId, sequence: Sequence) -> usize {
         let entry = self.rings.get(stream).and_then(|ring| ring.find(sequence));
-        entry.is_some_and(|entry| !entry.validity.is_confirmed())
+        if entry.is_some_and(|entry| !entry.validity.is_confirmed()) { VERIFY_COST } else { 0 }
     }
 
     fn verified<'a>(&self, stream: &StreamId, entry: &'a Entry) -> Option<&'a Retained> {

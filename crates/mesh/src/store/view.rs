@@ -12,7 +12,8 @@ use super::Store;
 /// The batches and latest values that a node holds in memory.
 ///
 /// Every batch that it returns has a valid signature. With
-/// [deferred verification](crate::Node::defer_verification), the first read of a batch may verify it.
+/// [deferred verification](crate::Node::defer_verification), the first read of a batch may verify it, and
+/// returns `None` if the signature is bad.
 #[derive(Debug, Clone, Copy)]
 pub struct Retention<'a> {
     store: &'a Store,
@@ -39,16 +40,16 @@ impl<'a> Retention<'a> {
     #[must_use]
     pub fn at_or_after(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
         let ring = self.store.rings.get(stream)?;
-        let mut entries = ring.find(sequence).into_iter().chain(ring.range(sequence.next()..));
-        entries.find_map(|entry| Some(&self.store.verified(stream, entry)?.batch))
+        let entry = ring.find(sequence).or_else(|| ring.range(sequence.next()..).next())?;
+        Some(&self.store.verified(stream, entry)?.batch)
     }
 
     /// Returns the retained batch that holds message `sequence` of `stream`. If there is none, returns the
     /// stream's previous retained batch.
     #[must_use]
     pub fn at_or_before(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
-        let mut entries = self.store.rings.get(stream)?.range(..=sequence).rev();
-        entries.find_map(|entry| Some(&self.store.verified(stream, entry)?.batch))
+        let entry = self.store.rings.get(stream)?.range(..=sequence).next_back()?;
+        Some(&self.store.verified(stream, entry)?.batch)
     }
 
     /// Returns the id and the headers of a retained message, for local delivery. This verifies no signature.

@@ -23,10 +23,6 @@ pub(super) const SERVING_MAX: usize = 256;
 /// its low watermark.
 const SERVE_BURST: usize = 256 * 1024;
 
-/// Bytes that a deferred verification counts against a burst. That limits a burst to 128 verifications, or about
-/// 5 ms.
-const VERIFY_COST: usize = SERVE_BURST / 128;
-
 /// Interval between two bursts of messages that answer a neighbor's pulls.
 const SERVE_PAUSE: Duration = Duration::from_millis(2);
 
@@ -130,9 +126,7 @@ impl LossRecovery {
         let rest = |after: Sequence| {
             StreamRange::new(stream.clone(), after.next(), range.last()).filter(|_| after < range.last())
         };
-        if env.store.is_unverified(stream, first) {
-            *budget = budget.saturating_sub(VERIFY_COST);
-        }
+        *budget = budget.saturating_sub(env.store.cost_to_find(stream, first));
         if let Some(large) = parts.chunks.manifest_frame(env, to, &(stream.clone(), first)) {
             // The neighbor may have other sources already, so it must request the chunks that it wants.
             *budget = budget.saturating_sub(large.manifest.encoded_len());

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input};
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DataFrame, DisconnectReason, Epoch, Extension, Flood, HistoryPull, Route,
-    Sequence, Signature, StreamId, StreamRange, UnsignedBatch,
+    ChannelName, ControlFrame, DataFrame, DisconnectReason, Epoch, Extension, Flood, HistoryPull,
+    LoggedBatch, Route, Sequence, Signature, StreamId, StreamRange, UnsignedBatch,
 };
 
 use crate::stage::{BAD_SIGNATURE, ME, SECOND, Stage, id};
@@ -98,15 +98,9 @@ fn batch_from_its_publisher_is_verified_once_when_it_is_first_served() {
 fn badly_signed_batch_is_reported_as_gone_and_its_publisher_is_dropped() {
     let mut stage = member(&[GOOD_SIGNATURE, BAD_SIGNATURE, GOOD_SIGNATURE]);
     stage.control(stage.link(OTHER), ControlFrame::Pull(range(1, 4)));
-    assert_eq!(stage.pushed.len(), 2);
-    for sequence in [3, 4] {
-        assert_eq!(
-            stage.sent(OTHER, |frame| *frame == ControlFrame::Gone(range(sequence, sequence))).len(),
-            1
-        );
-    }
+    assert_eq!(stage.pushed.len(), 3);
+    assert_eq!(stage.sent(OTHER, |frame| *frame == ControlFrame::Gone(range(3, 3))).len(), 1);
     assert_only_dropped(&stage, PUBLISHER);
-    assert_eq!(stage.node.retention().at_or_before(&stream(), seq(4)).unwrap().first(), seq(2));
 }
 
 #[test]
@@ -131,14 +125,34 @@ fn badly_signed_batch_is_not_forwarded_after_a_late_stripe_notice() {
 }
 
 #[test]
-fn retention_view_skips_any_number_of_bad_signatures_with_one_verification() {
-    let mut stage = member(&[BAD_SIGNATURE; 500]);
-    let retention = stage.node.retention();
-    assert_eq!(retention.at_or_after(&stream(), seq(2)), None);
-    assert_eq!(retention.at_or_before(&stream(), seq(400)).unwrap().first(), seq(1));
-    assert_eq!(DEFERRED.get(), 1);
+fn bad_signature_found_by_the_driver_evicts_only_that_batch_and_later_ones() {
+    let mut stage = member(&[GOOD_SIGNATURE, BAD_SIGNATURE, BAD_SIGNATURE]);
+    assert_eq!(stage.node.retention().at_or_after(&stream(), seq(3)), None);
     stage.input(Input::Timeout);
     assert_only_dropped(&stage, PUBLISHER);
+    assert_eq!(stage.node.retention().at_or_before(&stream(), seq(4)).unwrap().first(), seq(2));
+    assert_eq!(DEFERRED.get(), 2);
+}
+
+#[test]
+fn verified_copy_replaces_an_unverified_one() {
+    let mut stage = member(&[BAD_SIGNATURE]);
+    let Flood { stream, batch, .. } = flood(2, GOOD_SIGNATURE);
+    stage.node.retain(&LoggedBatch { stream, batch, stored_ms: 0 });
+    stage.control(stage.link(OTHER), ControlFrame::Pull(range(2, 2)));
+    assert_eq!((stage.pushed.len(), DEFERRED.get()), (1, 0));
+}
+
+#[test]
+fn one_history_pull_makes_a_bounded_number_of_verifications() {
+    let mut stage = member(&[GOOD_SIGNATURE; 1000]);
+    let pull = HistoryPull { nonce: 1, ranges: range(2, 1001) };
+    stage.control(stage.link(OTHER), ControlFrame::HistoryPull(pull));
+    assert!((1..=256).contains(&DEFERRED.get()), "{}", DEFERRED.get());
+    let rest = range(DEFERRED.get() as u64 + 2, 1001);
+    let is_postponed =
+        |frame: &_| matches!(frame, ControlFrame::HistoryAnswer(answer) if answer.later == rest);
+    assert_eq!(stage.sent(OTHER, is_postponed).len(), 1);
 }
 
 #[test]
@@ -153,7 +167,7 @@ fn redelivery_to_the_application_needs_no_verification() {
 fn one_burst_of_pulled_batches_makes_a_bounded_number_of_verifications() {
     let mut stage = member(&[GOOD_SIGNATURE; 1000]);
     stage.control(stage.link(OTHER), ControlFrame::Pull(range(2, 1001)));
-    assert!((1..=128).contains(&DEFERRED.get()), "{}", DEFERRED.get());
+    assert!((1..=256).contains(&DEFERRED.get()), "{}", DEFERRED.get());
     stage.run_for(SECOND / 10);
     assert_eq!((stage.pushed.len(), DEFERRED.get()), (1000, 1000));
 }
