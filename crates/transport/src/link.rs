@@ -6,13 +6,13 @@
 //!                                    +----------- close, reset, violation, drop -----+--> over
 //! ```
 //!
-//! The [`Link`] only pushes into byte-bounded queues. One task per lane writes them to QUIC: immediately if
-//! the lane is idle, and in batches if it is busy. The [`LinkReader`] needs no task. Dropping the last handle
+//! The [`Link`] only pushes into byte-bounded queues. A flush or the lane's task writes them to QUIC:
+//! immediately if the lane is idle, and in batches if it is busy. The [`LinkReader`] needs no task. Dropping the last handle
 //! closes the link and ends its tasks, except that a graceful close in progress continues for at most two
 //! seconds.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,11 +28,11 @@ use crate::reader::{LinkReader, Unread, ends_at_once};
 use crate::reason::{CloseReason, LinkLost};
 use crate::registry::{Pending, Registration, Route};
 use crate::stats::{Meter, Traffic};
-use crate::writer;
+use crate::writer::{self, SharedStream};
 
 /// Maximum received datagrams queued for the driver; further ones are dropped (protocol.md section 4:
 /// volatile messages are never queued for long).
-const DATAGRAMS_MAX: usize = 64;
+const DATAGRAMS_MAX: usize = 256;
 
 /// The sending side of a link. Handles are cheap to clone; when the last one is dropped, the
 /// link is reset with [`CloseReason::Abandoned`] unless it is finishing.
@@ -114,12 +114,28 @@ impl Link {
     /// A data lane's encoder assumes that every frame that it has encoded is sent. To avoid encoding a frame
     /// that is then rejected, check [`room`](Self::room) first.
     pub fn push(&self, lane: Lane, frame: EncodedFrame) -> Result<QueueLevel, PushError> {
+        self.queue(lane, frame).inspect(|_| self.inner.shared.queue(lane).wake_writer())
+    }
+
+    /// Queues a frame like [`push`](Self::push), but may hold it until the next [`flush`](Self::flush).
+    ///
+    /// # Errors
+    /// [`PushError`].
+    pub fn queue(&self, lane: Lane, frame: EncodedFrame) -> Result<QueueLevel, PushError> {
         let shared = &self.inner.shared;
         let pushed = shared.queue(lane).push(frame);
         if let Err(PushError::Full(_)) = pushed {
             shared.meter.count(|c| c.pushes_refused.add(1));
         }
         pushed
+    }
+
+    /// Writes the queued frames of all lanes to QUIC in the caller's task, which saves a task switch. It never
+    /// waits: a lane's task writes whatever flow control holds back.
+    pub fn flush(&self) {
+        for lane in Lane::ALL {
+            writer::flush(&self.inner.shared, lane);
+        }
     }
 
     /// Opens this side's data lanes, and routes the peer's lanes and datagrams for `number` to this link.
@@ -297,6 +313,7 @@ pub(crate) fn start(
     let config = connection.config().clone();
     let shared = Arc::new(LinkShared {
         queues: Lane::ALL.map(|lane| LaneQueue::new(lane, config.queues.of(lane))),
+        streams: Default::default(),
         lost: watch::Sender::new(None),
         established: AtomicBool::new(false),
         drained: AtomicU8::new(0),
@@ -335,6 +352,8 @@ pub(crate) fn start(
 #[derive(Debug)]
 pub(crate) struct LinkShared {
     queues: [LaneQueue; Lane::ALL.len()],
+    // Each lane's stream, once its first frame is written. Weak, because a stream keeps the connection open.
+    streams: [OnceLock<Weak<SharedStream>>; Lane::ALL.len()],
     // The close reason. Set once, which ends all of the link's tasks.
     lost: watch::Sender<Option<LinkLost>>,
     pub(crate) established: AtomicBool,
@@ -383,6 +402,15 @@ pub(crate) struct FinishProgress {
 impl LinkShared {
     pub(crate) fn queue(&self, lane: Lane) -> &LaneQueue {
         &self.queues[lane.index()]
+    }
+
+    /// Returns a lane's stream, if a flush may write to it.
+    pub(crate) fn stream(&self, lane: Lane) -> Option<Arc<SharedStream>> {
+        self.streams[lane.index()].get()?.upgrade()
+    }
+
+    pub(crate) fn share_stream(&self, lane: Lane, stream: &Arc<SharedStream>) {
+        self.streams[lane.index()].get_or_init(|| Arc::downgrade(stream));
     }
 
     /// Closes the link. Only the first reason is recorded.

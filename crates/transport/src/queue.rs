@@ -1,6 +1,7 @@
 //! The outgoing queue of one lane: byte-bounded and non-blocking, with high and low watermarks.
 //!
-//! The node's driver pushes frames, and one writer task pops them. A push arms a drain notification if the
+//! The node's driver pushes frames. They are written by whoever flushes the queue, or by the lane's writer task if
+//! they have to wait for flow control. A push arms a drain notification if the
 //! queue is more than half full or has no capacity for the frame. The notification fires exactly once, when
 //! the queue falls below a quarter of its capacity. A blocked driver therefore knows when to resume, and is
 //! not woken earlier.
@@ -86,6 +87,10 @@ struct State {
     // Invariant: the cost of `frames` plus what the writer took and has not yet written.
     bytes: usize,
     phase: Phase,
+    // A batch that a flush could not write in full. It precedes `frames`.
+    unfinished: Option<Batch>,
+    // Whether a batch has been taken and not yet written. No other may be taken meanwhile.
+    is_writing: bool,
     // Invariant: within the queue's capacity bounds.
     capacity: usize,
     // The capacity at the last `room` call. The next push may use it even if the capacity has shrunk since.
@@ -132,6 +137,8 @@ impl LaneQueue {
             frames: VecDeque::new(),
             bytes: 0,
             phase: Phase::Shut,
+            unfinished: None,
+            is_writing: false,
             capacity: capacity_min,
             promised: 0,
             throughput: Throughput { since: Instant::now(), bytes: 0, before: [0; 2] },
@@ -148,6 +155,7 @@ impl LaneQueue {
         }
     }
 
+    /// Appends a frame without waking the writer task.
     pub(crate) fn push(&self, frame: EncodedFrame) -> Result<QueueLevel, PushError> {
         // Four bytes of length prefix come on top of the lane's limit.
         let limit = self.lane.frame_max() + 4;
@@ -171,9 +179,11 @@ impl LaneQueue {
         state.frames.push_back(frame);
         let level = if state.bytes > state.capacity / 2 { QueueLevel::High } else { QueueLevel::Low };
         state.armed |= level == QueueLevel::High;
-        drop(state);
-        self.wake.notify_one();
         Ok(level)
+    }
+
+    pub(crate) fn wake_writer(&self) {
+        self.wake.notify_one();
     }
 
     /// Rejects further pushes. Queued frames are still sent.
@@ -191,6 +201,7 @@ impl LaneQueue {
         let mut state = self.lock();
         state.phase = Phase::Closed;
         state.frames = VecDeque::new();
+        state.unfinished = None;
         state.bytes = 0;
         state.armed = false;
         drop(state);
@@ -211,18 +222,42 @@ impl LaneQueue {
 
     fn take(&self) -> Taken {
         let mut state = self.lock();
-        if !state.frames.is_empty() {
-            Taken::Batch(gather(&mut state.frames))
-        } else if matches!(state.phase, Phase::Finishing | Phase::Closed) {
-            Taken::Ended
-        } else {
-            Taken::Nothing
+        if state.is_writing && state.phase != Phase::Closed {
+            return Taken::Nothing;
         }
+        let batch =
+            state.unfinished.take().or_else(|| (!state.frames.is_empty()).then(|| gather(&mut state.frames)));
+        state.is_writing = batch.is_some();
+        match batch {
+            Some(batch) => Taken::Batch(batch),
+            None if matches!(state.phase, Phase::Finishing | Phase::Closed) => Taken::Ended,
+            None => Taken::Nothing,
+        }
+    }
+
+    /// Returns the next batch, unless there is none or the writer task is writing one. The caller must pass the
+    /// batch to [`written`](Self::written) or [`hand_over`](Self::hand_over).
+    pub(crate) fn try_next(&self) -> Option<Batch> {
+        if let Taken::Batch(batch) = self.take() { Some(batch) } else { None }
+    }
+
+    /// Leaves the rest of a batch, and the frames behind it, to the writer task.
+    pub(crate) fn hand_over(&self, batch: Batch) {
+        let mut state = self.lock();
+        state.is_writing = false;
+        state.unfinished = (state.phase != Phase::Closed).then_some(batch);
+        drop(state);
+        self.wake_writer();
     }
 
     /// Records that a batch was written. Returns whether to notify the sender that the queue has drained.
     pub(crate) fn written(&self, batch: &Batch) -> bool {
         let mut state = self.lock();
+        state.is_writing = false;
+        if state.phase != Phase::Open {
+            // The writer task may be waiting for this flush before it ends the lane.
+            self.wake_writer();
+        }
         let cost = batch.bytes + batch.frames * FRAME_COST;
         state.bytes = state.bytes.saturating_sub(cost);
         state.capacity =
@@ -375,7 +410,10 @@ mod tests {
         for length in [40_000, 20_000, 20_000, 2] {
             queue.push(frame(length)).unwrap();
         }
-        assert_eq!(queue.next().await.unwrap().bytes, 60_000);
+        let batch = queue.next().await.unwrap();
+        assert_eq!(batch.bytes, 60_000);
+        assert!(queue.try_next().is_none(), "a flush must not overtake the writer task");
+        queue.written(&batch);
         let batch = queue.next().await.unwrap();
         assert_eq!((batch.frames, batch.bytes), (2, 20_002));
         assert_eq!(batch.pieces.iter().map(Bytes::len).sum::<usize>(), 20_002);
@@ -387,7 +425,7 @@ mod tests {
         queue.push(frame(10)).unwrap();
         queue.finish();
         assert_eq!(queue.push(frame(10)), Err(PushError::Closed));
-        assert!(queue.next().await.is_some());
+        queue.written(&queue.next().await.unwrap());
         assert!(queue.next().await.is_none());
     }
 

@@ -1,11 +1,14 @@
 //! The receiving side of a link: frames, datagrams, drain notifications and closure.
 //!
 //! The reader has no task of its own, and reads only while [`LinkReader::recv`] is awaited. If the driver
-//! stops polling, QUIC flow control applies backpressure to the peer. Lanes are polled in priority order.
+//! stops polling, QUIC flow control applies backpressure to the peer. Lanes are polled in priority order,
+//! except that each data lane regularly goes first, so that a busy lane cannot starve the others.
 
-use std::future::pending;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -69,7 +72,12 @@ pub struct LinkReader {
     // After connection loss, the deadline for lanes that are still being routed to this link.
     lanes_by: Option<Instant>,
     closed: Option<LinkLost>,
+    // Number of events so far, modulo `ROUND`.
+    events: u8,
 }
+
+/// Number of events among which each data lane has the highest priority once.
+const ROUND: u8 = 16;
 
 /// How long a reader waits for missing data lanes after the connection is lost (a guess). The accept task may
 /// still be routing a lane that arrived just before the loss.
@@ -109,6 +117,7 @@ impl LinkReader {
             deadline: None,
             lanes_by: None,
             closed: None,
+            events: 0,
         }
     }
 
@@ -159,12 +168,16 @@ impl LinkReader {
                 _ => self.turn().await,
             };
             if let Some(event) = self.take(turn) {
+                self.events = (self.events + 1) % ROUND;
                 return event;
             }
         }
     }
 
     async fn turn(&mut self) -> Turn {
+        if let Some(turn) = self.favored_turn().await {
+            return turn;
+        }
         let deadline = self.deadline;
         // Control frames must not overtake a held Disconnect, or the lanes that a Welcome announced.
         let waits = self.held.is_some() || self.awaits_lanes();
@@ -174,10 +187,24 @@ impl LinkReader {
             () = self.shared.notice.notified() => Turn::Noticed,
             step = step(control) => Turn::Lane(Lane::Control, step),
             Some(lane) = self.lanes.recv() => Turn::NewLane(lane),
-            step = step(self.interactive.as_mut()) => Turn::Lane(Lane::Interactive, step),
             Some(datagram) = self.datagrams.recv() => Turn::Datagram(datagram),
+            step = step(self.interactive.as_mut()) => Turn::Lane(Lane::Interactive, step),
             step = step(self.bulk.as_mut()) => Turn::Lane(Lane::Bulk, step),
             () = sleep_or_never(deadline) => Turn::DeadlinePassed,
+        }
+    }
+
+    /// Reads the data lane that has the highest priority for this event, if there is one and it is ready.
+    async fn favored_turn(&mut self) -> Option<Turn> {
+        let (lane, incoming) = match ROUND - self.events {
+            2 => (Lane::Interactive, self.interactive.as_mut()),
+            1 => (Lane::Bulk, self.bulk.as_mut()),
+            _ => return None,
+        };
+        let mut step = pin!(step(incoming));
+        match poll_fn(|context| Poll::Ready(step.as_mut().poll(context))).await {
+            Poll::Ready(step) => Some(Turn::Lane(lane, step)),
+            Poll::Pending => None,
         }
     }
 

@@ -1,12 +1,15 @@
-//! The writer tasks of a link, each of which writes one lane's queued frames to QUIC.
+//! Writing a lane's queued frames to QUIC, by a flush in the caller's task or by the lane's writer task.
 //!
+//! The task opens and ends the stream, and takes over whenever a write has to wait.
 //! A frame on an idle lane is written immediately. While a write waits for flow control, further frames
 //! accumulate in the queue, and the next write sends them together. Frames are thus batched without timers or
 //! added delay (docs/protocol.md section 1).
 
-use std::future::pending;
-use std::sync::Arc;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +18,7 @@ use quinn::{SendStream, StoppedError, VarInt, WriteError};
 
 use crate::lane::Lane;
 use crate::link::LinkShared;
+use crate::queue::Batch;
 use crate::reason::{CloseReason, LinkLost};
 
 /// Number of data lanes per link.
@@ -45,7 +49,7 @@ async fn control(mut out: OutStream) -> Result<(), LinkLost> {
     // "Disconnect takes effect after the data streams' FIN" (docs/protocol.md section 1).
     let _ = finish_progress.wait_for(|finish_progress| finish_progress.ended >= lanes).await;
     let bytes = final_frame.last.len() as u64;
-    out.write(&mut [final_frame.last.head.clone(), final_frame.last.body.clone()]).await?;
+    out.write(&mut vec![final_frame.last.head.clone(), final_frame.last.body.clone()]).await?;
     link.meter.count(|c| {
         c.frames_sent.add(1);
         c.bytes_sent.add(bytes);
@@ -97,7 +101,7 @@ async fn data(link: &Arc<LinkShared>, quic: &quinn::Connection, header: LaneHead
     let _ = stream.set_priority(lane.priority());
     let mut out = OutStream::new(link.clone(), stream);
     let written = async {
-        out.write(&mut [header.encode()]).await?;
+        out.write(&mut vec![header.encode()]).await?;
         out.pump(lane).await?;
         // The end of the link also ends the queue. A FIN would then claim that the lane is complete.
         if let Some(lost) = link.lost() {
@@ -126,16 +130,65 @@ async fn first_control_write(link: &LinkShared) {
     }
 }
 
+/// Writes the queued frames of a lane as far as QUIC takes them at once, and leaves the rest to the writer task.
+pub(crate) fn flush(link: &LinkShared, lane: Lane) {
+    let queue = link.queue(lane);
+    let Some(stream) = link.stream(lane) else {
+        if queue.queued_bytes() > 0 {
+            queue.wake_writer();
+        }
+        return;
+    };
+    while let Some(mut batch) = queue.try_next() {
+        // The task polls again with its own waker, and reports any error.
+        match stream.poll_write(&mut Context::from_waker(Waker::noop()), &mut batch.pieces) {
+            Poll::Ready(Ok(())) => note_written(link, lane, &batch),
+            Poll::Ready(Err(_)) | Poll::Pending => return queue.hand_over(batch),
+        }
+    }
+}
+
+fn note_written(link: &LinkShared, lane: Lane, batch: &Batch) {
+    link.meter.count(|c| {
+        c.frames_sent.add(batch.frames as u64);
+        c.bytes_sent.add(batch.bytes as u64);
+        c.writes.add(1);
+    });
+    if link.queue(lane).written(batch) {
+        link.announce_drained(lane);
+    }
+}
+
+/// A lane's QUIC stream, which its writer task owns and a flush borrows.
+#[derive(Debug)]
+pub(crate) struct SharedStream(Mutex<SendStream>);
+
+impl SharedStream {
+    /// Writes `pieces`, and removes from them what was written.
+    fn poll_write(&self, context: &mut Context<'_>, pieces: &mut Vec<Bytes>) -> Poll<Result<(), WriteError>> {
+        let mut stream = self.lock();
+        while !pieces.is_empty() {
+            let written = ready!(pin!(stream.write_chunks(pieces)).poll(context))?;
+            pieces.drain(..written.chunks);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, SendStream> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// An outgoing stream. Unless it finished cleanly, dropping it resets it with the link's close reason.
 struct OutStream {
     link: Arc<LinkShared>,
-    stream: SendStream,
+    stream: Arc<SharedStream>,
     acknowledged: bool,
 }
 
 impl OutStream {
     fn new(link: Arc<LinkShared>, stream: SendStream) -> Self {
-        Self { link, stream, acknowledged: false }
+        Self { link, stream: Arc::new(SharedStream(Mutex::new(stream))), acknowledged: false }
     }
 
     /// Writes the queue of a lane until it finishes.
@@ -148,23 +201,20 @@ impl OutStream {
                 first_control_write(&link).await;
             }
             self.write(&mut batch.pieces).await?;
-            if std::mem::take(&mut is_first) && lane == Lane::Control {
-                link.control_started.send_replace(true);
+            if std::mem::take(&mut is_first) {
+                if lane == Lane::Control {
+                    link.control_started.send_replace(true);
+                }
+                // Later writes need not wait for another lane.
+                link.share_stream(lane, &self.stream);
             }
-            link.meter.count(|c| {
-                c.frames_sent.add(batch.frames as u64);
-                c.bytes_sent.add(batch.bytes as u64);
-                c.writes.add(1);
-            });
-            if queue.written(&batch) {
-                link.announce_drained(lane);
-            }
+            note_written(&link, lane, &batch);
         }
         Ok(())
     }
 
-    async fn write(&mut self, pieces: &mut [Bytes]) -> Result<(), LinkLost> {
-        self.stream.write_all_chunks(pieces).await.map_err(|error| match error {
+    async fn write(&mut self, pieces: &mut Vec<Bytes>) -> Result<(), LinkLost> {
+        poll_fn(|context| self.stream.poll_write(context, pieces)).await.map_err(|error| match error {
             WriteError::Stopped(code) => LinkLost::ClosedByPeer(CloseReason::from_code(code.into_inner())),
             WriteError::ConnectionLost(error) => LinkLost::Connection(self.link.losses.lost(&error)),
             WriteError::ClosedStream | WriteError::ZeroRttRejected => {
@@ -175,13 +225,14 @@ impl OutStream {
 
     /// Writes the FIN.
     fn end(&mut self) {
-        let _ = self.stream.finish();
+        let _ = self.stream.lock().finish();
     }
 
     /// Writes the FIN and waits until the peer has acknowledged all data or stopped the stream.
     async fn finish(&mut self) -> Result<(), LinkLost> {
         self.end();
-        match self.stream.stopped().await {
+        let stopped = self.stream.lock().stopped();
+        match stopped.await {
             Ok(_) => {
                 self.acknowledged = true;
                 Ok(())
@@ -198,7 +249,7 @@ impl Drop for OutStream {
     fn drop(&mut self) {
         if !self.acknowledged {
             let reason = self.link.lost().map_or(CloseReason::Abandoned, |lost| lost.reason());
-            let _ = self.stream.reset(reason.varint());
+            let _ = self.stream.lock().reset(reason.varint());
         }
     }
 }

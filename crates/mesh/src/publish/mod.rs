@@ -106,6 +106,10 @@ impl Publisher {
         self.echo = true;
     }
 
+    pub(crate) const fn has_echo(&self) -> bool {
+        self.echo
+    }
+
     pub(crate) fn poll_event(&mut self) -> Option<PublishEvent> {
         self.events.pop_front()
     }

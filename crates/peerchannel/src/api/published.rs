@@ -199,7 +199,7 @@ impl Published {
 
 async fn committed(accepted: &Accepted) -> Result<(), Left> {
     let sent = accepted.sent().await?;
-    let Some(mut commitment) = sent.commitment.clone() else { return Ok(()) };
+    let Some(mut commitment) = sent.commitment.as_deref().cloned() else { return Ok(()) };
     commitment.wait_for(|commitment| commitment.through >= sent.position).await.map(drop).map_err(|_| Left)
 }
 

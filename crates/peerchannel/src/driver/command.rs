@@ -169,7 +169,7 @@ pub(crate) struct Accepted {
     /// rejoins. Commit tracking and delivery counts identify the message by this number.
     pub(crate) position: Sequence,
     /// The commit progress of this node's messages in the channel; `None` outside the reliable lane.
-    pub(crate) commitment: Option<watch::Receiver<Commitment>>,
+    pub(crate) commitment: Option<Arc<watch::Receiver<Commitment>>>,
     /// The receipt for the write of the message to this node's outbox.
     pub(crate) synced: Option<Receipt>,
     /// For a message that is queued in the outbox, a receiver for the final result. The result is set once

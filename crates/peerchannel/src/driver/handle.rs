@@ -9,9 +9,9 @@ use peerchannel_mesh::{Filter, PublishError as Rejection, Unsent};
 use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{ChannelName, MemberName, NodeId};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::task::coop::consume_budget;
 
 use super::command::{Accepted, Command, PublishLane, PublishRequest, WhenBusy};
+use super::cooperate::cooperate;
 use super::durable::Durable;
 use super::info::{MeshInfo, Readiness};
 use super::publish::PUBLISHERS_MAX;
@@ -135,8 +135,7 @@ impl DriverHandle {
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
         if let PublishLane::Reliable { key, attributes } = &lane {
-            // A publishing loop must yield to other tasks now and then.
-            consume_budget().await;
+            cooperate().await;
             let message = Unsent::new(key.clone(), payload.clone()).with_attributes(attributes.clone());
             if let Some(result) = self.publish_now(&channel, message) {
                 return result;

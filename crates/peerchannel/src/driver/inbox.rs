@@ -1,10 +1,17 @@
-//! The channels that feed a driver: commands from handles, and arrivals from links.
+//! The sources that feed a driver: commands from handles, and arrivals, which are new links and the events of
+//! open ones.
 //!
-//! When both have a backlog they are served alternately, so that neither can starve the other.
+//! Links are read in the driver's task, and only when it asks. A busy driver therefore exerts backpressure through
+//! QUIC's flow control. When commands and arrivals both have a backlog they are served alternately, so that neither can starve the other.
 
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker};
+
+use futures_util::stream::{SelectAll, StreamExt as _};
 use tokio::sync::mpsc;
 
 use super::command::Command;
+use super::link_reader::LinkEvents;
 use super::tasks::Joined;
 use crate::net::Arrival;
 
@@ -12,8 +19,8 @@ use crate::net::Arrival;
 /// commands that the driver handles per wakeup (a guess).
 const COMMANDS_MAX: usize = 256;
 
-/// Capacity of the channel that carries link events to the driver. When the channel is full, link readers
-/// wait. Queued bytes are bounded separately, by the transport permit that each event holds.
+/// Capacity of the channel that carries admitted links to the driver. When the channel is full, admissions
+/// wait.
 const ARRIVALS_MAX: usize = 1024;
 
 /// The reason for a wakeup of the driver.
@@ -30,7 +37,7 @@ pub(super) enum Wake {
     Task(Joined),
     /// A resolver's registration task ended.
     RegistrarDone,
-    /// Signature jobs are queued.
+    /// Signature jobs or acknowledgements are queued.
     Jobs,
     /// The earliest deadline of the core or of a driver part has passed.
     Deadline,
@@ -40,6 +47,8 @@ pub(super) enum Wake {
 pub(super) struct Inbox {
     commands: mpsc::Receiver<Command>,
     arrivals: mpsc::Receiver<Arrival>,
+    /// One reader per open link. Ready ones are served round-robin.
+    readers: SelectAll<LinkEvents>,
     /// Whether the last handle has been dropped.
     is_abandoned: bool,
     /// Whether the latest `try_recv` tried the arrival channel before the command channel.
@@ -51,8 +60,13 @@ impl Inbox {
     pub(super) fn new() -> (Self, mpsc::Sender<Command>, mpsc::Sender<Arrival>) {
         let (command_sender, commands) = mpsc::channel(COMMANDS_MAX);
         let (arrival_sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
-        let inbox = Self { commands, arrivals, is_abandoned: false, arrivals_first: false };
+        let readers = SelectAll::new();
+        let inbox = Self { commands, arrivals, readers, is_abandoned: false, arrivals_first: false };
         (inbox, command_sender, arrival_sender)
+    }
+
+    pub(super) fn add_reader(&mut self, reader: LinkEvents) {
+        self.readers.push(reader);
     }
 
     /// Returns two futures, for the next command and the next arrival, to be polled as separate `select!`
@@ -63,7 +77,7 @@ impl Inbox {
     pub(super) fn recv(
         &mut self,
     ) -> (impl Future<Output = Option<Wake>>, impl Future<Output = Option<Arrival>>) {
-        let Self { commands, arrivals, is_abandoned, .. } = self;
+        let Self { commands, arrivals, readers, is_abandoned, .. } = self;
         let command = async move {
             if *is_abandoned {
                 return None;
@@ -72,7 +86,11 @@ impl Inbox {
             *is_abandoned = command.is_none();
             Some(command.map_or(Wake::Abandoned, Wake::Command))
         };
-        (command, arrivals.recv())
+        let arrival = poll_fn(move |context| match arrivals.poll_recv(context) {
+            Poll::Ready(Some(opened)) => Poll::Ready(Some(opened)),
+            _ => poll_readers(readers, context).map(Some),
+        });
+        (command, arrival)
     }
 
     /// Returns a queued command or arrival without waiting. Successive calls alternate which channel is tried
@@ -80,8 +98,18 @@ impl Inbox {
     pub(super) fn try_recv(&mut self) -> Option<Wake> {
         self.arrivals_first = !self.arrivals_first;
         let mut command = || self.commands.try_recv().ok().map(Wake::Command);
-        let mut arrival = || self.arrivals.try_recv().ok().map(Wake::Arrival);
+        // `recv` registers the task's waker again before the driver sleeps.
+        let mut event = || match poll_readers(&mut self.readers, &mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(event) => Some(event),
+            Poll::Pending => None,
+        };
+        let mut arrival = || self.arrivals.try_recv().ok().or_else(&mut event).map(Wake::Arrival);
         if self.arrivals_first { arrival().or_else(command) } else { command().or_else(arrival) }
+    }
+
+    /// Drops the readers, which closes every link that is not finishing gracefully.
+    pub(super) fn stop_reading(&mut self) {
+        self.readers = SelectAll::new();
     }
 
     /// Closes the arrival channel and drops its contents. A link that waits there would hold the node's port.
@@ -92,6 +120,14 @@ impl Inbox {
     /// Returns whether the last handle has been dropped and all its commands were received.
     pub(super) const fn is_abandoned(&self) -> bool {
         self.is_abandoned
+    }
+}
+
+/// Polls for the next event of any link. Stays pending while there is no link: only the driver adds one.
+fn poll_readers(readers: &mut SelectAll<LinkEvents>, context: &mut Context<'_>) -> Poll<Arrival> {
+    match readers.poll_next_unpin(context) {
+        Poll::Ready(Some(event)) => Poll::Ready(event),
+        Poll::Ready(None) | Poll::Pending => Poll::Pending,
     }
 }
 

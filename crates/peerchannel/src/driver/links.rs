@@ -1,28 +1,29 @@
-//! The links of one mesh: frame encoding, send queue levels, and the tasks that read them.
+//! The links of one mesh: frame encoding, acknowledgements and send queue levels.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use peerchannel_mesh::{CloseCause, Farewell, Input, Lane as CoreLane, LinkId, LinkLoss, LinkOpened};
+use peerchannel_mesh::{CloseCause, Farewell, Input, Lane as CoreLane, LinkId, LinkOpened};
 use peerchannel_transport::{
-    CloseReason, Connection, ConnectionLost, DatagramError, Lane, Link, LinkEvent as TransportEvent,
-    LinkLost, LinkReader, Path, PushError, QueueLevel,
+    CloseReason, Connection, DatagramError, Lane, Link, Path, PushError, QueueLevel,
 };
 use peerchannel_wire::limits::{CHANNEL_NAME_MAX, POSITIONS_MAX};
 use peerchannel_wire::{
-    ControlFrame, DataFrame, EncodedFrame, LaneDecoder, LaneEncoder, LinkDiagnostics, LinkNumber, NodeId,
-    PathKind, Position, decode_volatile, encode_datagram,
+    ControlFrame, DataFrame, EncodedFrame, LaneEncoder, LinkDiagnostics, LinkNumber, NodeId, PathKind,
+    Position, encode_datagram,
 };
-use tokio::sync::mpsc;
 
-use super::context::Context;
-use super::tasks::{Done, Purpose, Tasks};
-use crate::net::{Arrival, LinkEvent, Opened, Use};
+use super::inbox::Inbox;
+use super::link_reader;
+use crate::net::{Opened, Use};
 
 /// Maximum number of bytes that the encoder adds to a data frame for a stream definition, which tells the
 /// receiver the stream's full id.
 const HEAD_MAX: usize = CHANNEL_NAME_MAX + 128;
+
+/// Queued bytes at which a link is flushed before the end of the wakeup. A queue then fills only if QUIC is blocked.
+const FLUSH_BYTES: usize = 32 * 1024;
 
 /// Datagram size that every path supports from the start: the payload of a 1200-byte QUIC packet (measured:
 /// 1162).
@@ -34,6 +35,8 @@ pub(super) struct Links {
     entries: BTreeMap<LinkId, Entry>,
     // The links with pending acknowledgements.
     acknowledging: Vec<LinkId>,
+    // Whether the pending acknowledgements have already waited for one wakeup.
+    are_acks_due: bool,
     // Bytes received and sent on links that have closed.
     bytes_in: u64,
     bytes_out: u64,
@@ -53,14 +56,16 @@ struct Entry {
     bulk: LaneEncoder,
     // Whether each lane was reported to the core as high or full, indexed by `Lane as usize`.
     high: [bool; Lane::ALL.len()],
-    // Pending acknowledgements of this wakeup: the latest position of each stream.
+    // Bytes queued since the last flush.
+    unflushed: usize,
+    // Pending acknowledgements: the latest position of each stream.
     acks: Vec<Position>,
     _usage: Use,
 }
 
 impl Links {
-    /// Adds a link and spawns its reader. Returns the input that announces the link to the core.
-    pub(super) fn open(&mut self, cx: &Context, tasks: &mut Tasks, opened: Opened) -> Input {
+    /// Adds a link and passes its reader to the inbox. Returns the input that announces the link to the core.
+    pub(super) fn open(&mut self, inbox: &mut Inbox, opened: Opened) -> Input {
         let Opened { dial, link, reader, peer, address, rtt, features, usage } = opened;
         self.opened += 1;
         let (id, number) = (LinkId(self.opened), link.number());
@@ -68,7 +73,7 @@ impl Links {
             target: super::LOG_TARGET,
             event = "link_opened", node = %peer.short(), %address, dialed = dial.is_some(), "a link"
         );
-        let read = read(id, link.clone(), reader, cx.entry.inbox.clone());
+        inbox.add_reader(link_reader::events(id, link.clone(), reader));
         let entry = Entry {
             number,
             address: link.connection().remote_address(),
@@ -76,11 +81,11 @@ impl Links {
             interactive: LaneEncoder::new(),
             bulk: LaneEncoder::new(),
             high: [false; Lane::ALL.len()],
+            unflushed: 0,
             acks: Vec::new(),
             _usage: usage,
         };
         self.entries.insert(id, entry);
-        tasks.spawn(Purpose::Read(id), read);
         Input::LinkOpened(LinkOpened { link: id, peer, dial, address, number, rtt, features })
     }
 
@@ -93,7 +98,7 @@ impl Links {
         }
     }
 
-    /// Opens the data lanes of a link. If that fails, closes the link; the link's reader task then reports
+    /// Opens the data lanes of a link. If that fails, closes the link; the link's reader then reports
     /// the closure.
     pub(super) fn establish(&mut self, id: LinkId, number: LinkNumber) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
@@ -104,8 +109,8 @@ impl Links {
         }
     }
 
-    /// Queues a control frame. Acknowledgements are held and coalesced until [`flush_acks`](Self::flush_acks)
-    /// is called, or until another frame is sent on the same link.
+    /// Queues a control frame. Acknowledgements are held and coalesced until [`end_wakeup`](Self::end_wakeup)
+    /// sends them, or until another frame is sent on the same link.
     pub(super) fn send_control(&mut self, id: LinkId, frame: ControlFrame) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         let ControlFrame::Ack(positions) = frame else {
@@ -121,13 +126,27 @@ impl Links {
         coalesce(&mut entry.acks, positions);
     }
 
-    /// Sends one acknowledgement frame on each link with pending acknowledgements.
-    pub(super) fn flush_acks(&mut self) {
-        for id in self.acknowledging.drain(..) {
-            if let Some(entry) = self.entries.get_mut(&id) {
-                entry.flush_acks(id, &mut self.inputs);
+    /// Queues one acknowledgement frame on each link, if acknowledgements were already pending after the previous
+    /// wakeup. Waiting for one wakeup lets subscribers read their messages first.
+    pub(super) fn end_wakeup(&mut self) {
+        if self.are_acks_due {
+            for id in self.acknowledging.drain(..) {
+                if let Some(entry) = self.entries.get_mut(&id) {
+                    entry.flush_acks(id, &mut self.inputs);
+                }
             }
         }
+        self.are_acks_due = self.has_acks();
+    }
+
+    /// Returns whether acknowledgements are pending, in which case the driver must not sleep.
+    pub(super) fn has_acks(&self) -> bool {
+        !self.acknowledging.is_empty()
+    }
+
+    /// Writes the queued frames to QUIC. The driver must call this before it waits.
+    pub(super) fn flush(&mut self) {
+        self.entries.values_mut().for_each(Entry::flush);
     }
 
     pub(super) fn send_data(&mut self, id: LinkId, frame: &DataFrame) {
@@ -288,6 +307,12 @@ fn coalesce(pending: &mut Vec<Position>, positions: Vec<Position>) {
 }
 
 impl Entry {
+    fn flush(&mut self) {
+        if std::mem::take(&mut self.unflushed) > 0 {
+            self.link.flush();
+        }
+    }
+
     fn flush_acks(&mut self, id: LinkId, inputs: &mut VecDeque<Input>) {
         if !self.acks.is_empty() {
             let frame = ControlFrame::Ack(std::mem::take(&mut self.acks));
@@ -321,7 +346,11 @@ impl Entry {
     }
 
     fn push(&mut self, id: LinkId, lane: Lane, frame: EncodedFrame, inputs: &mut VecDeque<Input>) {
-        match self.link.push(lane, frame) {
+        if self.unflushed >= FLUSH_BYTES {
+            self.flush();
+        }
+        self.unflushed += frame.len();
+        match self.link.queue(lane, frame) {
             Ok(QueueLevel::Low) => {}
             Ok(QueueLevel::High) => {
                 let lane_of_core = core_lane(lane);
@@ -345,49 +374,6 @@ impl Entry {
     }
 }
 
-/// Reads a link until it closes, and sends the decoded frames to the driver's inbox. The close event goes
-/// through the inbox too, so that it cannot overtake the peer's last frame.
-fn read(
-    id: LinkId,
-    link: Link,
-    mut reader: LinkReader,
-    inbox: mpsc::Sender<Arrival>,
-) -> impl Future<Output = Done> + Send {
-    // An `async fn` would hold its arguments twice.
-    let (mut interactive, mut bulk) = (LaneDecoder::new(), LaneDecoder::new());
-    async move {
-        loop {
-            let event = match reader.recv().await {
-                TransportEvent::Frames { lane: Lane::Control, frames, permit } => {
-                    let decoded: Result<_, _> = frames.into_iter().map(ControlFrame::decode).collect();
-                    decoded.map(|frames| LinkEvent::Control { frames, permit })
-                }
-                TransportEvent::Frames { lane, frames, permit } => {
-                    let decoder = if lane == Lane::Bulk { &mut bulk } else { &mut interactive };
-                    let decoded: Result<_, _> =
-                        frames.into_iter().map(|frame| decoder.decode(frame)).collect();
-                    decoded.map(|frames| LinkEvent::Data { frames, permit })
-                }
-                TransportEvent::Datagram(datagram) => decode_volatile(datagram)
-                    .map(|volatile| LinkEvent::Volatile(Box::new(DataFrame::Volatile(volatile)))),
-                TransportEvent::LaneFinished(_) => Ok(LinkEvent::LaneFinished),
-                TransportEvent::Drained(lane) => Ok(LinkEvent::Drained(lane)),
-                TransportEvent::Closed(lost) => Ok(LinkEvent::Closed(loss(&lost))),
-                _ => continue,
-            };
-            let event = event.unwrap_or_else(|error| {
-                link.close(CloseReason::ProtocolViolation);
-                LinkEvent::Closed(LinkLoss::BadFrame(error.to_string()))
-            });
-            let over = matches!(event, LinkEvent::Closed(_));
-            // A failed send means that the driver has ended.
-            if inbox.send(Arrival::Link { link: id, event }).await.is_err() || over {
-                return Done::Nothing;
-            }
-        }
-    }
-}
-
 /// Returns the core's equivalent of a transport lane.
 const fn core_lane(lane: Lane) -> CoreLane {
     match lane {
@@ -404,22 +390,6 @@ pub(super) const fn close_reason(cause: CloseCause) -> CloseReason {
         CloseCause::Unwanted => CloseReason::Busy,
         CloseCause::Violation => CloseReason::ProtocolViolation,
         CloseCause::TooLate => CloseReason::DeadlinePassed,
-    }
-}
-
-fn loss(lost: &LinkLost) -> LinkLoss {
-    match lost {
-        LinkLost::Finished | LinkLost::FinishTimedOut | LinkLost::ClosedLocally(_) => LinkLoss::ClosedLocally,
-        LinkLost::FinishedByPeer => LinkLoss::ClosedByPeer(String::new()),
-        LinkLost::ClosedByPeer(reason) => LinkLoss::ClosedByPeer(reason.to_string()),
-        LinkLost::Violation(violation) => LinkLoss::BadFrame(violation.to_string()),
-        LinkLost::Connection(ConnectionLost::IdleTimeout) => LinkLoss::TimedOut,
-        LinkLost::Connection(ConnectionLost::ClosedLocally(_)) => LinkLoss::ClosedLocally,
-        LinkLost::Connection(ConnectionLost::Reset) => LinkLoss::Reset,
-        LinkLost::Connection(ConnectionLost::ClosedByPeer(reason)) => {
-            LinkLoss::ClosedByPeer(reason.to_string())
-        }
-        other => LinkLoss::ClosedByPeer(other.to_string()),
     }
 }
 

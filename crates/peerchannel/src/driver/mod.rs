@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  handles ──commands──▶ ┌────────┐ ──frames──▶ links: byte-bounded queues
-//!  readers ──arrivals──▶ │ driver │ ──spawns──▶ tasks: dial, resolve
+//!  links   ──arrivals──▶ │ driver │ ──spawns──▶ tasks: dial, resolve
 //!  tasks   ──results───▶ │  core  │ ──events──▶ subscriptions: byte-bounded queues
 //!  clock   ──deadline──▶ └────────┘ ──jobs────▶ signing and verification, run inline
 //! ```
@@ -32,6 +32,7 @@ mod certificates;
 mod checked_mutex;
 mod command;
 mod context;
+mod cooperate;
 mod credentials;
 mod crypto;
 mod delivery;
@@ -46,6 +47,7 @@ mod inbox;
 mod info;
 mod invite;
 mod leave;
+mod link_reader;
 mod links;
 mod member_link;
 mod metrics;
@@ -73,8 +75,7 @@ mod writes;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-use peerchannel_mesh::{Input, LinkId, LinkLoss};
-use peerchannel_transport::CloseReason;
+use peerchannel_mesh::{Input, LinkId};
 use peerchannel_wire::NodeId;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, yield_now};
@@ -106,6 +107,7 @@ use crate::types::MeshEvent;
 pub use self::certificate_files::CertificateFiles;
 
 pub(crate) use self::command::{Accepted, Command, PublishLane, Started, WhenBusy, ask};
+pub(crate) use self::cooperate::cooperate;
 pub(crate) use self::discovery::{CheckedChoice, ResolverChoice};
 pub(crate) use self::durable::Durable;
 pub(crate) use self::handle::DriverHandle;
@@ -191,6 +193,7 @@ impl Driver {
             // After a stall, the core's leave timer may be overdue. It reports the uncommitted messages.
             self.cx.core.wake();
             self.feed(Input::Timeout);
+            self.links.flush();
         }
         self.shut_down(writer).await;
     }
@@ -221,7 +224,7 @@ impl Driver {
             Some(joined) = self.tasks.join_next() => Wake::Task(joined),
             Some(()) = self.discovery.registrar_ended() => Wake::RegistrarDone,
             // Yielding lets other ready work go first. A timer would add a millisecond.
-            () = yield_now(), if self.queues.has_jobs() => Wake::Jobs,
+            () = yield_now(), if self.queues.has_jobs() || self.links.has_acks() => Wake::Jobs,
             () = timer => Wake::Deadline,
         }
     }
@@ -229,7 +232,7 @@ impl Driver {
     /// Handles the commands and link events that are already queued, up to the limit of inputs per wakeup.
     fn handle_backlog(&mut self) {
         for _ in 1..INPUTS_PER_WAKE {
-            // Backpressure: link events stay in the inbox, where their bytes are bounded and block their senders.
+            // Backpressure: only one event per wakeup is read, so flow control blocks the senders.
             if self.queues.is_saturated() {
                 return;
             }
@@ -257,12 +260,12 @@ impl Driver {
             anchors.store_if_due(&self.cx, &mut self.tasks);
         }
         self.notifier.report_filter_panics(&self.cx);
-        self.links.flush_acks();
-        // An acknowledgement can fill a send queue, and the core may react to that with another acknowledgement.
-        while self.links.has_inputs() {
+        self.links.end_wakeup();
+        // An acknowledgement can fill a send queue.
+        if self.links.has_inputs() {
             self.drain();
-            self.links.flush_acks();
         }
+        self.links.flush();
         if self.recording.is_due() {
             self.recording.record(&self.view().stats());
         }
@@ -285,7 +288,7 @@ impl Driver {
 
     fn handle_link_opened(&mut self, opened: Opened) {
         let connection = opened.link.connection().clone();
-        let input = self.links.open(&self.cx, &mut self.tasks, opened);
+        let input = self.links.open(&mut self.inbox, opened);
         self.feed(input);
         self.credentials.password().check_new_link(&self.cx, &mut self.tasks, connection);
     }
@@ -315,13 +318,11 @@ impl Driver {
                 self.links.drained(link, lane);
                 self.drain();
             }
-            LinkEvent::Closed(loss) => self.handle_link_closed(link, loss),
+            LinkEvent::Closed(loss) => {
+                self.links.remove(link);
+                self.feed(Input::LinkClosed { link, loss });
+            }
         }
-    }
-
-    fn handle_link_closed(&mut self, link: LinkId, loss: LinkLoss) {
-        self.links.remove(link);
-        self.feed(Input::LinkClosed { link, loss });
     }
 
     fn handle_task_result(&mut self, done: Done) {
@@ -335,10 +336,6 @@ impl Driver {
                 let allowed = self.discovery.can_share_referrals();
                 self.cx.core.with(|core, _| core.allow_referrals(allowed));
                 self.feed(Input::Resolved(candidates));
-            }
-            Done::ReadFailed(link) => {
-                self.links.close(link, CloseReason::Abandoned);
-                self.handle_link_closed(link, LinkLoss::ClosedLocally);
             }
             Done::PasswordOutdated(node) => self.reject(node, access::password_outdated(node)),
             Done::EpochStored(epoch) => {
@@ -431,6 +428,7 @@ impl Driver {
         }
         self.tasks.await_writes().await;
         self.recording.end(&self.view().stats());
+        self.inbox.stop_reading();
         self.tasks.shut_down().await;
         self.cx.durable.close();
         self.discovery.shut_down().await;

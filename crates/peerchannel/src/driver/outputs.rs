@@ -30,10 +30,13 @@ impl Driver {
 
     /// Executes up to [`JOBS_PER_WAKE`] signature jobs, and feeds their results to the core.
     pub(super) async fn execute_jobs(&mut self) {
+        // Frames must not wait for the jobs that follow them.
+        self.links.flush();
         let results = self.queues.verify_backlog().await;
         let budget = JOBS_PER_WAKE - results.len();
         results.into_iter().for_each(|result| self.feed(result));
         for _ in 0..budget {
+            self.links.flush();
             let Some(job) = self.queues.pop_job() else { return };
             let result = job.execute(&self.cx, &mut self.credentials);
             self.feed(result);

@@ -33,6 +33,8 @@ struct State {
     core: Node,
     // The time of the latest input. It never decreases, whichever task calls the core.
     now: Time,
+    // Whether a handle has published and notified the driver since the driver last read the clock.
+    is_notified: bool,
     // One entry per channel that this node has published in. The core limits their number.
     channels: BTreeMap<ChannelName, OwnChannel>,
     // Notified of each message under the core's lock, so that it sees messages in order.
@@ -42,6 +44,8 @@ struct State {
 
 struct OwnChannel {
     commitment: watch::Sender<Commitment>,
+    /// Shared by all receipts, because a receiver of their own costs more than a reference.
+    receiver: Arc<watch::Receiver<Commitment>>,
     /// Number of messages committed in earlier epochs.
     offset: u64,
 }
@@ -51,8 +55,14 @@ impl SharedCore {
         if outbox.is_some() {
             core.hold_signed();
         }
-        let state =
-            State { core, now: clock.now(), channels: BTreeMap::new(), outbox, offers: Offers::default() };
+        let state = State {
+            core,
+            now: clock.now(),
+            is_notified: false,
+            channels: BTreeMap::new(),
+            outbox,
+            offers: Offers::default(),
+        };
         Self { state: CheckedMutex::new(state), clock, published: Notify::new() }
     }
 
@@ -63,7 +73,9 @@ impl SharedCore {
     /// Reads the clock, sets the core's current time from it, and returns that time. Later calls into the
     /// core use this time.
     pub(super) fn wake(&self) -> Time {
-        self.lock_now().now
+        let mut state = self.lock_now();
+        state.is_notified = false;
+        state.now
     }
 
     /// Calls the core under its lock, with the core's current time.
@@ -99,10 +111,21 @@ impl SharedCore {
     }
 
     /// Publishes from a handle's task without waiting for the driver, and wakes the driver.
+    ///
+    /// Only the first message of a burst reads the clock and wakes the driver, which timestamps the batch. A
+    /// keyed value and an echo have timestamps of their own.
     pub(super) fn publish_now(&self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
         let bytes = message.payload.len();
-        let accepted = self.lock_now().publish(channel, message)?;
-        self.published.notify_one();
+        let mut state = self.lock();
+        if !state.is_notified || !message.key.is_empty() || state.core.has_echo() {
+            state.now = state.now.max(self.clock.now());
+        }
+        let accepted = state.publish(channel, message)?;
+        let was_notified = std::mem::replace(&mut state.is_notified, true);
+        drop(state);
+        if !was_notified {
+            self.published.notify_one();
+        }
         log_published(&accepted, bytes);
         Ok(accepted)
     }
@@ -275,13 +298,14 @@ impl State {
         let own = match self.channels.get(channel) {
             Some(own) => own,
             None => {
-                let commitment = watch::Sender::new(Commitment { through: Sequence::ZERO });
-                self.channels.entry(channel.clone()).or_insert(OwnChannel { commitment, offset: 0 })
+                let (commitment, receiver) = watch::channel(Commitment { through: Sequence::ZERO });
+                let own = OwnChannel { commitment, receiver: Arc::new(receiver), offset: 0 };
+                self.channels.entry(channel.clone()).or_insert(own)
             }
         };
         Ok(Accepted {
             position: own.position(published.sequence),
-            commitment: Some(own.commitment.subscribe()),
+            commitment: Some(own.receiver.clone()),
             ..Accepted::untracked(published)
         })
     }

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use peerchannel_mesh::{Candidate, DialFailure, DialId, LinkId};
+use peerchannel_mesh::{Candidate, DialFailure, DialId};
 use peerchannel_wire::{Epoch, NodeId};
 use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::{Instant, timeout_at};
@@ -25,7 +25,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) enum Purpose {
     Dial(DialId),
     Resolve,
-    Read(LinkId),
     StoreAnchors,
     StoreEpoch,
     CheckPassword(NodeId),
@@ -43,8 +42,6 @@ pub(super) enum Done {
         failure: DialFailure,
     },
     Resolved(Vec<Candidate>),
-    /// A link's reader ended without reporting that the link closed.
-    ReadFailed(LinkId),
     Signaled(Signal, Box<Signals>),
     EpochStored(Epoch),
     /// A neighbor did not prove the new password.
@@ -58,7 +55,7 @@ pub(super) struct Joined(Result<(Id, Done), JoinError>);
 
 /// The running helper tasks and their purposes.
 ///
-/// Their number is bounded: one reader per link and one task per dial (the core limits both), one lookup, one
+/// Their number is bounded: one task per dial (the core limits them), one lookup, one
 /// signal watcher, an occasional write of the anchors or the epoch, one password check per link, the store's
 /// few tasks, and one per subscription that is being replayed.
 #[derive(Default)]
@@ -148,7 +145,6 @@ impl Purpose {
                 Done::DialFailed { dial, address: None, failure }
             }
             Self::Resolve => Done::Resolved(Vec::new()),
-            Self::Read(link) => Done::ReadFailed(link),
             Self::CheckPassword(node) => Done::PasswordOutdated(node),
             Self::StoreAnchors | Self::StoreEpoch | Self::Signals | Self::Background => Done::Nothing,
         }
@@ -176,7 +172,6 @@ mod tests {
     #[tokio::test]
     async fn a_task_that_panics_is_reported_as_a_failed_operation() {
         assert!(matches!(result_of_panic(Purpose::Resolve).await, Done::Resolved(found) if found.is_empty()));
-        assert!(matches!(result_of_panic(Purpose::Read(LinkId(3))).await, Done::ReadFailed(LinkId(3))));
         let peer = NodeId::from_bytes([1; 32]);
         let done = result_of_panic(Purpose::CheckPassword(peer)).await;
         assert!(matches!(done, Done::PasswordOutdated(node) if node == peer));

@@ -1,4 +1,4 @@
-//! The messages that admission tasks and link readers send to the driver of a mesh.
+//! The messages that the driver of a mesh gets from admission tasks and from its links.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -4,6 +4,7 @@
 
 mod connections;
 mod failures;
+mod flush;
 mod hostile;
 mod idle;
 mod lanes;

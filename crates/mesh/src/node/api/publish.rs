@@ -224,6 +224,12 @@ impl Node {
         self.publish.enable_echo();
     }
 
+    /// Returns whether this node delivers its own reliable messages.
+    #[must_use]
+    pub fn has_echo(&self) -> bool {
+        self.cx.config.echo || self.publish.has_echo()
+    }
+
     /// Sets a channel's priority relative to this node's other channels. The priority applies from the
     /// channel's next message on.
     ///

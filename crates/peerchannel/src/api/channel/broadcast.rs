@@ -8,7 +8,7 @@ use peerchannel_wire::{Attributes, ChannelName, Channels};
 
 use super::Channel;
 use crate::api::{Published, Sent, Subscription};
-use crate::driver::{Accepted, PublishLane, WhenBusy};
+use crate::driver::{Accepted, PublishLane, WhenBusy, cooperate};
 use crate::types::{Incomplete, PublishError};
 
 /// Publishing and subscribing.
@@ -41,9 +41,17 @@ impl Channel {
     /// # Ok(()) }
     /// ```
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
-        let lane = PublishLane::Reliable { key: Bytes::new(), attributes: Attributes::NONE };
-        let accepted = self.submit(payload.into(), lane, WhenBusy::Wait).await?;
-        Ok(Published::new((accepted, None), &self.driver))
+        let payload = payload.into();
+        let channel = self.check_publish(&payload)?;
+        if self.driver.durable().outbox().is_none() {
+            cooperate().await;
+            if let Some(result) = self.driver.publish_now(channel, Unsent::new(Bytes::new(), payload.clone()))
+            {
+                return Ok(Published::new((result?, None), &self.driver));
+            }
+        }
+        // Boxed, so that the usual case does not pay for the size of this future.
+        Box::pin(self.publish_attributed(Bytes::new(), Attributes::NONE, payload)).await
     }
 
     /// Subscribes to the channel: yields every message from now on, in its publisher's order. Messages that
