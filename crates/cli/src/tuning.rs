@@ -64,7 +64,7 @@ pub(crate) const KEYS: &[Key] = &[
     key("members_max", Size(|c| &mut c.mesh.members_max), "2 to 1048576",
         "Size of the member table, which holds a sample in a larger mesh; use the same value on all members"),
     key("dialable_high", Size(|c| &mut c.mesh.dialable_high), "max-neighbors to 64",
-        "Replaces max-neighbors on a reachable node in a mesh of ten or more members"),
+        "Replaces max-neighbors on a reachable node in a mesh of more than ten members"),
     key("streams_max", Size(|c| &mut c.mesh.streams_max), "16 to 1048576",
         "Maximum number of tracked streams (one publisher in one channel); more are refused, and one publisher may use half of them per join; use the same value on all members"),
     key("channels_per_origin_max", Size(|c| &mut c.mesh.channels_per_origin_max), "0 to 1048576",

@@ -22,13 +22,14 @@ pub struct Config {
     pub neighbors_high: usize,
     /// The neighbor limit of a node that accepts inbound connections. Default 32.
     ///
-    /// In a mesh of ten or more members, this limit replaces `neighbors_high` once a peer has dialed the
+    /// In a mesh of more than ten members, this limit replaces `neighbors_high` once a peer has dialed the
     /// node. Nodes that cannot be dialed must find all their neighbors among the dialable nodes, so dialable
     /// nodes need the higher limit (protocol.md section 3.4). Links in excess of `neighbors_target` are
     /// closed as soon as neither end needs them.
     pub dialable_high: usize,
-    /// Maximum number of members that form a full mesh, with a link between every pair. Default 9: most
-    /// meshes are small, and one hop is the best route. The effective value is at most `neighbors_high + 1`.
+    /// Maximum number of members that form a full mesh, with a link between every pair. Default 10: most
+    /// meshes are small, and a direct link saves a hop and a signature check. The effective value is at most
+    /// `neighbors_high + 1`.
     pub full_mesh_members_max: usize,
     /// Maximum payload in bytes of a reliable message that this node publishes. Default 1 MiB. The value may
     /// exceed neither 64 MiB nor a quarter of `retention_bytes`.
@@ -124,7 +125,7 @@ impl Default for Config {
             neighbors_target: 8,
             neighbors_high: 12,
             dialable_high: 32,
-            full_mesh_members_max: 9,
+            full_mesh_members_max: 10,
             max_message: 1 << 20,
             origin_auth: true,
             trees: true,

@@ -6,7 +6,7 @@
 //! least half of its far links itself, so an attacker cannot eclipse it through inbound links alone
 //! (docs/protocol.md section 3.5).
 //!
-//! A mesh of fewer than ten members is a complete graph, and does not distinguish the two kinds.
+//! A mesh of up to ten members is a complete graph, and does not distinguish the two kinds.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};

@@ -6,7 +6,7 @@ use crate::time::Time;
 
 impl Node {
     /// Returns the current maximum number of neighbors. This is `neighbors_high` at first. It becomes
-    /// `dialable_high` once the node knows that it is dialable and the mesh has more than nine members.
+    /// `dialable_high` once the node knows that it is dialable and the mesh has more than ten members.
     ///
     /// When a new link exceeds the maximum, the node drops a link at once. Only temporary links that heal a
     /// partition may exceed it: see [`neighbors_at_most`](Self::neighbors_at_most).
