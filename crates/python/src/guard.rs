@@ -5,8 +5,9 @@
 //! the item, so it is dropped at that moment. It recognizes the case by the exception in flight, whose traceback
 //! begins at the very instruction that asked for the item.
 //!
-//! No other drop looks like that. A native consumer such as `map(int, receiver)` frees the item before its
-//! caller's frame is added to the traceback, and an assigned item is kept alive by the traceback's frame.
+//! A native consumer such as `map(int, receiver)` frees the item before its caller's frame is added to the
+//! traceback, and an assigned item is kept alive by the traceback's frame. A later read at the same instruction
+//! can fail and free a delivered item, as in a list comprehension. Its traceback continues into this package.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, Weak};
@@ -29,13 +30,22 @@ thread_local! {
 pub(crate) struct CallSite(usize, i64);
 
 impl CallSite {
-    /// Returns the instruction at which `error` is unwinding the stack.
+    /// Returns the instruction at which `error` is unwinding the stack, unless a read raised it.
     fn unwound_by(py: Python<'_>, error: &PyErr) -> Option<Self> {
         let traceback = error.traceback(py)?;
+        if is_in_package(&traceback.getattr(intern!(py, "tb_next")).ok()?).unwrap_or(false) {
+            return None;
+        }
         let frame = traceback.getattr(intern!(py, "tb_frame")).ok()?;
         let instruction = traceback.getattr(intern!(py, "tb_lasti")).ok()?.extract().ok()?;
         Some(Self(frame.as_ptr().addr(), instruction))
     }
+}
+
+/// Returns whether a traceback entry is in the blocking interface. Fails for `None`.
+fn is_in_package(entry: &Bound<'_, PyAny>) -> PyResult<bool> {
+    let module = entry.getattr("tb_frame")?.getattr("f_globals")?.get_item("__name__")?;
+    Ok(module.extract::<&str>()?.starts_with("peerchannel.blocking."))
 }
 
 /// Runs an undo action if an exception at a call site frees the object that holds the guard.

@@ -14,7 +14,7 @@ import pytest
 from support import PATIENCE, eventually, outcome, take
 
 import peerchannel
-from peerchannel import Gap, MessagesLost, TimedOut
+from peerchannel import Closed, Gap, MessagesLost, TimedOut
 
 PACKAGE = peerchannel.__path__[0]
 
@@ -269,6 +269,36 @@ def test_an_item_that_the_application_discards_is_not_repeated(ann, bob):
     with pytest.raises(ZeroDivisionError):
         _ = next(inbox), 1 / 0
     assert inbox.receive(timeout=5).text == "5"
+
+
+@pytest.mark.parametrize("ending", [TimedOut, Closed, Interrupt])
+def test_a_failed_read_does_not_repeat_the_item_before_it(ann, bob, ending):
+    handled = []
+
+    def handle(message):
+        handled.append(message.text)
+        if ending is Closed:
+            inbox.close()
+        elif ending is Interrupt:
+            sys.setprofile(interrupt_receive)
+        return message
+
+    def interrupt_receive(frame, event, _):
+        if event == "call" and frame.f_code.co_name == "receive":
+            raise Interrupt
+
+    inbox = bob.channel("c").subscribe(last=0)
+    publisher(ann)("first")
+    take(inbox, 1)
+    publisher(ann)("once")
+    before = inbox.cursor
+    # The exception frees the unfinished list, at the instruction that read its element.
+    with pytest.raises(ending):
+        _ = [handle(inbox.receive(timeout=timeout)) for timeout in (PATIENCE, 0)]
+    assert handled == ["once"]
+    assert inbox.cursor != before
+    with pytest.raises((TimedOut, Closed)):
+        inbox.receive(timeout=0)
 
 
 def test_a_guard_is_not_part_of_an_item(ann, bob):
