@@ -56,7 +56,7 @@ mod _native {
         mesh::Mesh,
         message::Message,
         pending::Pending,
-        receiver::{Reading, Receiver},
+        receiver::{Burst, Reading, Receiver},
         request::Request,
         runtime::{after_fork, runtime_marker},
         store_folder::StoreFolder,

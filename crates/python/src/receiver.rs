@@ -3,7 +3,8 @@
 //!
 //! Python runs signal handlers, which may raise, at the start of a Python function, after a call of a native
 //! one, and at a backward jump. It does not run them after a `for` statement has fetched a value. Items
-//! therefore reach Python only through the iterator [`Reading`], and never as the result of a call or a wait.
+//! therefore reach Python only through the iterators [`Reading`] and [`Burst`], and never as the result of a call
+//! or a wait.
 //!
 //! The application itself may read through a native function, such as `next`. Such a read names its call site,
 //! and its item gets a [`Guard`].
@@ -41,14 +42,17 @@ pub(crate) struct Receiver(Local<Arc<Shared>>);
 
 struct Shared {
     runtime: &'static Runtime,
-    source: Mutex<Source>,
-    /// Items that left `source` but did not reach the application, at most one per reader. Locked after
-    /// `source`.
-    returned: Mutex<VecDeque<Taken>>,
+    state: Mutex<State>,
     readers: Arc<Readers>,
     /// A waker that wakes every task in `readers`. It is needed because the underlying stream stores only one
     /// waker.
     waker: Waker,
+}
+
+struct State {
+    source: Source,
+    /// Items that left `source` but did not reach the application, at most one per reader.
+    returned: VecDeque<Taken>,
 }
 
 pub(crate) enum Source {
@@ -87,8 +91,7 @@ impl Receiver {
         let readers = Arc::new(Readers(Arc::default()));
         let shared = Shared {
             runtime,
-            source: Mutex::new(source),
-            returned: Mutex::default(),
+            state: Mutex::new(State { source, returned: VecDeque::new() }),
             waker: readers.clone().into(),
             readers,
         };
@@ -132,8 +135,7 @@ impl Receiver {
     }
 
     fn cursor(&self) -> PyResult<Option<String>> {
-        let shared = self.0.get()?;
-        let cursor = shared.cursor(&lock(&shared.source));
+        let cursor = lock(&self.0.get()?.state).cursor();
         Ok(cursor.as_ref().map(Cursor::to_string))
     }
 
@@ -141,10 +143,10 @@ impl Receiver {
         // A forked child must not close an inherited receiver.
         let Ok(shared) = self.0.get() else { return };
         let _context = shared.runtime.enter();
-        let mut source = lock(&shared.source);
-        *source = Source::Closed(shared.cursor(&source));
-        drop(source);
-        let _discarded = mem::take(&mut *lock(&shared.returned));
+        let mut state = lock(&shared.state);
+        state.source = Source::Closed(state.cursor());
+        let _discarded = mem::take(&mut state.returned);
+        drop(state);
         shared.waker.wake_by_ref();
     }
 }
@@ -180,6 +182,53 @@ impl Reading {
                 taken
             }
         };
+        self.deliver(py, shared, taken)
+    }
+
+    /// Begins a time slice of `length`.
+    fn burst(slf: Py<Self>, length: Seconds) -> Burst {
+        Burst { reading: slf, ends: std::time::Instant::now() + length.0 }
+    }
+}
+
+/// An iterator over the items that are ready, for one time slice. It stops where [`Reading`] would wait or end,
+/// and continues when more items arrive.
+#[pyclass(frozen, generic, module = "peerchannel._native")]
+pub(crate) struct Burst {
+    reading: Py<Reading>,
+    ends: std::time::Instant,
+}
+
+#[pymethods]
+impl Burst {
+    const fn __iter__(slf: Bound<'_, Self>) -> Bound<'_, Self> {
+        slf
+    }
+
+    fn __next__<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        if self.is_over() {
+            return Ok(None);
+        }
+        let reading = self.reading.get();
+        let shared = reading.shared.get()?;
+        let Poll::Ready(taken) = shared.poll(reading.site.is_some()) else { return Ok(None) };
+        reading.deliver(py, shared, taken)
+    }
+
+    #[getter]
+    fn is_over(&self) -> bool {
+        std::time::Instant::now() >= self.ends
+    }
+}
+
+impl Reading {
+    /// Returns the result of `__next__` for an item.
+    fn deliver<'py>(
+        &self,
+        py: Python<'py>,
+        shared: &Arc<Shared>,
+        taken: Taken,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
         let item = self.convert(py, shared, taken)?;
         if item.is_none() {
             Ok(None)
@@ -189,9 +238,7 @@ impl Reading {
             Ok(Some(item))
         }
     }
-}
 
-impl Reading {
     /// Converts an item for Python. The item is put back if a signal handler raises during the conversion, or
     /// at the call site.
     fn convert<'py>(
@@ -245,32 +292,36 @@ fn messages_lost(report: &Bound<'_, PyAny>) -> PyResult<PyErr> {
     Ok(error)
 }
 
-impl Shared {
+impl State {
     /// Returns the position before the next item.
-    fn cursor(&self, source: &Source) -> Option<Cursor> {
-        lock(&self.returned).front().map_or_else(|| source.cursor(), |taken| taken.cursor.clone())
+    fn cursor(&self) -> Option<Cursor> {
+        self.returned.front().map_or_else(|| self.source.cursor(), |taken| taken.cursor.clone())
     }
+}
 
+impl Shared {
     fn put_back(&self, taken: Taken) {
-        match &mut *lock(&self.source) {
+        let State { source, returned } = &mut *lock(&self.state);
+        match source {
             // A signal handler may close the receiver before it raises.
             Source::Closed(cursor) => *cursor = taken.cursor,
             _ => {
-                lock(&self.returned).push_front(taken);
+                returned.push_front(taken);
                 self.waker.wake_by_ref();
             }
         }
     }
 
     fn poll(&self, with_cursor: bool) -> Poll<Taken> {
-        if let Some(taken) = lock(&self.returned).pop_front() {
+        let State { source, returned } = &mut *lock(&self.state);
+        if let Some(taken) = returned.pop_front() {
             return Poll::Ready(taken);
         }
-        let _context = self.runtime.enter();
+        // A subscription only reads a queue, which needs no runtime.
+        let _context = (!matches!(source, Source::Messages(_))).then(|| self.runtime.enter());
         let context = &mut Context::from_waker(&self.waker);
-        let mut source = lock(&self.source);
         let cursor = if with_cursor { source.cursor() } else { None };
-        let item = match &mut *source {
+        let item = match source {
             Source::Messages(messages) => poll_item(messages.next(), context, Item::Message),
             Source::Events(events) => poll_item(events.next(), context, Item::Event),
             Source::Directs(directs) => poll_item(directs.next(), context, Item::Direct),

@@ -83,6 +83,16 @@ def test_loops_that_never_wait_let_other_greenlets_run(patched):
             for _ in range(5000):
                 step()
             assert other.ready()
+        witness, sleep = channel.subscribe(), gevent.monkey.get_original("time", "sleep")
+        for text in ["first", "second", "last"]:
+            channel.publish(text)
+        take(witness, 3)
+        for message in inbox:
+            if message.text == "last":
+                break
+            other = gevent.spawn(int)
+            sleep(0.002)
+        assert other.ready()
     """
     status, _, stderr = outcome(patched(source, setup=""))
     assert status == 0, stderr

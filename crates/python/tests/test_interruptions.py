@@ -74,6 +74,45 @@ def test_messages_and_the_cursor(ann, bob, only_messages):
         assert message.text == str(number)
 
 
+def test_a_for_loop_over_waiting_messages(join):
+    mesh, total = join(echo=True), 20
+    inbox, witness = mesh.channel("c").subscribe(), mesh.channel("c").subscribe()
+    for position in range(50):
+        for number in range(total):
+            mesh.channel("c").publish(str(number))
+        take(witness, total)
+        received = []
+        with suppress(Interrupt), interrupt_at(position):
+            for message in inbox:
+                received.append(message)
+                if len(received) == total:
+                    break
+        received += take(inbox, total - len(received))
+        assert [message.text for message in received] == list(map(str, range(total)))
+
+
+def test_only_a_for_loop_gets_an_iterator_without_guards(ann):
+    class Wrapper:
+        def __iter__(self):
+            iterators.append(iter(inbox))
+            return iter(())
+
+    inbox, iterators = ann.channel("c").subscribe(), []
+    for _ in Wrapper():
+        pass
+    assert iterators == [inbox]
+    assert iter(inbox) is inbox.__iter__() is inbox
+
+
+def test_a_for_loop_does_not_keep_an_unanswered_request_alive(ann, bob, pool):
+    requests = bob.channel("c").requests()
+    reply = pool.submit(ann.channel("c").request, to="bob", timeout=PATIENCE)
+    for request in requests:
+        del request
+        assert not isinstance(reply.exception(PATIENCE), TimedOut | None)
+        requests.close()
+
+
 def test_loss_reports_and_the_cursor(ann, bob):
     inbox = bob.channel("c", max_message=8).subscribe(last=0)
     publisher(ann)("first")

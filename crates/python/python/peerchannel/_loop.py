@@ -16,7 +16,7 @@ _P = ParamSpec("_P")
 _C = TypeVar("_C", bound=AbstractAsyncContextManager[Any, None])
 
 # Seconds that a task may publish or receive without yielding. A yield costs about 1 % of that.
-_TIME_SLICE = 0.001
+TIME_SLICE = 0.001
 
 # Seconds until the relay thread notices that its loop is closed.
 _RELAY_INTERVAL = 0.5
@@ -44,12 +44,17 @@ async def finish(operation: Pending[_T]) -> _T:
 async def next_slice() -> float:
     """Lets other tasks run, and returns the `monotonic` time at which to do so again."""
     await asyncio.sleep(0)
-    return monotonic() + _TIME_SLICE
+    return monotonic() + TIME_SLICE
 
 
 def call_site() -> tuple[int, int] | None:
     """Returns `None`: an item needs no guard, because no signal handler runs after an `await`."""
     return None
+
+
+def loop_iterator(receiver: _T) -> _T:
+    """Returns the receiver. An asynchronous generator would be no faster, and needs closing."""
+    return receiver
 
 
 def _register(loop: asyncio.AbstractEventLoop) -> tuple[Wakeups, _Waiters]:

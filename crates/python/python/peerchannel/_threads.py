@@ -12,10 +12,11 @@ from time import monotonic
 from typing import TypeAlias, TypeVar
 
 from . import _gevent, _hub
-from ._guarded import call_site
+from ._guarded import call_site, loop_iterator
 from ._native import Pending
 
 __all__ = [
+    "TIME_SLICE",
     "Callback",
     "Workers",
     "call",
@@ -23,6 +24,7 @@ __all__ = [
     "check_callback",
     "finish",
     "interruptions",
+    "loop_iterator",
     "must_exit",
     "new_lock",
     "next_slice",
@@ -34,7 +36,7 @@ _R = TypeVar("_R")
 Callback: TypeAlias = Callable[[_T], _R]
 
 # Seconds that a greenlet may publish or receive without yielding.
-_TIME_SLICE = 0.001
+TIME_SLICE = 0.001
 
 _NO_COROUTINES = "peerchannel.blocking cannot run a coroutine: use a plain function"
 
@@ -48,7 +50,7 @@ def next_slice() -> float:
     """Lets other greenlets run, and returns the `monotonic` time at which to do so again."""
     if _gevent.can_switch():
         _gevent.sleep(0)
-    return monotonic() + _TIME_SLICE
+    return monotonic() + TIME_SLICE
 
 
 def interruptions() -> tuple[type[BaseException], ...]:

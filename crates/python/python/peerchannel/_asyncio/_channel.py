@@ -13,6 +13,8 @@ from ._listener import Listener, check_listener
 from ._receiver import Receiver, Subscription
 from ._requests import Request
 
+_allocate = object.__new__
+
 
 class Channel:
     """A named topic in a mesh, from `Mesh.channel`."""
@@ -58,12 +60,15 @@ class Channel:
             PublishError: The message was not accepted.
         """
         published = self._native.publish(payload, key, id, headers, timeout)
-        if isinstance(published, Pending):
+        if published.__class__ is Pending:
             published = await finish(published)
         # Yielding afterwards keeps concurrent publishers in the order of their calls.
         if monotonic() >= self._slice_ends:
             self._slice_ends = await next_slice()
-        return Published(published)
+        # Calling `Published` would add a Python frame to every message.
+        receipt = _allocate(Published)
+        receipt._native = published  # type: ignore[assignment]
+        return receipt
 
     async def publish_volatile(self, payload: Payload, *, key: Payload | None = None) -> None:
         """Sends about 1 KiB as a datagram: best effort, and a newer value of the key replaces it.

@@ -1,12 +1,11 @@
 """The iterators over messages, events and everything else that arrives."""
 
 from collections.abc import Callable
-from time import monotonic
 from typing import Any, Generic, Self, TypeVar
 
 from .. import _native
 from .._errors import Closed
-from .._loop import call_site, finish, next_slice
+from .._loop import TIME_SLICE, call_site, finish, loop_iterator, next_slice
 from .._native import Message, Pending
 from .._options import Seconds
 from .._tasks import Callback
@@ -32,9 +31,9 @@ class Receiver(Generic[_T]):
         self._native = native
         # Without a deadline and a call site, a reading has no state, so one serves every call.
         self._untimed = native.read(None, self._only_messages, wrap, None)
+        self._burst: _native.Burst[_T] = self._untimed.burst(0)
         self._subject = subject
         self._wrap = wrap
-        self._slice_ends = 0.0
 
     async def receive(self, *, timeout: Seconds | None = None) -> _T:
         """Waits for the next item.
@@ -64,12 +63,16 @@ class Receiver(Generic[_T]):
         self._native.close()
 
     def __aiter__(self) -> Self:
-        return self
+        return loop_iterator(self)
 
     async def __anext__(self, timeout: Seconds | None = None) -> _T:
+        if timeout is None:  # asyncio
+            for ready in self._burst:  # asyncio
+                return ready  # asyncio
         # Yielding first means that a cancellation finds no item in hand.
-        if monotonic() >= self._slice_ends:
-            self._slice_ends = await next_slice()
+        if self._burst.is_over:
+            await next_slice()
+            self._burst = self._untimed.burst(TIME_SLICE)
         reading = self._untimed
         if (site := call_site()) or timeout is not None:
             reading = self._native.read(timeout, self._only_messages, self._wrap, site)
