@@ -99,7 +99,7 @@ pub(crate) fn bench(args: &[&str]) -> Result<(), String> {
             return Err(format!("bench python: `{program}` is not installed"));
         }
     }
-    let installed = Installed::build(&["--profile=dist"], &RIVALS)?;
+    let installed = Installed::build(&["--profile=release"], &RIVALS)?;
     process::run(installed.environment.python().arg("bench/compare.py").args(args))
 }
 
