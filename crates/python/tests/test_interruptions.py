@@ -14,7 +14,7 @@ import pytest
 from support import PATIENCE, eventually, outcome, take
 
 import peerchannel
-from peerchannel import Gap, MessagesLost, TimedOut
+from peerchannel import Closed, Gap, MessagesLost, TimedOut
 
 PACKAGE = peerchannel.__path__[0]
 
@@ -72,6 +72,45 @@ def test_messages_and_the_cursor(ann, bob, only_messages):
     receiver = inbox.messages() if only_messages else inbox
     for number, message in read_at_every_point(receiver, publisher(ann), lambda: inbox.cursor):
         assert message.text == str(number)
+
+
+def test_a_for_loop_over_waiting_messages(join):
+    mesh, total = join(echo=True), 20
+    inbox, witness = mesh.channel("c").subscribe(), mesh.channel("c").subscribe()
+    for position in range(50):
+        for number in range(total):
+            mesh.channel("c").publish(str(number))
+        take(witness, total)
+        received = []
+        with suppress(Interrupt), interrupt_at(position):
+            for message in inbox:
+                received.append(message)
+                if len(received) == total:
+                    break
+        received += take(inbox, total - len(received))
+        assert [message.text for message in received] == list(map(str, range(total)))
+
+
+def test_only_a_for_loop_gets_an_iterator_without_guards(ann):
+    class Wrapper:
+        def __iter__(self):
+            iterators.append(iter(inbox))
+            return iter(())
+
+    inbox, iterators = ann.channel("c").subscribe(), []
+    for _ in Wrapper():
+        pass
+    assert iterators == [inbox]
+    assert iter(inbox) is inbox.__iter__() is inbox
+
+
+def test_a_for_loop_does_not_keep_an_unanswered_request_alive(ann, bob, pool):
+    requests = bob.channel("c").requests()
+    reply = pool.submit(ann.channel("c").request, to="bob", timeout=PATIENCE)
+    for request in requests:
+        del request
+        assert not isinstance(reply.exception(PATIENCE), TimedOut | None)
+        requests.close()
 
 
 def test_loss_reports_and_the_cursor(ann, bob):
@@ -269,6 +308,36 @@ def test_an_item_that_the_application_discards_is_not_repeated(ann, bob):
     with pytest.raises(ZeroDivisionError):
         _ = next(inbox), 1 / 0
     assert inbox.receive(timeout=5).text == "5"
+
+
+@pytest.mark.parametrize("ending", [TimedOut, Closed, Interrupt])
+def test_a_failed_read_does_not_repeat_the_item_before_it(ann, bob, ending):
+    handled = []
+
+    def handle(message):
+        handled.append(message.text)
+        if ending is Closed:
+            inbox.close()
+        elif ending is Interrupt:
+            sys.setprofile(interrupt_receive)
+        return message
+
+    def interrupt_receive(frame, event, _):
+        if event == "call" and frame.f_code.co_name == "receive":
+            raise Interrupt
+
+    inbox = bob.channel("c").subscribe(last=0)
+    publisher(ann)("first")
+    take(inbox, 1)
+    publisher(ann)("once")
+    before = inbox.cursor
+    # The exception frees the unfinished list, at the instruction that read its element.
+    with pytest.raises(ending):
+        _ = [handle(inbox.receive(timeout=timeout)) for timeout in (PATIENCE, 0)]
+    assert handled == ["once"]
+    assert inbox.cursor != before
+    with pytest.raises((TimedOut, Closed)):
+        inbox.receive(timeout=0)
 
 
 def test_a_guard_is_not_part_of_an_item(ann, bob):
