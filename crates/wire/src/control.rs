@@ -16,6 +16,7 @@ use crate::id::{Epoch, LinkNumber, NodeId};
 use crate::introduction::{Introduce, Introduced};
 use crate::limits::{DIRECT_PAYLOAD_MAX, POSITIONS_MAX, REFERRALS_MAX, REVOCATIONS_MAX, TREE_PROBES_MAX};
 use crate::member::{Member, MemberRecord};
+use crate::member_list;
 use crate::neighborhood::{Coordinate, LinkKind, Pong, Shuffle};
 use crate::receipt::{Receipt, RollCall};
 use crate::roster::{MemberDigest, MemberMark, marks_from_proto, marks_to_proto, nodes_from_proto};
@@ -276,6 +277,9 @@ impl ControlFrame {
     /// receiver, so callers must split long lists over several frames.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        if let Self::Members(members) = self {
+            return member_list::encode(members);
+        }
         encode_framed(&proto::ControlFrame { kind: Some(self.to_kind()) })
     }
 
@@ -284,10 +288,7 @@ impl ControlFrame {
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         if let Self::Members(members) = self {
-            // Member lists dominate a joining node's traffic, so they are measured without a copy. The key of
-            // `ControlFrame.members` (field 17) takes two bytes, and that of `Members.members` one.
-            let list: usize = members.iter().map(|member| 1 + framed_len(member.message_len())).sum();
-            return framed_len(2 + framed_len(list));
+            return member_list::encoded_len(members);
         }
         framed_len(proto::ControlFrame { kind: Some(self.to_kind()) }.encoded_len())
     }

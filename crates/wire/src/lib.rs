@@ -79,6 +79,7 @@ mod introduction;
 mod large;
 pub mod limits;
 mod member;
+mod member_list;
 mod name;
 mod neighborhood;
 mod pattern;

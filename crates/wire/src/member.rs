@@ -11,7 +11,6 @@ use crate::address::{NodeAddress, socket_to_proto, sockets_from_proto};
 use crate::archive_scope::ArchiveScope;
 use crate::certificate::MemberCertificate;
 use crate::error::{DecodeError, limit};
-use crate::frame::framed_len;
 use crate::generated as proto;
 use crate::id::{Epoch, MeshId, NodeId, Signature};
 use crate::limits::{MEMBER_FACTS_MAX, MEMBER_METADATA_MAX, NODE_ADDRESSES_MAX};
@@ -244,6 +243,11 @@ impl MemberRecord {
         self.0.encoded.len() + 64
     }
 
+    /// Returns the facts as their author encoded and signed them.
+    pub(crate) fn encoded_facts(&self) -> &[u8] {
+        &self.0.encoded
+    }
+
     pub(crate) fn to_proto(&self) -> proto::MemberRecord {
         proto::MemberRecord {
             facts: self.0.encoded.clone(),
@@ -303,13 +307,6 @@ pub struct Member {
 }
 
 impl Member {
-    /// Returns the size of the protobuf message: a status and a record, with one-byte field keys.
-    pub(crate) fn message_len(&self) -> usize {
-        let Signed { encoded, signature, .. } = &*self.record.0;
-        let record = 1 + framed_len(encoded.len()) + 1 + framed_len(signature.as_bytes().len());
-        2 + 1 + framed_len(record)
-    }
-
     pub(crate) fn to_proto(&self) -> proto::Member {
         proto::Member { status: status_to_proto(self.status).into(), record: Some(self.record.to_proto()) }
     }
