@@ -1,5 +1,6 @@
 //! Identifiers of nodes, meshes, epochs and messages.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -12,7 +13,7 @@ use crate::limits::SEQUENCE_MAX;
 /// A node's permanent id: its Ed25519 public key (32 bytes, RFC 8032).
 ///
 /// Displayed as 64 lower-case hex digits. [`NodeId::short`] abbreviates it for users.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeId([u8; 32]);
 
 impl NodeId {
@@ -39,6 +40,23 @@ impl NodeId {
 
     pub(crate) fn decode(field: &'static str, bytes: &Bytes) -> Result<Self, DecodeError> {
         Ok(Self(array(field, bytes)?))
+    }
+}
+
+/// Orders ids by their bytes.
+impl Ord for NodeId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        // Ids key most tables. Their first word almost always decides, which saves a call to `memcmp`.
+        let head = |id: &Self| id.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+        head(self).cmp(&head(other)).then_with(|| self.0.cmp(&other.0))
+    }
+}
+
+impl PartialOrd for NodeId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 
