@@ -57,8 +57,10 @@ pub(crate) struct GossipQueue {
 impl GossipQueue {
     /// Dequeues a member whose record the neighbor already has.
     fn settle(&mut self, node: NodeId) {
-        self.fresh.remove(&node);
-        self.missing.remove(&node);
+        // Both are usually empty, and searching an emptied set still reads its root node from memory.
+        for set in [&mut self.fresh, &mut self.missing].into_iter().filter(|set| !set.is_empty()) {
+            set.remove(&node);
+        }
     }
 
     fn is_empty(&self) -> bool {

@@ -15,7 +15,7 @@ use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 use peerchannel_wire::{Coordinate, NodeAddress, NodeId, ShuffledNode};
 
 use super::candidate::{Entry, Source};
-use crate::context::{CandidateKey, Rng};
+use crate::context::{CandidateKey, Rng, SortedMap};
 use crate::input::{Candidate, DialId};
 use crate::links::Vivaldi;
 use crate::time::Time;
@@ -68,7 +68,10 @@ const ADVERTISED_AGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct PassiveView {
-    table: BTreeMap<CandidateKey, Entry>,
+    // Boxed, because about 40 % of the slots in a `BTreeMap` are vacant and an entry is large.
+    table: BTreeMap<CandidateKey, Box<Entry>>,
+    /// When each pending dial started. Invariant: matches the `dialing` fields in `table`.
+    dials: SortedMap<CandidateKey, Time>,
     /// Number of entries that came from referrals.
     referrals: usize,
     referrals_max: usize,
@@ -86,6 +89,7 @@ impl PassiveView {
     pub(super) fn new(referrals_max: usize, resolved_max: usize) -> Self {
         Self {
             table: BTreeMap::new(),
+            dials: SortedMap::default(),
             referrals: 0,
             referrals_max,
             resolved_max,
@@ -157,7 +161,7 @@ impl PassiveView {
             measured: None,
         };
         self.referrals += usize::from(source == Source::Referral);
-        self.table.insert(key, entry);
+        self.table.insert(key, Box::new(entry));
     }
 
     /// Records a peer's report from a shuffle: `node` is dialable, has the given network coordinate, and was
@@ -196,6 +200,8 @@ impl PassiveView {
         debug_assert!(referrals == self.referrals, "{referrals} by hearsay, not {}", self.referrals);
         debug_assert!(referrals <= self.referrals_max, "{referrals} by hearsay");
         debug_assert!(named <= self.resolved_max, "{named} named by resolvers");
+        let dials = self.table.iter().filter_map(|(key, entry)| Some((key, &entry.dialing.as_ref()?.1)));
+        debug_assert!(dials.eq(self.dials.iter()), "pending dials are not as listed");
         debug_assert!(self.shunned.len() <= SHUNNED_MAX, "{} shunned", self.shunned.len());
     }
 
@@ -240,6 +246,7 @@ impl PassiveView {
     }
 
     fn drop_entry(&mut self, key: CandidateKey) {
+        self.dials.remove(&key);
         if let Some(entry) = self.table.remove(&key) {
             self.referrals -= usize::from(entry.source == Source::Referral);
         }
@@ -329,8 +336,8 @@ impl PassiveView {
 
     /// Returns whether a node is known to be dialable and has no recent failed dial.
     pub(super) fn answers(&self, node: NodeId) -> bool {
-        let answers = |entry: &Entry| (entry.worked || entry.vouched) && entry.failures == 0;
-        self.table.get(&CandidateKey::Node(node)).is_some_and(answers)
+        let entry = self.table.get(&CandidateKey::Node(node));
+        entry.is_some_and(|entry| (entry.worked || entry.vouched) && entry.failures == 0)
     }
 
     /// Returns up to `count` random dialable candidates to advertise, with their ages. Nodes matching `skip`
@@ -347,7 +354,7 @@ impl PassiveView {
             let age = entry.age(now);
             let dialable = entry.worked || entry.vouched;
             let worth = dialable && entry.failures == 0 && age < ADVERTISED_AGE_MAX && !skip(*node);
-            worth.then_some((*node, entry, age))
+            worth.then_some((*node, &**entry, age))
         });
         let chosen = rng.sample(advertised.collect(), count);
         let advertised = |(node, entry, age): (NodeId, &Entry, Duration)| {
@@ -385,6 +392,7 @@ impl PassiveView {
     pub(super) fn dial(&mut self, key: CandidateKey, dial: DialId, now: Time) -> Option<Candidate> {
         let entry = self.table.get_mut(&key)?;
         entry.dialing = Some((dial, now));
+        self.dials.insert(key, now);
         // Move to the back of the queue, even if the link comes up and is lost immediately.
         entry.not_before = entry.not_before.max(now);
         let node = if let CandidateKey::Node(node) = key { Some(node) } else { None };
@@ -392,26 +400,25 @@ impl PassiveView {
     }
 
     pub(super) fn dialing(&self) -> usize {
-        self.table.values().filter(|entry| entry.dialing.is_some()).count()
+        self.dials.len()
     }
 
     /// Counts the pending dials that are still likely to succeed, meaning that they started less than `HEDGE`
     /// ago.
     pub(super) fn promising(&self, now: Time) -> usize {
-        let young = |entry: &&Entry| entry.dialing.is_some_and(|(_, since)| now.since(since) < HEDGE);
-        self.table.values().filter(young).count()
+        self.dials.values().filter(|since| now.since(**since) < HEDGE).count()
     }
 
     /// Returns the next time at which a pending dial becomes older than `HEDGE`. This node may then dial
     /// another candidate in parallel.
     pub(super) fn next_hedge(&self, now: Time) -> Option<Time> {
-        let dialing = self.table.values().filter_map(|entry| entry.dialing);
-        dialing.map(|(_, since)| since + HEDGE).filter(|at| *at > now).min()
+        self.dials.values().map(|since| *since + HEDGE).filter(|at| *at > now).min()
     }
 
     pub(super) fn succeeded(&mut self, key: CandidateKey, peer: NodeId, address: SocketAddr, now: Time) {
         if let Some(entry) = self.table.get_mut(&key) {
             entry.dialing = None;
+            self.dials.remove(&key);
             entry.failures = 0;
             entry.found = Some(peer);
             entry.worked = true;
@@ -456,6 +463,7 @@ impl PassiveView {
         let isolated_max = self.isolated_max();
         let Some(entry) = self.table.get_mut(&key) else { return false };
         entry.dialing = None;
+        self.dials.remove(&key);
         entry.failures += 1;
         // The address may now belong to another node.
         if let CandidateKey::Place(_) = key {

@@ -11,13 +11,13 @@
 //! tables (docs/protocol.md section 3.11). A node without neighbors dials all entries, in addition to its
 //! usual candidates.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use peerchannel_wire::{LinkKind, MemberRecord, NodeId};
 
 use super::{Env, Overlay};
-use crate::context::{Context, Dial, DialPurpose, Rng, Timer};
+use crate::context::{Context, Dial, DialPurpose, Rng, SortedMap, Timer};
 use crate::input::Candidate;
 use crate::links::{HEALING_MAX, Links};
 use crate::output::Output;
@@ -83,7 +83,7 @@ struct Past {
 pub(crate) struct Reservoir {
     // Keyed by a secret hash of the node id. The 256 lowest form a uniform sample of all members ever
     // offered, however often each was offered (min-wise sampling, Brahms).
-    table: BTreeMap<u64, Past>,
+    table: SortedMap<u64, Past>,
     secret: u64,
     losses: VecDeque<Time>,
     failures: (Time, usize),
@@ -93,7 +93,7 @@ pub(crate) struct Reservoir {
 impl Reservoir {
     pub(super) fn new(rng: &mut Rng) -> Self {
         Self {
-            table: BTreeMap::new(),
+            table: SortedMap::default(),
             secret: rng.number(),
             losses: VecDeque::new(),
             failures: (Time::ZERO, 0),
@@ -125,7 +125,7 @@ impl Reservoir {
             (past.record, past.failures, past.not_before) = (record.clone(), 0, now);
             return;
         }
-        if full && self.table.last_key_value().is_some_and(|(last, _)| *last < key) {
+        if full && self.table.keys().next_back().is_some_and(|last| *last < key) {
             return;
         }
         if full {
