@@ -209,19 +209,26 @@ impl Watch {
     /// Mixes a node's output into the hash of the run's events. The hash covers the output's recipient and,
     /// for a control frame, its wire bytes. It omits the bodies of data frames, because the `Ledger` already
     /// checks every delivery.
-    pub(crate) fn write_output(&mut self, now: u64, node: u32, output: &Output) {
+    ///
+    /// Returns the number of bytes hashed, which for a control frame is its length on the wire.
+    pub(crate) fn write_output(&mut self, now: u64, node: u32, output: &Output) -> usize {
         let (link, bytes) = match output {
             Output::Control { link, frame } => (link, frame.encode()),
             Output::Finish { link, farewell } => (link, ControlFrame::from(farewell.clone()).encode()),
             Output::Data { link, frame } => {
                 (link, LaneEncoder::new().encode(frame).map(|frame| frame.head).unwrap_or_default())
             }
-            _ => return,
+            _ => return 0,
         };
         self.write(11, now, node, link.0);
-        for word in bytes.chunks(8) {
-            self.write(12, now, node, word.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)));
+        let (words, rest) = bytes.as_chunks();
+        for word in words {
+            self.write(12, now, node, u64::from_be_bytes(*word));
         }
+        if !rest.is_empty() {
+            self.write(12, now, node, rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)));
+        }
+        bytes.len()
     }
 
     pub(crate) fn transcript(&self) -> String {

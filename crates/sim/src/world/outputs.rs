@@ -44,7 +44,6 @@ impl World {
     pub(super) fn drain(&mut self, index: u32, mut core: Box<Node>) {
         loop {
             while let Some(output) = core.poll_output() {
-                self.watch.write_output(self.now, index, &output);
                 self.execute(index, &mut core, output);
             }
             let Some(fact) = self.pending_inputs.pop_front() else { break };
@@ -61,6 +60,7 @@ impl World {
     }
 
     fn execute(&mut self, index: u32, core: &mut Node, output: Output) {
+        let hashed = self.watch.write_output(self.now, index, &output);
         match output {
             Output::Sign { job, transcript } => {
                 let signature = fake_crypto::sign(&self.hosts[index as usize].id, &transcript);
@@ -87,9 +87,10 @@ impl World {
             Output::Establish { link, .. } => self.establish(EndRef::from_id(link)),
             Output::Control { link, frame } if self.is_sybil(index) => {
                 let frame = self.filter_for_sybil(frame);
-                self.send_control(EndRef::from_id(link), frame);
+                let length = frame.encoded_len();
+                self.send_control(EndRef::from_id(link), frame, length);
             }
-            Output::Control { link, frame } => self.send_control(EndRef::from_id(link), frame),
+            Output::Control { link, frame } => self.send_control(EndRef::from_id(link), frame, hashed),
             Output::Data { .. } if self.is_sybil(index) => {}
             Output::Data { link, frame } => self.send_data(EndRef::from_id(link), frame),
             Output::Finish { link, farewell } => self.send_farewell(EndRef::from_id(link), farewell),

@@ -30,20 +30,19 @@ const fn core_lane(lane: usize) -> CoreLane {
 }
 
 impl World {
-    pub(super) fn send_control(&mut self, end: EndRef, frame: ControlFrame) {
+    /// Sends a control frame whose encoding has `length` bytes.
+    pub(super) fn send_control(&mut self, end: EndRef, frame: ControlFrame, length: usize) {
         let kind = Kind::of_control(&frame);
         self.note_frame(&frame);
-        let mut bytes = frame.encoded_len() as u64;
         let content = if self.plan.codec {
             let encoded = frame.encode();
-            self.compare_length(end, bytes, encoded.len());
-            bytes = encoded.len() as u64;
+            self.compare_length(end, frame.encoded_len() as u64, encoded.len());
             Content::Encoded(CONTROL, encoded)
         } else {
             Content::Control(Box::new(frame))
         };
         self.watch.counts.control_frames += 1;
-        self.send(end, CONTROL, bytes, kind, content);
+        self.send(end, CONTROL, length as u64, kind, content);
     }
 
     pub(super) fn send_data(&mut self, end: EndRef, frame: DataFrame) {
