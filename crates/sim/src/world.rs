@@ -29,7 +29,7 @@ use crate::directory::Directory;
 use crate::host::Host;
 use crate::ledger::Ledger;
 use crate::link::{EndRef, Links, Packet};
-use crate::outcome::Outcome;
+use crate::outcome::{Outcome, Sample};
 use crate::plan::{Plan, PlanError};
 use crate::rng::SeededRng;
 use crate::slab::Slab;
@@ -200,10 +200,21 @@ impl World {
     /// # Errors
     /// [`PlanError`] if the plan is invalid.
     pub fn run(plan: Plan) -> Result<Outcome, PlanError> {
+        Self::run_observed(plan, |_| {})
+    }
+
+    /// Runs a plan as [`run`](Self::run) does, and calls `observe` with each periodic sample as it is taken.
+    ///
+    /// # Errors
+    /// [`PlanError`] if the plan is invalid.
+    pub fn run_observed(plan: Plan, mut observe: impl FnMut(&Sample)) -> Result<Outcome, PlanError> {
         let started = Instant::now();
         let mut world = Self::new(plan)?;
         while let Some(next) = world.queue.pop(world.end) {
             world.take(next);
+            if let (Some(Event::Sample), Some(sample)) = (next.item, world.watch.samples.last()) {
+                observe(sample);
+            }
         }
         world.now = world.end;
         world.finish();

@@ -2,12 +2,14 @@
 
 use std::ffi::OsString;
 use std::process::{Command, Stdio};
+use std::time::Instant;
 
 use peerchannel_sim::scenario::{Shelf, find};
 use peerchannel_sim::suite::Job;
 use peerchannel_sim::{Outcome, World};
 
 use crate::args::OneOptions;
+use crate::progress::Progress;
 use crate::{Failure, Verdict};
 
 /// The environment variable that configures glibc's allocator.
@@ -55,7 +57,16 @@ pub(crate) fn run_in_child(options: &OneOptions) -> Result<Verdict, Failure> {
             scenario.name
         )));
     }
-    let outcome = World::run(job.plan).map_err(|error| Failure::Usage(error.to_string()))?;
+    let (started, mut progress) = (Instant::now(), Progress::new(&job.plan));
+    let outcome = World::run_observed(job.plan, |sample| {
+        if let Some(line) = progress.on_sample(sample, started.elapsed()) {
+            eprintln!("{line}");
+        }
+    })
+    .map_err(|error| Failure::Usage(error.to_string()))?;
+    if let Some(line) = progress.on_end(&outcome, started.elapsed()) {
+        eprintln!("{line}");
+    }
     let text = serde_json::to_string(&outcome).map_err(|error| Failure::Runtime(error.to_string()))?;
     println!("{text}");
     Ok(Verdict::Passed)

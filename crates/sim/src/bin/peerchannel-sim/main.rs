@@ -9,6 +9,7 @@
 
 mod args;
 mod child;
+mod progress;
 mod single;
 mod suite;
 
