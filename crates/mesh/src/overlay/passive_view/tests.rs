@@ -249,6 +249,7 @@ fn candidate_whose_link_keeps_dropping_does_not_starve_other_candidates() {
         let next = candidates.longest_waiting(now, &mut rng, |_| false).unwrap();
         candidates.dial(next, DialId(u64::from(round)), now);
         candidates.table.get_mut(&next).unwrap().dialing = None;
+        candidates.dials.remove(&next);
         next
     });
     assert_eq!(dialed.collect::<std::collections::BTreeSet<_>>().len(), 2);
