@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_security::TokenBucket;
-use peerchannel_transport::{Endpoint, Tunnel};
+use peerchannel_transport::{Endpoint, Ticks, Tunnel};
 use peerchannel_wire::{NodeId, PathOffer, PathProbe, RelayFrame, SessionId, is_dialable};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -27,7 +27,7 @@ const ROUNDS: [Duration; 6] = [ms(100), ms(200), ms(400), ms(800), ms(1600), ms(
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 
 /// Idle time after which the NAT traversal state for a peer (its route) is removed. It is longer than the
-/// idle timeout of any QUIC connection that uses the route.
+/// idle timeout of any QUIC connection that uses the route, and extended for a low-power connection.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
 /// Maximum number of a peer's addresses to which this node sends hole-punching probes. The peer chooses the
@@ -150,7 +150,7 @@ impl Route {
     }
 
     pub(crate) fn idle_for(&self) -> Duration {
-        self.tunnel.idle_for().min(lock(&self.state).touched.elapsed())
+        self.tunnel.unexpectedly_idle_for().min(lock(&self.state).touched.elapsed())
     }
 
     pub(crate) fn is_expired(&self) -> bool {
@@ -264,9 +264,11 @@ impl Route {
     /// Runs hole punching for this route until the route's idle timeout expires.
     ///
     /// Each time the peer sends its addresses (in a path offer or answer), this function probes them through
-    /// `send`. It calls `offer` whenever this node should send its own addresses again.
+    /// `send`. It calls `offer` whenever this node should send its own addresses again. The checks of a working
+    /// direct path run at the endpoint's `ticks`.
     pub(crate) async fn maintain(
         &self,
+        ticks: Ticks,
         offer_signal: &mut watch::Receiver<()>,
         offer: impl Fn(),
         send: impl Fn(SocketAddr, &[u8]),
@@ -275,6 +277,8 @@ impl Route {
         let mut retry = RETRY.0;
         let mut due = Instant::now() + retry;
         while !self.is_expired() {
+            let now = Instant::now();
+            let expiry = ticks.between(now, now + IDLE_MAX.saturating_sub(self.idle_for()));
             tokio::select! {
                 _ = offer_signal.changed() => round = 0,
                 () = self.tunnel.stalled() => {
@@ -288,11 +292,14 @@ impl Route {
                         (round, retry) = (0, (retry * 2).min(RETRY.1));
                     }
                 }
-                () = sleep_until(Instant::now() + IDLE_MAX.saturating_sub(self.idle_for())) => continue,
+                () = sleep_until(expiry) => continue,
             }
             let pause = ROUNDS.get(round).filter(|_| !self.tunnel.is_direct());
             round = if pause.is_some() { round + 1 } else { ROUNDS.len() + 1 };
             due = Instant::now() + *pause.unwrap_or(&retry);
+            if self.tunnel.is_direct() {
+                due = ticks.after(due);
+            }
             if pause.is_some() {
                 self.probes().iter().for_each(|(address, probe)| send(*address, probe));
             } else if self.legs().iter().any(|leg| !leg.session.is_closed()) {

@@ -246,6 +246,7 @@ impl Shared {
             while !shared.remove_if_expired(&served) {
                 served
                     .maintain(
+                        shared.endpoint.ticks(),
                         &mut offer_signal,
                         || shared.offer_again(&served),
                         |to, probe| shared.probe(to, probe),

@@ -30,7 +30,8 @@ use crate::framed::QUEUED_MAX;
 /// The URL path in the WebSocket's HTTP upgrade request. A reverse proxy can route requests by this path.
 const PATH: &str = "/peerchannel";
 
-/// Idle timeout of a WebSocket. It is longer than the idle timeout of any QUIC connection inside it.
+/// Idle timeout of a WebSocket. It is longer than the idle timeout of any QUIC connection inside it, and
+/// extended for a low-power connection.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
 /// Maximum number of WebSocket pings that a peer may send before this node closes the socket.
@@ -87,7 +88,9 @@ async fn pump<S: AsyncRead + AsyncWrite + Unpin>(
         }
     };
     let idle = async {
-        while let Some(left) = IDLE_MAX.checked_sub(tunnel.idle_for()).filter(|left| !left.is_zero()) {
+        while let Some(left) =
+            IDLE_MAX.checked_sub(tunnel.unexpectedly_idle_for()).filter(|left| !left.is_zero())
+        {
             sleep(left).await;
         }
     };

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use crate::connection::Connection;
 use crate::endpoint::EndpointShared;
 use crate::quic;
+use crate::watchdog::Watchdog;
 
 /// Rate limit for incoming handshakes from one subnet: `BURST` is the burst size, and `PER_SECOND` is the
 /// sustained rate.
@@ -75,9 +76,10 @@ async fn handshake(
 ) {
     let windows = endpoint.windows.grant(&endpoint.config, remote);
     let config = quic::for_peer(&endpoint.server, &endpoint.config, incoming.remote_address(), &windows);
-    let accepting = async { incoming.accept_with(config)?.await };
+    let watchdog = Arc::<Watchdog>::default();
+    let accepting = async { watchdog.attach(|| incoming.accept_with(config))?.await };
     let connection = match timeout(endpoint.config.handshake_timeout, accepting).await {
-        Ok(Ok(quic)) => endpoint.adopt(quic, windows),
+        Ok(Ok(quic)) => endpoint.adopt(quic, windows, watchdog),
         Ok(Err(error)) => {
             tracing::debug!(%remote, %error, "handshake failed");
             None

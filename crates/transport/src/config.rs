@@ -30,19 +30,23 @@ pub struct EndpointConfig {
     pub other_protocols: Vec<Vec<u8>>,
     /// The congestion control algorithm. Default: [`CongestionControl::LossTolerant`].
     pub congestion_control: CongestionControl,
-    /// Keep-alive interval of an idle connection. The dialing side uses an interval that is 10 % shorter, so
-    /// that the accepting side only needs to send acknowledgements. Default 3 s (docs/protocol.md section 1).
+    /// Keep-alive interval of an idle connection, and the period of the endpoint's
+    /// [ticks](crate::Endpoint::ticks). The dialing side sends the keep-alives, and the accepting side only
+    /// acknowledges them. Default 3 s (docs/protocol.md section 1).
     pub keep_alive: Duration,
     /// Time without a response after which a connection is lost. Default 6.3 s (docs/protocol.md section 1).
     ///
-    /// Detecting a dead peer takes longer than this timeout, because QUIC restarts the idle timer when it
-    /// sends a keep-alive. The keep-alive is sent `keep_alive` after the peer's last acknowledgement, which
-    /// may itself be delayed by 25 ms. A dead peer is therefore detected within `keep_alive + idle_timeout`
-    /// plus the path delay. With the defaults, that is 9.5 s for round trips up to 350 ms.
+    /// The timeout starts with the first unanswered packet, at the latest `keep_alive` after the last packet
+    /// from the peer. A dead peer is therefore detected within `keep_alive + idle_timeout` plus the path
+    /// delay. With the defaults, that is 9.5 s for round trips up to 350 ms.
     ///
     /// A process that is suspended for up to 6 s keeps its connections. When it resumes, it reads the pending
     /// packets before it checks the idle timer.
     pub idle_timeout: Duration,
+    /// Whether to ask every peer for a keep-alive interval of 27 s (docs/protocol.md section 1.4). Both ends
+    /// of an idle connection then detect a dead peer within 33.5 s. A peer of an earlier release keeps the
+    /// normal interval. Default `false`.
+    pub low_power: bool,
     /// Timeout for an incoming or outgoing QUIC and TLS handshake. Default 5 s (a guess: three lost packets
     /// on a satellite link).
     pub handshake_timeout: Duration,
@@ -153,6 +157,7 @@ impl Default for EndpointConfig {
             congestion_control: CongestionControl::default(),
             keep_alive: Duration::from_secs(3),
             idle_timeout: Duration::from_millis(6300),
+            low_power: false,
             handshake_timeout: Duration::from_secs(5),
             handshakes_max: 64,
             stream_window: 1024 * 1024,

@@ -11,14 +11,18 @@ use quinn::crypto::rustls::HandshakeData;
 use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 use crate::config::EndpointConfig;
 use crate::control::ControlStream;
+use crate::liveness::Liveness;
 use crate::path::Path;
 use crate::reason::{CloseReason, ConnectionLost};
 use crate::registry::{self, Registry};
 use crate::routes::{Pinned, Routes, is_virtual};
 use crate::stats::{ConnectionStats, Meter};
+use crate::ticks::Ticks;
+use crate::watchdog::{Watchdog, Watched};
 use crate::windows::Windows;
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
@@ -44,6 +48,7 @@ struct Inner {
     registry: Arc<Registry>,
     // The reason for a local close, returned by `closed()`.
     closed_locally: Arc<OnceLock<CloseReason>>,
+    watchdog: Arc<Watchdog>,
     serving: AbortHandle,
     routes: Arc<Routes>,
     // The initial address and path, reported after the connection's tunnel is gone.
@@ -57,7 +62,9 @@ pub(crate) struct Setup<'a> {
     pub(crate) config: &'a Arc<EndpointConfig>,
     pub(crate) routes: &'a Arc<Routes>,
     pub(crate) meter: &'a Meter,
+    pub(crate) ticks: Ticks,
     pub(crate) windows: Windows,
+    pub(crate) watchdog: Arc<Watchdog>,
 }
 
 /// The TLS exporter failed because the connection has closed.
@@ -69,7 +76,7 @@ impl Connection {
     /// Wraps a QUIC connection. Returns `None` if the peer presented no valid key, which the TLS
     /// configuration rules out, or if the connection's tunnel is gone.
     pub(crate) fn new(quic: quinn::Connection, setup: Setup<'_>) -> Option<Self> {
-        let Setup { config, routes, meter, windows } = setup;
+        let Setup { config, routes, meter, ticks, windows, watchdog } = setup;
         let identity = quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
         let peer = node_id_from_spki(identity.first()?)?;
         let remote = quic.remote_address();
@@ -77,15 +84,23 @@ impl Connection {
         let is_direct = !is_virtual(remote);
         let unsolicited = is_direct && quic.side().is_server() && !routes.lock().has_contacted(remote);
         let registry = Arc::new(Registry::new(quic.clone(), config.clone(), windows, Meter::below(meter)));
+        let closed_locally = Arc::<OnceLock<CloseReason>>::default();
+        watchdog.start(Watched {
+            quic: quic.clone(),
+            liveness: Liveness::new(Instant::now(), config, ticks, quic.side()),
+            closed_locally: closed_locally.clone(),
+            tunnel: routes.tunnel(remote),
+        });
         let inner = Inner {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             peer,
             quic,
             config: config.clone(),
             // One task per connection; ends with the connection, which `Drop` closes.
-            serving: tokio::spawn(registry::serve(registry.clone())).abort_handle(),
+            serving: tokio::spawn(registry::serve(registry.clone(), watchdog.clone())).abort_handle(),
             registry,
-            closed_locally: Arc::default(),
+            closed_locally,
+            watchdog,
             routes: routes.clone(),
             first_location,
             unsolicited,
@@ -161,6 +176,13 @@ impl Connection {
     #[must_use]
     pub fn opened_by_us(&self) -> bool {
         self.inner.quic.side().is_client()
+    }
+
+    /// Returns whether the connection uses the low-power keep-alive interval, because either end asked for
+    /// it. That takes a round trip after the handshake, and then lasts as long as the connection.
+    #[must_use]
+    pub fn is_low_power(&self) -> bool {
+        self.inner.watchdog.is_low_power()
     }
 
     /// Returns the smoothed round-trip time.

@@ -27,7 +27,9 @@ use crate::reason::{CloseReason, ConnectionLost};
 use crate::routed_socket::{RoutedSocket, in_family_of};
 use crate::routes::{Routes, is_virtual};
 use crate::stats::{EndpointCounters, EndpointStats, Meter};
+use crate::ticks::Ticks;
 use crate::tunnel::Tunnel;
+use crate::watchdog::Watchdog;
 use crate::windows::{WindowBudget, Windows};
 use crate::{quic, socket};
 
@@ -66,6 +68,7 @@ pub(crate) struct EndpointShared {
     pub(crate) routes: Arc<Routes>,
     pub(crate) windows: WindowBudget,
     gate: Arc<Gate>,
+    ticks: Ticks,
     pub(crate) config: Arc<EndpointConfig>,
     pub(crate) meter: Meter,
     pub(crate) counters: EndpointCounters,
@@ -77,10 +80,22 @@ pub(crate) struct EndpointShared {
 
 impl EndpointShared {
     /// Wraps a connection whose handshake is complete.
-    pub(crate) fn adopt(&self, quic: quinn::Connection, windows: Windows) -> Option<Connection> {
+    pub(crate) fn adopt(
+        &self,
+        quic: quinn::Connection,
+        windows: Windows,
+        watchdog: Arc<Watchdog>,
+    ) -> Option<Connection> {
         Connection::new(
             quic,
-            Setup { config: &self.config, routes: &self.routes, meter: &self.meter, windows },
+            Setup {
+                config: &self.config,
+                routes: &self.routes,
+                meter: &self.meter,
+                ticks: self.ticks,
+                windows,
+                watchdog,
+            },
         )
     }
 }
@@ -242,6 +257,7 @@ impl Endpoint {
             routes,
             windows: WindowBudget::new(&config),
             gate,
+            ticks: Ticks::starting_now(config.keep_alive),
             config: Arc::new(config),
             meter: Meter::root(),
             counters: EndpointCounters::default(),
@@ -261,6 +277,19 @@ impl Endpoint {
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.inner.local_address
+    }
+
+    /// Returns the ticks at which this endpoint sends its keep-alives. Periodic work that runs at the same
+    /// ticks causes no wakeups of its own.
+    #[must_use]
+    pub fn ticks(&self) -> Ticks {
+        self.inner.shared.ticks
+    }
+
+    /// Returns whether this endpoint was configured with [`low_power`](EndpointConfig::low_power).
+    #[must_use]
+    pub fn is_low_power(&self) -> bool {
+        self.inner.shared.config.low_power
     }
 
     /// Dials a node. Takes at most [`handshake_timeout`](EndpointConfig::handshake_timeout). Dropping the
@@ -306,12 +335,13 @@ impl Endpoint {
         let windows = shared.windows.grant(&shared.config, address);
         let (config, presented) = quic::client_config(&tls, &shared.config, expected, remote, &windows)
             .map_err(|error| setup(error.to_string()))?;
-        let connecting =
-            shared.quic.connect_with(config, remote, SERVER_NAME).map_err(|error| match error {
-                quinn::ConnectError::EndpointStopping => ConnectError::EndpointClosed,
-                quinn::ConnectError::InvalidRemoteAddress(_) => ConnectError::InvalidAddress { address },
-                error => setup(error.to_string()),
-            })?;
+        let watchdog = Arc::<Watchdog>::default();
+        let connecting = watchdog.attach(|| shared.quic.connect_with(config, remote, SERVER_NAME));
+        let connecting = connecting.map_err(|error| match error {
+            quinn::ConnectError::EndpointStopping => ConnectError::EndpointClosed,
+            quinn::ConnectError::InvalidRemoteAddress(_) => ConnectError::InvalidAddress { address },
+            error => setup(error.to_string()),
+        })?;
         let connected = timeout(shared.config.handshake_timeout, connecting).await;
         let quic = match connected {
             Err(_) | Ok(Err(ConnectionError::TimedOut)) => return Err(ConnectError::NoAnswer { address }),
@@ -330,7 +360,7 @@ impl Endpoint {
             Ok(Ok(quic)) => quic,
         };
         shared.counters.dialed.add(1);
-        shared.adopt(quic, windows).ok_or_else(|| setup("the peer presented no node id".to_owned()))
+        shared.adopt(quic, windows, watchdog).ok_or_else(|| setup("the peer presented no node id".to_owned()))
     }
 
     /// Sends one byte to an address, so that a NAT on the path admits packets from that address. The receiver

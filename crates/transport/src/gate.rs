@@ -25,6 +25,9 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use tokio::time::Instant;
 
+use crate::connection_task::{ConnectionTask, Timer};
+use crate::repoll::Repoll;
+
 /// Maximum time that may have passed since the UDP socket was last polled before connection tasks are paused.
 ///
 /// A longer gap suggests that the process was suspended, so the tasks are paused until the socket is drained.
@@ -84,7 +87,7 @@ impl Gate {
 
     /// Returns whether a connection's task may run now. If the task is paused, `waker` is woken when it may
     /// resume.
-    fn pass(&self, now: Instant, connection: u64, waker: &Waker) -> bool {
+    pub(crate) fn pass(&self, now: Instant, connection: u64, waker: &Waker) -> bool {
         let mut state = self.state();
         match state.closed_since {
             _ if state.ended => return true,
@@ -185,18 +188,20 @@ impl GatedRuntime {
 
 impl Runtime for GatedRuntime {
     fn new_timer(&self, at: std::time::Instant) -> Pin<Box<dyn AsyncTimer>> {
-        TokioRuntime.new_timer(at)
+        Box::pin(Timer::new(at.into()))
     }
 
-    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    fn spawn(&self, mut future: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let gate = self.gate.clone();
         match self.started.fetch_add(1, Ordering::Relaxed) {
             0 => TokioRuntime.spawn(Box::pin(async move {
                 // Open the gate when the endpoint task ends, so that connections can observe its end.
                 let _ends = EndsGate(gate);
-                future.await;
+                let mut repoll = Repoll::default();
+                std::future::poll_fn(|cx| repoll.run(Instant::now(), cx, |cx| future.as_mut().poll(cx)))
+                    .await;
             })),
-            connection => TokioRuntime.spawn(Box::pin(GatedConnection { connection, gate, future })),
+            connection => TokioRuntime.spawn(Box::pin(ConnectionTask::new(connection, gate, future))),
         }
     }
 
@@ -214,25 +219,6 @@ struct EndsGate(Arc<Gate>);
 impl Drop for EndsGate {
     fn drop(&mut self) {
         self.0.end();
-    }
-}
-
-/// A connection's task, wrapped so that the `Gate` can pause it until the socket has been drained.
-struct GatedConnection {
-    connection: u64,
-    gate: Arc<Gate>,
-    future: Pin<Box<dyn Future<Output = ()> + Send>>,
-}
-
-impl Future for GatedConnection {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if self.gate.pass(Instant::now(), self.connection, cx.waker()) {
-            self.future.as_mut().poll(cx)
-        } else {
-            Poll::Pending
-        }
     }
 }
 

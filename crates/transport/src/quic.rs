@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use peerchannel_security::{Identity, Tls, TlsError};
 use peerchannel_wire::NodeId;
@@ -14,6 +13,7 @@ use thiserror::Error;
 
 use crate::config::EndpointConfig;
 use crate::connection_id::ConnectionIds;
+use crate::liveness::LOW_POWER_INTERVAL;
 use crate::registry::PARKED_MAX;
 use crate::routes::is_virtual;
 use crate::windows::Windows;
@@ -24,17 +24,6 @@ const INCOMING_BYTES_MAX: u64 = 512 * 1024;
 
 /// Maximum bytes buffered for one pending incoming handshake.
 const INCOMING_BYTES_EACH: u64 = 16 * 1024;
-
-/// The dialer's keep-alive interval, as a fraction of the configured `keep_alive`.
-///
-/// Every packet resets the keep-alive timers at both ends, half a round trip apart. If both ends used the
-/// same interval, the acceptor's keep-alive would reach the dialer just as the dialer's own keep-alive is
-/// due. Both sides would then send and acknowledge keep-alives (measured: twice the packets).
-///
-/// With this factor and the default interval, the dialer's timer fires 300 ms earlier. For round trips up to
-/// 275 ms, the dialer's keep-alive then resets the acceptor's timer in time, so the acceptor sends no
-/// keep-alives.
-const DIALER_KEEP_ALIVE_FACTOR: f64 = 0.9;
 
 /// Minimum MTU increase in bytes for which quinn sends an MTU probe.
 ///
@@ -91,7 +80,7 @@ pub(crate) fn for_peer(
     windows: &Windows,
 ) -> Arc<quinn::ServerConfig> {
     let mut server = server.clone();
-    server.transport_config(Arc::new(transport_config(config, config.keep_alive, remote, windows)));
+    server.transport_config(Arc::new(transport_config(config, remote, windows)));
     Arc::new(server)
 }
 
@@ -104,24 +93,19 @@ pub(crate) fn client_config(
 ) -> Result<(quinn::ClientConfig, peerchannel_security::PresentedNode), SetupError> {
     let (crypto, presented) = tls.client(expected)?;
     let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(crypto)?));
-    let transport =
-        transport_config(config, config.keep_alive.mul_f64(DIALER_KEEP_ALIVE_FACTOR), remote, windows);
-    client.transport_config(Arc::new(transport));
+    client.transport_config(Arc::new(transport_config(config, remote, windows)));
     Ok((client, presented))
 }
 
 /// Builds a connection's transport configuration. quinn's defaults suit a server and its clients, but a node
 /// has many untrusted peers, so windows and stream limits start small and grow with each established link.
-fn transport_config(
-    config: &EndpointConfig,
-    keep_alive: Duration,
-    remote: SocketAddr,
-    windows: &Windows,
-) -> TransportConfig {
+fn transport_config(config: &EndpointConfig, remote: SocketAddr, windows: &Windows) -> TransportConfig {
+    // The watchdog sends the keep-alives and times out first. QUIC uses the lower of both ends' idle timeouts,
+    // so this one must allow for the low-power interval.
+    let idle_timeout = config.keep_alive.max(LOW_POWER_INTERVAL) + config.idle_timeout * 2;
     let mut transport = TransportConfig::default();
     transport
-        .keep_alive_interval(Some(keep_alive))
-        .max_idle_timeout(IdleTimeout::try_from(config.idle_timeout).ok())
+        .max_idle_timeout(IdleTimeout::try_from(idle_timeout).ok())
         .max_concurrent_bidi_streams(VarInt::from_u32(config.control_streams_max))
         .max_concurrent_uni_streams(VarInt::from_u32(config.data_lanes_max.min(PARKED_MAX)))
         .stream_receive_window(VarInt::from_u32(windows.stream))

@@ -35,6 +35,9 @@ pub enum CloseReason {
     DeadlinePassed,
     /// 10: temporarily overloaded; try again later.
     Busy,
+    /// 11: the other side did not answer within the idle timeout. Both ends report it as
+    /// [`ConnectionLost::IdleTimeout`].
+    IdleTimeout,
     /// A code this version does not know.
     Unknown(u64),
 }
@@ -55,6 +58,7 @@ impl CloseReason {
             Self::TooSlow => 8,
             Self::DeadlinePassed => 9,
             Self::Busy => 10,
+            Self::IdleTimeout => 11,
             Self::Unknown(code) => code,
         }
     }
@@ -74,6 +78,7 @@ impl CloseReason {
             8 => Self::TooSlow,
             9 => Self::DeadlinePassed,
             10 => Self::Busy,
+            11 => Self::IdleTimeout,
             code => Self::Unknown(code),
         }
     }
@@ -97,6 +102,7 @@ impl fmt::Display for CloseReason {
             Self::TooSlow => "too slow",
             Self::DeadlinePassed => "deadline exceeded",
             Self::Busy => "busy",
+            Self::IdleTimeout => "idle timeout",
             Self::Unknown(code) => return write!(f, "unknown reason {code}"),
         };
         f.write_str(text)
@@ -128,6 +134,12 @@ impl ConnectionLost {
     pub(crate) fn new(error: &ConnectionError, local: Option<CloseReason>) -> Self {
         match error {
             ConnectionError::TimedOut => Self::IdleTimeout,
+            ConnectionError::LocallyClosed if local == Some(CloseReason::IdleTimeout) => Self::IdleTimeout,
+            ConnectionError::ApplicationClosed(close)
+                if close.error_code == CloseReason::IdleTimeout.varint() =>
+            {
+                Self::IdleTimeout
+            }
             ConnectionError::Reset => Self::Reset,
             ConnectionError::ApplicationClosed(close) => {
                 Self::ClosedByPeer(CloseReason::from_code(close.error_code.into_inner()))

@@ -18,8 +18,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::config::EndpointConfig;
 use crate::lane::Lane;
 use crate::link::LinkShared;
+use crate::liveness::Signal;
 use crate::reason::{CloseReason, LinkLost, Violation};
 use crate::stats::Meter;
+use crate::watchdog::Watchdog;
 use crate::windows::Windows;
 
 /// Maximum number of incoming data lanes per connection that may wait for their link to be established.
@@ -302,7 +304,7 @@ impl Drop for Registration {
 /// Accepts the peer's data lanes and datagrams until the connection closes.
 ///
 /// The peer's limit on open data lanes also bounds the number of lane headers that are read concurrently.
-pub(crate) async fn serve(registry: Arc<Registry>) {
+pub(crate) async fn serve(registry: Arc<Registry>, watchdog: Arc<Watchdog>) {
     let mut placing = tokio::task::JoinSet::new();
     let quic = registry.quic.clone();
     let mut datagrams_over = false;
@@ -313,7 +315,10 @@ pub(crate) async fn serve(registry: Arc<Registry>) {
                 Err(_) => break,
             },
             datagram = quic.read_datagram(), if !datagrams_over => match datagram {
-                Ok(datagram) => registry.deliver_datagram(datagram),
+                Ok(datagram) => match Signal::decode(&datagram) {
+                    Some(signal) => watchdog.handle(signal),
+                    None => registry.deliver_datagram(datagram),
+                },
                 // Lanes that arrived before the end are still accepted.
                 Err(_) => datagrams_over = true,
             },

@@ -125,6 +125,14 @@ impl Tunnel {
         self.state.lock().received_at.elapsed()
     }
 
+    /// Returns [`idle_for`](Self::idle_for), less the additional silence that is normal if the tunnel has
+    /// carried a [low-power](crate::Connection::is_low_power) connection.
+    #[must_use]
+    pub fn unexpectedly_idle_for(&self) -> Duration {
+        let route = self.state.lock();
+        route.received_at.elapsed().saturating_sub(route.extra_silence)
+    }
+
     /// Waits until QUIC has been sending for a second without a reply. The direct path is then marked as
     /// possibly broken. Only one task may wait at a time. Cancel safe.
     pub async fn stalled(&self) {
@@ -162,6 +170,8 @@ struct Route {
     direct: Option<SocketAddr>,
     in_doubt: bool,
     received_at: Instant,
+    /// By how much the longest keep-alive interval of a connection in this tunnel exceeds the normal one.
+    extra_silence: Duration,
     /// When the first packet that expects a reply was sent. Cleared whenever a packet arrives.
     unanswered_since: Option<Instant>,
 }
@@ -180,6 +190,7 @@ impl TunnelState {
             direct: None,
             in_doubt: false,
             received_at: Instant::now(),
+            extra_silence: Duration::ZERO,
             unanswered_since: None,
         };
         Self { address, route: Mutex::new(route), stalled: Notify::new() }
@@ -201,6 +212,11 @@ impl TunnelState {
         }
         let relay = route.relay.as_ref().filter(|_| route.direct.is_none() || route.in_doubt);
         Outlets { direct: route.direct, relay: relay.map(|(_, send)| send.clone()) }
+    }
+
+    pub(crate) fn allow_silence(&self, extra: Duration) {
+        let mut route = self.lock();
+        route.extra_silence = route.extra_silence.max(extra);
     }
 
     pub(crate) fn note_received(&self) {

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use peerchannel_security::Identity;
 use peerchannel_simnet::{Conditions, Network, Traffic};
-use peerchannel_transport::{Connection, Endpoint, EndpointConfig};
-use tokio::time::{Instant, sleep, timeout};
+use peerchannel_transport::{Connection, ConnectionLost, Endpoint, EndpointConfig};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::support::framed;
 
 const DIALER: &str = "10.0.0.1:4000";
 const ACCEPTOR: &str = "10.1.0.1:4000";
@@ -20,25 +22,31 @@ struct Idle {
     acceptor: SocketAddr,
     at_dialer: Connection,
     at_acceptor: Connection,
-    _endpoints: [Endpoint; 2],
+    endpoints: [Endpoint; 2],
 }
 
 impl Idle {
     async fn new(rtt: Duration, conditions: Conditions) -> Self {
+        Self::with(rtt, conditions, [false; 2]).await
+    }
+
+    /// `low_power` is the setting of the dialer and of the acceptor.
+    async fn with(rtt: Duration, conditions: Conditions, low_power: [bool; 2]) -> Self {
         let network = Network::new(1, conditions, move |_, _| rtt / 2);
         let (dialer, acceptor) = (DIALER.parse().unwrap(), ACCEPTOR.parse().unwrap());
         let identities = [1, 2].map(|seed| Identity::from_seed(&[seed; 32]));
-        let endpoint = |identity, address| {
-            let socket = Arc::new(network.socket(address));
-            Endpoint::with_socket(identity, EndpointConfig::default(), socket).unwrap()
+        let endpoint = |index: usize, address| {
+            let mut config = EndpointConfig::default();
+            config.low_power = low_power[index];
+            Endpoint::with_socket(&identities[index], config, Arc::new(network.socket(address))).unwrap()
         };
-        let endpoints = [endpoint(&identities[0], dialer), endpoint(&identities[1], acceptor)];
+        let endpoints = [endpoint(0, dialer), endpoint(1, acceptor)];
         let dial = endpoints[0].connect(acceptor, Some(identities[1].node_id()));
         let (at_dialer, at_acceptor) = tokio::join!(dial, endpoints[1].accept());
         let (at_dialer, at_acceptor) = (at_dialer.unwrap(), at_acceptor.unwrap());
         // Allow MTU discovery to finish.
         sleep(Duration::from_secs(30)).await;
-        Self { network, dialer, acceptor, at_dialer, at_acceptor, _endpoints: endpoints }
+        Self { network, dialer, acceptor, at_dialer, at_acceptor, endpoints }
     }
 
     /// Returns the traffic that the dialer and the acceptor send in five minutes.
@@ -117,4 +125,87 @@ async fn connection_survives_five_seconds_of_silence() {
             }
         }
     }
+}
+
+/// Which of the dialer and the acceptor ask for low power.
+const LOW_POWER_ENDS: [[bool; 2]; 3] = [[true, false], [false, true], [true, true]];
+
+#[tokio::test(start_paused = true)]
+async fn either_end_can_ask_for_low_power() {
+    for ends in LOW_POWER_ENDS {
+        let idle = Idle::with(Duration::from_millis(80), Conditions::default(), ends).await;
+        assert!(idle.at_dialer.is_low_power() && idle.at_acceptor.is_low_power(), "{ends:?}");
+        for sent in idle.five_minutes().await {
+            // 300 s / 27 s. Fewer would let a NAT mapping expire.
+            assert!((11..=12).contains(&sent.datagrams), "{ends:?}: {sent:?}");
+        }
+        assert!(!idle.at_dialer.is_closed() && !idle.at_acceptor.is_closed(), "{ends:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn low_power_connection_is_agreed_and_kept_despite_loss() {
+    for ends in LOW_POWER_ENDS {
+        let lossy = Conditions { loss: 0.15, ..Conditions::default() };
+        let idle = Idle::with(Duration::from_millis(40), lossy, ends).await;
+        sleep(Duration::from_secs(3600)).await;
+        for connection in [&idle.at_dialer, &idle.at_acceptor] {
+            assert!(connection.is_low_power() && !connection.is_closed(), "{ends:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_low_power_connection_survives_five_seconds_and_times_out_within_33500_ms() {
+    for ends in LOW_POWER_ENDS {
+        for after in 0..14 {
+            let idle = Idle::with(Duration::from_millis(350), Conditions::default(), ends).await;
+            sleep(Duration::from_secs(after * 2)).await;
+            idle.network.hold(idle.dialer);
+            sleep(Duration::from_secs(5)).await;
+            idle.network.restore(idle.dialer);
+            sleep(Duration::from_secs(49)).await;
+            assert!(!idle.at_dialer.is_closed() && !idle.at_acceptor.is_closed(), "{ends:?} {after}");
+
+            idle.network.silence(idle.dialer);
+            let both = async { tokio::join!(idle.at_dialer.closed(), idle.at_acceptor.closed()) };
+            let lost = timeout(Duration::from_millis(33_500), both).await;
+            assert_eq!(
+                lost,
+                Ok((ConnectionLost::IdleTimeout, ConnectionLost::IdleTimeout)),
+                "{ends:?} {after}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unanswered_data_times_out_a_low_power_connection_after_6300_ms() {
+    let idle = Idle::with(Duration::from_millis(40), Conditions::default(), [false, true]).await;
+    idle.network.silence(idle.acceptor);
+    let mut control = idle.at_dialer.open_control().await.unwrap();
+    control.send(framed(b"hello")).await.unwrap();
+    let sent = Instant::now();
+    assert_eq!(idle.at_dialer.closed().await, ConnectionLost::IdleTimeout);
+    assert!((6300..6310).contains(&sent.elapsed().as_millis()), "{:?}", sent.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn keep_alives_of_all_connections_leave_at_the_same_tick() {
+    let idle = Idle::new(Duration::from_millis(40), Conditions::default()).await;
+    let [dialer, acceptor] = &idle.endpoints;
+    let mut connections = Vec::new();
+    for _ in 0..3 {
+        sleep(Duration::from_millis(700)).await;
+        let (dialed, accepted) = tokio::join!(dialer.connect(idle.acceptor, None), acceptor.accept());
+        connections.push((dialed.unwrap(), accepted.unwrap()));
+    }
+    sleep(Duration::from_secs(60)).await;
+    let tick = dialer.ticks().after(Instant::now());
+    sleep_until(tick + Duration::from_millis(5)).await;
+    let before = idle.network.sent(idle.dialer).datagrams;
+    sleep_until(tick + Duration::from_millis(2995)).await;
+    assert_eq!(idle.network.sent(idle.dialer).datagrams, before);
+    sleep_until(tick + Duration::from_millis(3005)).await;
+    assert_eq!(idle.network.sent(idle.dialer).datagrams, before + 4);
 }

@@ -8,5 +8,6 @@ mod hostile;
 mod idle;
 mod lanes;
 mod port;
+mod released;
 mod stopped;
 mod support;
