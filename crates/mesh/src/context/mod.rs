@@ -20,6 +20,7 @@ mod pacing;
 mod ranges;
 mod rng;
 mod stream_list;
+mod ticks;
 mod timeline;
 mod timers;
 mod token_bucket;
@@ -44,6 +45,7 @@ use self::pacing::Pacing;
 pub(crate) use self::ranges::{Span, united, without};
 pub(crate) use self::rng::Rng;
 pub(crate) use self::stream_list::{MessageId, StreamList, lower_bound};
+pub(crate) use self::ticks::Ticks;
 pub(crate) use self::timeline::{Moment, Timeline};
 pub(crate) use self::timers::{Timer, Timers};
 pub(crate) use self::token_bucket::TokenBucket;
@@ -77,6 +79,7 @@ pub(crate) struct Context {
     pub(crate) woke: Time,
     pub(crate) rng: Rng,
     pub(crate) timers: Timers,
+    pub(crate) ticks: Ticks,
     pub(crate) jobs: Jobs,
     pub(crate) dials: BTreeMap<DialId, Dial>,
     next_dial: u64,
@@ -100,6 +103,7 @@ impl Context {
             woke: Time::ZERO,
             rng,
             timers: Timers::default(),
+            ticks: Ticks::default(),
             jobs: Jobs::new((config.retention_bytes / 2).max(limits::BULK_FRAME_MAX)),
             dials: BTreeMap::default(),
             next_dial: 0,

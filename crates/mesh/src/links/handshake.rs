@@ -77,6 +77,7 @@ impl Links {
             address: opened.address,
             number: opened.number,
             features: opened.features,
+            low_power: false,
             verdict: None,
             status: NeighborStatus::default(),
             ping: None,

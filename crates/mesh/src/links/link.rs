@@ -103,6 +103,8 @@ pub(crate) struct Link {
     /// The optional protocol features that both ends support. Empty if the peer runs the first release of
     /// this library.
     pub(crate) features: Features,
+    /// Whether the connection uses the low-power keep-alive interval (docs/protocol.md section 1.4).
+    pub(crate) low_power: bool,
     /// The reason that `Event::NeighborDown` will report, if it was determined before the link closed.
     pub(crate) verdict: Option<NeighborLoss>,
     pub(crate) status: NeighborStatus,

@@ -567,7 +567,9 @@ impl Membership {
         nonce: u64,
         spread: bool,
     ) {
-        let answers = node == env.cx.me.node || env.links.up_to(node).is_some();
+        // A low-power link outlives its peer by half a minute, so the probe is forwarded to the peer instead.
+        let is_proof = |link: &Link| !(spread && link.low_power && link.compares());
+        let answers = node == env.cx.me.node || env.links.up_to(node).is_some_and(is_proof);
         if answers {
             return self.answer_probe(env, from, nonce, true);
         }

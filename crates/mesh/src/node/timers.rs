@@ -6,7 +6,7 @@ use peerchannel_wire::DisconnectReason;
 
 use super::Node;
 use crate::broadcast::{Discovery, broadcast_env};
-use crate::context::Timer;
+use crate::context::{Ticks, Timer};
 use crate::direct::direct_env;
 use crate::history::history_env;
 use crate::membership::membership_env;
@@ -18,6 +18,13 @@ use crate::time::Time;
 pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Node {
+    /// Tells the node that the driver wakes at `first` and then every `period`, for example to send
+    /// keep-alives. The node's periodic work then shares these wakeups, which delays it by less than a period.
+    /// Timeouts are not affected.
+    pub fn align_timers(&mut self, first: Time, period: Duration) {
+        self.cx.ticks = Ticks::new(first, period);
+    }
+
     pub(super) fn run_timers(&mut self, now: Time) {
         while let Some(timer) = self.cx.timers.pop_due(now) {
             match timer {
@@ -113,6 +120,6 @@ impl Node {
         self.broadcast.expire(&mut broadcast_env!(self), now);
         self.publish.release_idle(&mut publish_env!(self));
         self.publish.forget_custody(&publish_env!(self));
-        self.cx.timers.set(Timer::Expiry, now + EXPIRY_INTERVAL);
+        self.cx.timers.set(Timer::Expiry, self.cx.ticks.after(now, EXPIRY_INTERVAL));
     }
 }

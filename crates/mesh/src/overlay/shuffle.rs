@@ -58,7 +58,7 @@ impl Overlay {
         let young = now.since(env.cx.started) < YOUNG
             || env.policy.selects_by_score(env.cx, env.links, env.membership, now);
         let pause = if young { SHUFFLE_INTERVAL_YOUNG } else { SHUFFLE_INTERVAL };
-        let next = now + half_jitter(pause, &mut env.cx.rng);
+        let next = env.cx.ticks.after(now, half_jitter(pause, &mut env.cx.rng));
         env.cx.timers.set(Timer::Shuffle, next);
         if !env.membership.is_large(env.cx) || !self.passive.takes_referrals() {
             return;
@@ -108,9 +108,11 @@ impl Overlay {
             .collect()
     }
 
-    /// Picks a random link that supports shuffles, preferring far links.
+    /// Picks a random link that supports shuffles, preferring far links. Low-power links carry none.
     fn shuffle_link(&mut self, env: &mut Env<'_>, now: Time, except: Option<LinkId>) -> Option<LinkId> {
-        let able = |link: &&Link| Some(link.id) != except && link.features.contains(Features::NEIGHBORHOOD);
+        let able = |link: &&Link| {
+            Some(link.id) != except && !link.low_power && link.features.contains(Features::NEIGHBORHOOD)
+        };
         if env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
             let delivering =
                 env.links.flooding().filter(able).filter(|link| env.policy.delivers(env.links, link.id));

@@ -131,7 +131,7 @@ impl Overlay {
         if pause < most {
             self.neighborhood.swap_interval = (pause * 2).min(most);
         }
-        let next = now + cx.rng.jitter(pause);
+        let next = cx.ticks.after(now, cx.rng.jitter(pause));
         cx.timers.set(Timer::Swap, next);
     }
 

@@ -34,6 +34,10 @@ const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between two digests on a link, reached in an idle mesh.
 const DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
+/// Maximum interval between two digests on a low-power link. The first digests after a message still follow
+/// within seconds, so a lost message is found as soon as on other links.
+const LOW_POWER_DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(600);
+
 /// Time for which the mesh counts as active after any stream's position has changed. Digests are sent more
 /// often in an active mesh.
 const ACTIVE_WINDOW: Duration = Duration::from_secs(3);
@@ -170,12 +174,13 @@ impl LossRecovery {
         let interval = if active {
             round
         } else {
-            (neighbor.digest_interval.max(DIGEST_INTERVAL) * 2).min(DIGEST_INTERVAL_MAX)
+            let factor = if link.low_power { 4 } else { 2 };
+            (neighbor.digest_interval.max(DIGEST_INTERVAL) * factor).min(digest_interval_max(link))
         };
         neighbor.digest_interval = interval;
         let since = link.since;
         let pause = env.cx.rng.jitter(interval);
-        env.cx.timers.set(Timer::Digest(id), now + pause);
+        env.cx.timers.set(Timer::Digest(id), env.cx.ticks.after(now, pause));
         parts.events.push_back(BroadcastEvent::DigestSent(id));
         if !parts.baseline.is_known() {
             if parts.baseline.has_timed_out(now, since) {
@@ -201,13 +206,13 @@ impl LossRecovery {
         let quiet = now.since(self.active) > ACTIVE_WINDOW;
         // Do not postpone if the member tables differ, since those are compared again soon.
         let settled = |link: &&Link| {
-            let slow =
-                self.peers.of(link).digest_interval == DIGEST_INTERVAL_MAX && link.round_trips.is_full();
+            let is_measured = link.low_power || link.round_trips.is_full();
+            let slow = self.peers.of(link).digest_interval == digest_interval_max(link) && is_measured;
             slow && !env.membership.differs_from(link.id)
         };
-        if quiet && env.links.get(id).filter(settled).is_some() {
-            let pause = env.cx.rng.jitter(DIGEST_INTERVAL_MAX);
-            env.cx.timers.set(Timer::Digest(id), now + pause);
+        if quiet && let Some(link) = env.links.get(id).filter(settled) {
+            let pause = env.cx.rng.jitter(digest_interval_max(link));
+            env.cx.timers.set(Timer::Digest(id), env.cx.ticks.after(now, pause));
         }
     }
 
@@ -347,6 +352,10 @@ impl LossRecovery {
             }
         }
     }
+}
+
+const fn digest_interval_max(link: &Link) -> Duration {
+    if link.low_power { LOW_POWER_DIGEST_INTERVAL_MAX } else { DIGEST_INTERVAL_MAX }
 }
 
 /// Returns the time that this node takes to send one digest to each of its neighbors in turn.

@@ -47,6 +47,13 @@ impl Node {
         self.overlay.allow_referrals(&self.cx, allowed);
     }
 
+    /// Reports that a link's connection now uses the low-power keep-alive interval (docs/protocol.md section
+    /// 1.4). The node then sends less periodic traffic on the link, and no longer takes it for proof that the
+    /// peer is alive. An unknown link is ignored.
+    pub fn set_low_power(&mut self, link: crate::LinkId) {
+        self.links.set_low_power(link);
+    }
+
     /// Sets whether the resolvers' first answer may list only some of the mesh's nodes, as can happen on a
     /// LAN.
     ///
