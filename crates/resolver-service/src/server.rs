@@ -51,6 +51,9 @@ pub struct ServerConfig {
     /// Burst size of the per-client rate limit. Default: 100.
     pub requests_burst: u32,
     /// Time without a request after which a client is disconnected. Default: 60 s.
+    ///
+    /// While at most half of `clients_max` are connected, a client on a low-power connection may stay ten
+    /// times as long, so that it needs no handshake to refresh its registration.
     pub idle_timeout: Duration,
     /// How long [`Server::shutdown`] waits for requests in progress. Default: 5 s.
     pub drain_timeout: Duration,

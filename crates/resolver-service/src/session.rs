@@ -26,6 +26,10 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// keeps sending beyond this number is disconnected.
 const THROTTLED_MAX: u32 = 200;
 
+/// Number of idle timeouts for which a client on a low-power connection may stay without a request. With the
+/// defaults, that is the lifetime of a registration.
+const LOW_POWER_IDLE_PERIODS: u32 = 10;
+
 /// Serves a client until it disconnects or the server stops, and logs the reason.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
@@ -65,13 +69,20 @@ async fn requests(
 ) -> CloseReason {
     let client = connection.peer();
     let config = &shared.config;
-    let mut throttled = 0;
+    let (mut throttled, mut idle_periods) = (0, 0);
     loop {
         let frame = tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return CloseReason::Shutdown,
             frame = timeout(config.idle_timeout, stream.recv()) => frame,
         };
+        idle_periods = if frame.is_err() { idle_periods + 1 } else { 0 };
+        if (1..LOW_POWER_IDLE_PERIODS).contains(&idle_periods)
+            && connection.is_low_power()
+            && shared.counters.clients.read() <= config.clients_max as u64 / 2
+        {
+            continue;
+        }
         let frame = match frame {
             Ok(Ok(Some(frame))) => frame,
             // The client ended the stream or was idle. It reconnects when needed.

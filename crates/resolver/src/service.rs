@@ -70,6 +70,7 @@ struct Setup {
     addresses: Vec<ServiceAddress>,
     /// Supplies the CAs that verify directory certificates.
     certification: Option<Certification>,
+    stays_connected: bool,
     /// Whether the directory's latest settings allow referrals.
     can_share_referrals: AtomicBool,
     proven_key: watch::Sender<Option<NodeId>>,
@@ -95,6 +96,7 @@ impl ServiceResolver {
             identity,
             addresses,
             certification: None,
+            stays_connected: false,
             can_share_referrals,
             proven_key: watch::Sender::default(),
             proxy_failure: Mutex::default(),
@@ -110,6 +112,17 @@ impl ServiceResolver {
         // The `Arc` is still unique, because the task starts with the first call.
         if let Some(setup) = Arc::get_mut(&mut self.setup) {
             setup.certification = Some(certification);
+        }
+        self
+    }
+
+    /// Keeps the connection open between calls for as long as the directory allows. That takes less traffic
+    /// than a handshake for each refresh of a registration, but occupies one of the directory's connections.
+    /// Default: the connection is closed after 15 s without a call.
+    #[must_use]
+    pub fn stay_connected(mut self) -> Self {
+        if let Some(setup) = Arc::get_mut(&mut self.setup) {
+            setup.stays_connected = true;
         }
         self
     }

@@ -579,6 +579,28 @@ async fn client_can_remove_a_registration_whose_register_call_was_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn low_power_client_stays_for_ten_idle_timeouts() {
+    let mut config = config();
+    config.idle_timeout = Duration::from_millis(200);
+    let server = serve(config, MemoryStore).await;
+    let (node, start) = (client(1, &uri_of(&server)), Instant::now());
+    node.register().await.unwrap();
+    eventually("the client is disconnected", async || server.metrics().clients == 0).await;
+    assert!(start.elapsed() >= Duration::from_secs(2), "{:?}", start.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn low_power_clients_stay_in_at_most_half_of_the_slots() {
+    let mut config = config();
+    (config.idle_timeout, config.clients_max) = (Duration::from_millis(500), 1);
+    let server = serve(config, MemoryStore).await;
+    let node = client(1, &uri_of(&server));
+    node.register().await.unwrap();
+    let gone = eventually("the client is disconnected", async || server.metrics().clients == 0);
+    tokio::time::timeout(Duration::from_millis(4500), gone).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shutdown_does_not_wait_for_idle_clients() {
     let mut config = config();
     // With this timeout, a drain that waited for an idle client would hang the test.

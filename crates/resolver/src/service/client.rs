@@ -15,9 +15,15 @@ use crate::resolver::ResolverError;
 use crate::service::connect::{Connector, Directory};
 use crate::service::{REQUEST_TIMEOUT, Setup, routable_addresses};
 
-/// Idle time after which the connection is closed. Keep-alives cost packets, whereas reconnecting costs one
-/// round trip.
+/// Idle time after which the connection is closed, which frees one of the directory's connection slots.
 const IDLE: Duration = Duration::from_secs(15);
+
+/// Time after the first call during which [`IDLE_WHILE_JOINING`] applies. A node that has just joined repeats
+/// its query at growing intervals, and a handshake for each would cost 10 KB.
+const JOINING: Duration = Duration::from_secs(60);
+
+/// Replaces [`IDLE`] during [`JOINING`]. It is below the directory's default idle timeout.
+const IDLE_WHILE_JOINING: Duration = Duration::from_secs(50);
 
 /// Timeout for a reply on a reused connection to a directory that has only one address.
 ///
@@ -52,8 +58,16 @@ pub(super) struct Job {
 pub(super) async fn run(setup: Arc<Setup>, mut jobs: mpsc::Receiver<Job>) {
     let mut client =
         Client { connector: Connector::new(setup.clone()), setup, open: None, next: SETTINGS + 1 };
+    let started = Instant::now();
     loop {
-        let job = match timeout(IDLE, jobs.recv()).await {
+        let idle = if client.setup.stays_connected {
+            Duration::MAX
+        } else if started.elapsed() < JOINING {
+            IDLE_WHILE_JOINING
+        } else {
+            IDLE
+        };
+        let job = match timeout(idle, jobs.recv()).await {
             Ok(Some(job)) => job,
             Ok(None) => break,
             Err(_) => {

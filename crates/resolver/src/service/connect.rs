@@ -263,6 +263,8 @@ impl Connector {
         }
         let mut config = EndpointConfig::default();
         config.alpn = RESOLVER_ALPN.to_vec();
+        // Each request has a timeout of its own, so the keep-alives need not detect a failure.
+        config.low_power = true;
         // This endpoint expects no incoming connections.
         config.handshakes_max = 1;
         config.control_streams_max = 1;
