@@ -105,13 +105,15 @@ fn configuration(options: &Options<'_>) -> PyResult<Steps> {
 /// Builds the configuration from a dictionary. Its keys are those of `Config` in `_options.py`, which match
 /// the library's field names.
 fn config(settings: &Bound<'_, PyDict>) -> PyResult<Config> {
-    let mut config = Config::default();
+    let low_power = settings.get_item("low_power")?.map(|value| named("low_power", &value)).transpose()?;
+    let mut config = if low_power == Some(true) { Config::low_power() } else { Config::default() };
     for (key, value) in settings {
         let key: String = named("config", &key)?;
         let count = || named(&key, &value).map(|Count(count)| count);
         let seconds = || named(&key, &value).map(|Seconds(seconds)| seconds);
         let flag = || named(&key, &value);
         match key.as_str() {
+            "low_power" => {}
             "subscription_bytes" => config.subscription_bytes = count()?,
             "subscription_items" => config.subscription_items = count()?,
             "diagnostics" => config.diagnostics = flag()?,

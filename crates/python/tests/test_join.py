@@ -153,6 +153,15 @@ def test_advertised_addresses_are_in_the_status(join):
     assert join(advertise="127.0.0.1:4000").status().advertised == ["127.0.0.1:4000"]
 
 
+def test_a_low_power_member_exchanges_messages(join):
+    ann = join()
+    inbox = ann.channel("c").subscribe()
+    bob = join(ann, config={"low_power": True})
+    bob.wait_members()
+    bob.channel("c").publish("hello")
+    assert texts(inbox, 1) == ["hello"]
+
+
 @pytest.mark.parametrize("key", peerchannel.Config.__annotations__)
 def test_every_config_key_is_known_and_checked(join, key):
     with pytest.raises(TypeError, match=f"^{key}: "):

@@ -522,8 +522,11 @@ impl Join {
         let private = self.node.is_none();
         let node = match (self.node, self.first_node_option) {
             (Some(_), Some(option)) => return Err(JoinError::OptionOfNode { option }),
+            (Some(node), None) if self.config.low_power && !node.state().endpoint.is_low_power() => {
+                return Err(JoinError::OptionOfNode { option: "low_power" });
+            }
             (Some(node), None) => node,
-            (None, _) => self.options.start().await?.local,
+            (None, _) => self.options.low_power(self.config.low_power).start().await?.local,
         };
         let (filter, config, certificate, rule) = (self.filter, self.config, self.certificate, self.rule);
         let mut plan = driver::Plan {

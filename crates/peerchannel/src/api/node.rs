@@ -31,6 +31,7 @@ pub struct NodeOptions {
     withheld: Features,
     congestion_control: CongestionControl,
     refuses_to_relay: bool,
+    low_power: bool,
     clock: WallClock,
     #[cfg(feature = "port-mapping")]
     maps_port: bool,
@@ -133,6 +134,16 @@ impl NodeOptions {
         self
     }
 
+    /// Sets whether the node's connections send a keep-alive every 27 s instead of every 3 s, in all its
+    /// meshes. Both ends then detect a dead idle link within 33.5 s instead of 9.5 s. Connections to nodes of
+    /// release 0.2.0 and earlier keep the normal rate. Default: no.
+    ///
+    /// [`Config::low_power`](crate::Config::low_power) sets this option for a node that its join creates.
+    pub fn low_power(mut self, low_power: bool) -> Self {
+        self.low_power = low_power;
+        self
+    }
+
     /// Sets whether to ask the NAT gateway to forward this node's port, by PCP, NAT-PMP or UPnP. That opens
     /// the port to the Internet. Default: no.
     #[cfg(feature = "port-mapping")]
@@ -175,6 +186,7 @@ impl NodeOptions {
             config.listen = listen;
         }
         config.close_timeout = CLOSE_TIMEOUT;
+        config.low_power = self.low_power;
         let owns_port = self.socket.is_none();
         config.congestion_control = self.congestion_control;
         if owns_port && !self.refuses_to_relay {

@@ -215,6 +215,11 @@ impl Links {
         self.inputs.pop_front()
     }
 
+    /// Returns the links whose connections use the low-power keep-alive interval.
+    pub(super) fn low_power(&self) -> impl Iterator<Item = LinkId> {
+        self.entries.iter().filter(|(_, entry)| entry.link.connection().is_low_power()).map(|(id, _)| *id)
+    }
+
     pub(super) fn has_inputs(&self) -> bool {
         !self.inputs.is_empty()
     }

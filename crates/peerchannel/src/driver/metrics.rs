@@ -71,6 +71,7 @@ const fn optional_gauge(name: &'static str, unit: Unit, read: ReadOptional, abou
 #[rustfmt::skip] // A table.
 const METRICS: &[Metric] = &[
     gauge("peerchannel_neighbors", |s| s.mesh.neighbors, "Current neighbors; 0 means offline"),
+    gauge("peerchannel_low_power_links", |s| s.low_power_links, "Current links with the low-power keep-alive interval"),
     gauge("peerchannel_members", |s| s.mesh.members, "Active members, including this node"),
     total("peerchannel_messages_published_total", |s| s.mesh.published, "Messages published by this node"),
     total("peerchannel_batches_sent_total", |s| s.mesh.batches_sent, "Batches of reliable messages sent by this node"),
@@ -213,9 +214,12 @@ impl Recording {
     }
 
     /// Returns whether it is time to record the metrics. If no recording is scheduled, schedules one.
-    pub(crate) fn is_due(&mut self) -> bool {
+    ///
+    /// A recording that is due before `next_wake` is made now, so that it needs no wakeup of its own.
+    pub(crate) fn is_due(&mut self, next_wake: Instant) -> bool {
         let now = Instant::now();
-        let is_due = *self.due.get_or_insert(now + INTERVAL) <= now;
+        let due = *self.due.get_or_insert(now + INTERVAL);
+        let is_due = due <= now || due < next_wake;
         if is_due {
             self.due = None;
         }

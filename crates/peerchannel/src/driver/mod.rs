@@ -165,19 +165,22 @@ impl Driver {
         self.execute_jobs().await;
         self.recording.record(&self.view().stats());
         let mut sleep = SleepClock::new();
-        let mut pause = PauseWatch::new(self.cx.registry.clock().clone());
+        let mut pause = PauseWatch::new(self.cx.registry.clock().clone(), &self.cx.node.state().endpoint);
         let mut timer = pin!(sleep_until(self.deadline(&pause)));
         while !self.shutdown.is_complete(self.inbox.is_abandoned(), self.discovery.has_registrars()) {
             let deadline = self.deadline(&pause);
             if deadline != timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(deadline);
             }
-            let wake = self.wait(timer.as_mut()).await;
+            let (tick, wake) = (pause.due(), self.wait(timer.as_mut()).await);
             let now = self.cx.core.wake();
             // The core must learn of a pause before its consequences, such as lost links and timeouts.
             if let Some(paused) = pause.wake(deadline) {
                 self.cx.core.with(|core, _| core.clock_stood_still(sleep.take()));
                 self.handle_resume(paused);
+            }
+            if pause.due() != tick {
+                self.report_low_power_links();
             }
             self.handle_wake(wake);
             self.handle_backlog();
@@ -185,7 +188,7 @@ impl Driver {
                 self.feed(Input::Timeout);
             }
             self.execute_jobs().await;
-            self.poll_parts();
+            self.poll_parts(&pause);
         }
         if self.shutdown.is_leaving() {
             // After a stall, the core's leave timer may be overdue. It reports the uncommitted messages.
@@ -240,7 +243,7 @@ impl Driver {
     }
 
     /// Runs the work that is due at the end of a wakeup.
-    fn poll_parts(&mut self) {
+    fn poll_parts(&mut self, pause: &PauseWatch) {
         if self.subscriptions.awaits_own() {
             self.subscriptions.catch_up(&self.cx);
             self.drain();
@@ -263,8 +266,15 @@ impl Driver {
             self.drain();
             self.links.flush_acks();
         }
-        if self.recording.is_due() {
+        if self.recording.is_due(pause.due()) {
             self.recording.record(&self.view().stats());
+        }
+    }
+
+    /// Tells the core which links have low-power connections. A connection can become one at any time.
+    fn report_low_power_links(&self) {
+        for link in self.links.low_power() {
+            self.cx.core.with(|core, _| core.set_low_power(link));
         }
     }
 

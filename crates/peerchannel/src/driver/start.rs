@@ -136,6 +136,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let certification = reloader.as_ref().map(|reloader| reloader.certification().clone());
     let local = Local {
         identity: &node.state().identity,
+        low_power: node.state().endpoint.is_low_power(),
         certification: certification.as_ref(),
         listening: node.state().owns_port.then_some(node.state().local_address),
     };
@@ -169,6 +170,8 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let leave_timeout = plan.config.mesh.leave_timeout;
     let mut core = peerchannel_mesh::Node::new(plan.config.mesh.clone(), me, rand::random(), now)?;
     core.set_role(now, plan.role);
+    let ticks = state.endpoint.ticks();
+    core.align_timers(clock.time(ticks.after(clock.instant(now))), ticks.period());
     let certificates = reloader.map(Certificates::new);
     if let Some(certificates) = &certificates {
         core.set_certificate(now, certificates.own());

@@ -135,6 +135,7 @@ impl View<'_> {
             bytes_out,
             queue_bytes: self.links.queue_bytes(),
             datagrams_dropped: self.links.datagrams_dropped(),
+            low_power_links: self.links.low_power().count() as u64,
             filter_panics: self.notifier.filter_panics(),
             recovered: self.cx.registry.recovered(),
             deduplicated: self.cx.registry.deduplicated(),

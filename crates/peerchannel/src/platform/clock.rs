@@ -19,7 +19,11 @@ impl Clock {
     }
 
     pub(crate) fn now(&self) -> Time {
-        Time::from_nanos(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
+        self.time(Instant::now())
+    }
+
+    pub(crate) fn time(&self, instant: Instant) -> Time {
+        Time::from_nanos(u64::try_from(instant.duration_since(self.start).as_nanos()).unwrap_or(u64::MAX))
     }
 
     pub(crate) fn instant(&self, time: Time) -> Instant {

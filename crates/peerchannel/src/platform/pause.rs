@@ -7,11 +7,13 @@
 //!
 //! The driver notices a stop only by waking late, so it cannot measure the part of a stop before its
 //! deadline. The deadline of an idle core can be seconds away. The driver therefore wakes every [`TICK`],
-//! which lets it detect every stop of at least [`STOPPED`] plus one tick.
+//! which lets it detect every stop of at least [`STOPPED`] plus one tick. These wakeups include the
+//! ones at which the endpoint sends its keep-alives.
 
 use std::time::{Duration, SystemTime};
 
 use peerchannel_mesh::STOPPED;
+use peerchannel_transport::{Endpoint, Ticks};
 use tokio::time::Instant;
 
 use super::WallClock;
@@ -23,6 +25,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// Detects pauses by comparing the monotonic clock and the wall clock between wakeups of the driver.
 #[derive(Debug)]
 pub(crate) struct PauseWatch {
+    ticks: Ticks,
     tick: Instant,
     clock: WallClock,
     monotonic: std::time::Instant,
@@ -30,8 +33,11 @@ pub(crate) struct PauseWatch {
 }
 
 impl PauseWatch {
-    pub(crate) fn new(clock: WallClock) -> Self {
-        Self { tick: Instant::now() + TICK, monotonic: clock.monotonic(), wall: clock.now(), clock }
+    /// Creates a watch that wakes at the endpoint's ticks, and in between unless the node saves power.
+    pub(crate) fn new(clock: WallClock, endpoint: &Endpoint) -> Self {
+        let ticks = if endpoint.is_low_power() { endpoint.ticks() } else { endpoint.ticks().every(TICK) };
+        let tick = ticks.after(Instant::now());
+        Self { ticks, tick, monotonic: clock.monotonic(), wall: clock.now(), clock }
     }
 
     /// Returns the latest time at which the driver must wake.
@@ -49,7 +55,7 @@ impl PauseWatch {
             wall.duration_since(self.wall).unwrap_or_default().saturating_sub(monotonic - self.monotonic);
         (self.monotonic, self.wall) = (monotonic, wall);
         if now >= self.tick {
-            self.tick = now + TICK;
+            self.tick = self.ticks.after(now);
         }
         let paused = late.max(ahead);
         (paused >= STOPPED).then_some(paused)
@@ -58,11 +64,23 @@ impl PauseWatch {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use peerchannel_security::Identity;
+    use peerchannel_simnet::{Conditions, Network};
+    use peerchannel_transport::EndpointConfig;
+
     use super::*;
 
+    fn watch() -> PauseWatch {
+        let network = Network::new(1, Conditions::default(), |_, _| Duration::ZERO);
+        let socket = Arc::new(network.socket(([10, 0, 0, 1], 4000).into()));
+        let endpoint = Endpoint::with_socket(&Identity::generate(), EndpointConfig::default(), socket);
+        PauseWatch::new(WallClock::default(), &endpoint.unwrap())
+    }
+
     fn check(late: Duration, ahead: Duration, expected: Option<u128>) {
-        let now = Instant::now();
-        let mut watch = PauseWatch::new(WallClock::default());
+        let (mut watch, now) = (watch(), Instant::now());
         watch.wall -= ahead;
         assert_eq!(
             watch.wake(now - late).map(|paused| (paused.as_millis() + 500) / 1000),
@@ -83,9 +101,9 @@ mod tests {
         check(s(0), s(28_800), Some(28_800));
     }
 
-    #[test]
-    fn setting_the_wall_clock_back_is_not_reported_as_a_process_pause() {
-        let mut watch = PauseWatch::new(WallClock::default());
+    #[tokio::test]
+    async fn setting_the_wall_clock_back_is_not_reported_as_a_process_pause() {
+        let mut watch = watch();
         watch.wall += Duration::from_secs(3600);
         assert_eq!(watch.wake(Instant::now()), None);
     }

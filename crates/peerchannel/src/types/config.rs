@@ -1,5 +1,7 @@
 //! The configuration of a node in one mesh.
 
+use std::time::Duration;
+
 use peerchannel_mesh::ConfigError;
 
 /// The configuration of a node in one mesh: protocol settings and subscription limits. `Config::default()`
@@ -19,6 +21,9 @@ pub struct Config {
     /// Whether this node answers other members' requests for [diagnostics](crate::Mesh::inspect): its links,
     /// counters and version, but no channel names or messages. Default `true`.
     pub diagnostics: bool,
+    /// Whether the node uses [low-power connections](crate::NodeOptions::low_power). A join on an existing
+    /// [`Node`](crate::Node) fails if this is set and the node does not use them. Default `false`.
+    pub low_power: bool,
 }
 
 impl Default for Config {
@@ -28,6 +33,7 @@ impl Default for Config {
             subscription_bytes: 16 << 20,
             subscription_items: 65_536,
             diagnostics: true,
+            low_power: false,
         }
     }
 }
@@ -38,6 +44,19 @@ impl Config {
     #[must_use]
     pub fn peer_channel() -> Self {
         Self { mesh: peerchannel_mesh::Config::peer_channel(), ..Self::default() }
+    }
+
+    /// Returns settings for a device on a battery or a metered connection: [low-power
+    /// connections](crate::NodeOptions::low_power), and resolver queries and liveness checks every 30 min.
+    ///
+    /// An idle member of a small mesh then uses about a tenth of the traffic. Messages are not delayed, but
+    /// it takes up to 33.5 s instead of 9.5 s to detect that an idle link is dead.
+    #[must_use]
+    pub fn low_power() -> Self {
+        let mut config = Self { low_power: true, ..Self::default() };
+        config.mesh.resolve_interval = Duration::from_mins(30);
+        config.mesh.audit_interval = Duration::from_mins(30);
+        config
     }
 
     /// Validates every field.

@@ -13,6 +13,7 @@ mod epochs;
 mod fullstack;
 mod healing;
 mod history;
+mod idle;
 mod intruder;
 mod large;
 mod leaving;

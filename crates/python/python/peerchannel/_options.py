@@ -66,6 +66,8 @@ class Store:
 class Config(TypedDict, total=False):
     """Limits and tuning, named as in the Rust library. The defaults suit most meshes."""
 
+    low_power: bool
+    """The low-power preset: less idle traffic, slower failure detection. Default false."""
     subscription_bytes: int
     """Bytes that may wait in one subscription. Default 16 MiB."""
     subscription_items: int

@@ -17,6 +17,8 @@ use crate::types::JoinError;
 /// The properties of this node that resolvers need.
 pub(crate) struct Local<'a> {
     pub(crate) identity: &'a Identity,
+    /// Whether the node uses low-power connections.
+    pub(crate) low_power: bool,
     /// Set if the mesh uses certificates.
     pub(crate) certification: Option<&'a Certification>,
     /// The listen address, if the node is bound to a port of this machine.
@@ -180,6 +182,7 @@ impl CheckedChoice {
                 let instances: Vec<_> =
                     addresses.iter().filter(|instance| !instance.host.is_loopback()).cloned().collect();
                 let directory = ServiceResolver::new(local.identity.clone(), addresses);
+                let directory = if local.low_power { directory.stay_connected() } else { directory };
                 if !instances.is_empty() {
                     rendezvous.services.push(Service { instances, proven_key: directory.proven_key() });
                 }

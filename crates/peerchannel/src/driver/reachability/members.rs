@@ -24,13 +24,47 @@ const KNOWN_MAX: usize = 16;
 /// attempt.
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(600));
 
+/// Initial and maximum delay between dials of a candidate that has never been a relay, while this node has
+/// another home relay. Such a candidate is usually behind a NAT for good, and each dial costs 10 KB.
+const SPARE_BACKOFF: (Duration, Duration) = (Duration::from_secs(4), Duration::from_hours(6));
+
+/// Factor by which [`SPARE_BACKOFF`] grows with each attempt.
+const SPARE_BACKOFF_FACTOR: u32 = 64;
+
 struct Known {
     address: RelayAddress,
     due: Instant,
     backoff: Duration,
+    /// The same for [`SPARE_BACKOFF`].
+    spare_due: Instant,
+    spare_backoff: Duration,
     /// Whether the relay has ever reported itself as reachable. This is remembered because a restarted relay
     /// may not yet know that it is reachable.
     was_home: bool,
+}
+
+impl Known {
+    fn new(address: RelayAddress, now: Instant) -> Self {
+        Self {
+            address,
+            due: now,
+            backoff: BACKOFF.0,
+            spare_due: now,
+            spare_backoff: SPARE_BACKOFF.0,
+            was_home: false,
+        }
+    }
+
+    /// Returns when to dial the candidate, if this node has `homes` home relays.
+    fn next_dial(&self, homes: usize) -> Instant {
+        if homes == 0 || self.was_home { self.due } else { self.due.max(self.spare_due) }
+    }
+
+    fn note_dial(&mut self, now: Instant) {
+        (self.due, self.spare_due) = (now + self.backoff, now + self.spare_backoff);
+        self.backoff = (self.backoff * 2).min(BACKOFF.1);
+        self.spare_backoff = (self.spare_backoff * SPARE_BACKOFF_FACTOR).min(SPARE_BACKOFF.1);
+    }
 }
 
 pub(super) async fn maintain(
@@ -61,10 +95,13 @@ pub(super) async fn maintain(
         let others = homes.borrow_and_update().iter().map(|home| home.address).collect::<Vec<_>>();
         let count =
             used.len() + others.iter().filter(|home| home.is_none_or(|home| !used.contains(&home))).count();
+        let homes_now = others.len();
         taken.extend(others.into_iter().flatten());
         let free = known.iter().enumerate().filter(|(_, relay)| !taken.contains(&relay.address));
-        let next =
-            free.map(|(index, relay)| (relay.due, index)).min().filter(|_| is_needed && count < HOMES_WANTED);
+        let next = free
+            .map(|(index, relay)| (relay.next_dial(homes_now), index))
+            .min()
+            .filter(|_| is_needed && count < HOMES_WANTED);
         tokio::select! {
             Some(address) = suggested.recv() => remember(&mut known, address),
             Some(Ok((address, was_home))) = sessions.join_next() => {
@@ -77,7 +114,7 @@ pub(super) async fn maintain(
             Ok(()) = homes.changed() => {}
             Some(index) = when_due(next) => {
                 let relay = &mut known[index];
-                (relay.due, relay.backoff) = (Instant::now() + relay.backoff, (relay.backoff * 2).min(BACKOFF.1));
+                relay.note_dial(Instant::now());
                 used.push(relay.address);
                 sessions.spawn(use_as_home(node.clone(), mesh.clone(), relay.address, relay.was_home));
             }
@@ -99,11 +136,12 @@ fn remember(known: &mut VecDeque<Known>, address: SocketAddr) {
     if let Some(relay) = known.iter_mut().find(|relay| relay.address == address) {
         // The member has just answered a dial, so its backoff is shortened.
         relay.due = relay.due.min(Instant::now() + BACKOFF.0);
+        relay.spare_due = relay.spare_due.min(relay.due);
     } else if !addresses::is_on_link(address.get().ip()) {
         if known.len() >= KNOWN_MAX {
             known.pop_front();
         }
-        known.push_back(Known { address, due: Instant::now(), backoff: BACKOFF.0, was_home: false });
+        known.push_back(Known::new(address, Instant::now()));
     }
 }
 
@@ -125,4 +163,22 @@ async fn use_as_home(
         Err(error) => tracing::debug!(address = %address.get(), error, "no relay session"),
     }
     (address, false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn candidate_that_never_relayed_is_rarely_dialed_while_there_is_a_home_relay() {
+        let now = Instant::now();
+        let mut known = Known::new(RelayAddress::new(([192, 0, 2, 1], 4000).into()).unwrap(), now);
+        let delays = [(); 4].map(|()| {
+            known.note_dial(now);
+            [0, 1].map(|homes| (known.next_dial(homes) - now).as_secs())
+        });
+        assert_eq!(delays, [[2, 4], [4, 256], [8, 16_384], [16, 21_600]]);
+        known.was_home = true;
+        assert_eq!(known.next_dial(1), known.next_dial(0));
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel::resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError};
-use peerchannel::{Join, Mesh, NodeId};
+use peerchannel::{Config, Join, Mesh, NodeId};
 use peerchannel_simnet::{Conditions, Network};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -55,11 +55,14 @@ impl World {
         drop(mesh);
     }
 
-    /// Prepares a node on `host`, with default options.
+    /// Prepares a node on `host`, with default options. A third of the hosts use the low-power preset, if the
+    /// seed is not a multiple of three.
     pub(crate) fn join(&self, host: u16) -> Join {
         let resolver = Discovery { world: self.clone(), host, since: Instant::now() };
         let join = Mesh::join("lifecycle").open().socket(self.network.socket(address(host)));
-        join.custom_resolver(resolver).wall_clock(self.clock())
+        let saves_power = !self.seed.is_multiple_of(3) && (self.seed + u64::from(host)) % 3 == 2;
+        let config = if saves_power { Config::low_power() } else { Config::default() };
+        join.custom_resolver(resolver).wall_clock(self.clock()).config(config)
     }
 
     /// Returns an unskewed wall clock that follows virtual time.
