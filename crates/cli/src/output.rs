@@ -5,10 +5,10 @@
 //! reports how many messages it dropped.
 
 use std::io::{self, Write as _};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use crate::failure::Failure;
 
@@ -21,9 +21,6 @@ const BYTES_MAX: u32 = 8 << 20;
 /// How long to wait at exit for the reader of stdout to take the queued lines.
 const FINISH_TIME: Duration = Duration::from_millis(300);
 
-/// Interval between checks for a closed stdout: responsive for the user, and cheap.
-const READER_CHECK: Duration = Duration::from_millis(250);
-
 /// The error returned when stdout has been closed by its reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Closed;
@@ -33,8 +30,10 @@ pub(crate) struct Closed;
 pub(crate) struct Lines {
     queue: mpsc::Sender<(Vec<u8>, OwnedSemaphorePermit)>,
     capacity: Arc<Semaphore>,
-    // Detects a hang-up without writing. Only the real stdout is polled.
-    hung_up: fn() -> bool,
+    // Waits for a hang-up without writing. Only the real stdout is polled.
+    wait_for_hangup: fn() -> bool,
+    // Set up by the first call of `closed`.
+    hung_up: Arc<OnceLock<watch::Receiver<bool>>>,
 }
 
 /// A handle for waiting until the writer thread has written all queued lines.
@@ -44,10 +43,10 @@ pub(crate) struct Written(oneshot::Receiver<io::Result<()>>);
 impl Lines {
     /// Starts the writer thread, which ends when the last handle is dropped or stdout is closed.
     pub(crate) fn stdout() -> (Self, Written) {
-        Self::to(io::stdout(), stdout_hung_up)
+        Self::to(io::stdout(), wait_for_stdout_hangup)
     }
 
-    fn to(mut sink: impl io::Write + Send + 'static, hung_up: fn() -> bool) -> (Self, Written) {
+    fn to(mut sink: impl io::Write + Send + 'static, wait_for_hangup: fn() -> bool) -> (Self, Written) {
         let (queue, mut lines) = mpsc::channel::<(Vec<u8>, OwnedSemaphorePermit)>(LINES_MAX);
         let (done, written) = oneshot::channel();
         std::thread::spawn(move || {
@@ -61,7 +60,8 @@ impl Lines {
             // The receiver is gone if the command exited without waiting.
             let _ = done.send(result);
         });
-        (Self { queue, capacity: Arc::new(Semaphore::new(BYTES_MAX as usize)), hung_up }, Written(written))
+        let capacity = Arc::new(Semaphore::new(BYTES_MAX as usize));
+        (Self { queue, capacity, wait_for_hangup, hung_up: Arc::default() }, Written(written))
     }
 
     /// Queues a line, waiting while the queue is full. If the future is dropped while waiting, the line is
@@ -87,14 +87,16 @@ impl Lines {
 
     /// Resolves when the reader of stdout has gone, as shown by a failed write or a hang-up.
     pub(crate) async fn closed(&self) {
-        let gone = async {
-            while !(self.hung_up)() {
-                tokio::time::sleep(READER_CHECK).await;
-            }
+        let watch = || {
+            let ((sender, hung_up), wait) = (watch::channel(false), self.wait_for_hangup);
+            // The thread is blocked until the hang-up, or until the process exits.
+            std::thread::spawn(move || sender.send(wait()));
+            hung_up
         };
+        let mut hung_up = self.hung_up.get_or_init(watch).clone();
         tokio::select! {
             () = self.queue.closed() => {}
-            () = gone => {}
+            Ok(()) = async { hung_up.wait_for(|hung_up| *hung_up).await.map(drop) } => {}
         }
     }
 }
@@ -115,21 +117,21 @@ pub(crate) fn unwritable(error: &io::Error) -> Failure {
     Failure::runtime(format!("cannot write to stdout: {error}"))
 }
 
-/// Returns whether the reader of stdout has hung up. Always `false` for a regular file.
+/// Blocks until the reader of stdout has hung up, which never happens to a regular file. Returns `false` if
+/// stdout cannot be watched.
 #[cfg(unix)]
-fn stdout_hung_up() -> bool {
-    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+fn wait_for_stdout_hangup() -> bool {
+    use rustix::event::{PollFd, PollFlags, poll};
     let stdout = io::stdout();
     // `poll` reports errors and hang-ups even with an empty event mask.
     let mut asked = [PollFd::new(&stdout, PollFlags::empty())];
-    let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut asked, Some(&at_once))
+    rustix::io::retry_on_intr(|| poll(&mut asked, None))
         .is_ok_and(|_| asked[0].revents().intersects(PollFlags::ERR | PollFlags::HUP))
 }
 
 /// Returns `false`: on this platform only a failed write reveals a closed stdout.
 #[cfg(not(unix))]
-const fn stdout_hung_up() -> bool {
+const fn wait_for_stdout_hangup() -> bool {
     false
 }
 

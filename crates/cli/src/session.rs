@@ -268,6 +268,7 @@ pub(crate) fn config(options: &MeshOptions) -> Config {
     let mut config = match options.preset {
         None | Some(Preset::Default) => Config::default(),
         Some(Preset::PeerChannel) => Config::peer_channel(),
+        Some(Preset::LowPower) => Config::low_power(),
     };
     let mesh = &mut config.mesh;
     if let Some(min) = options.min_neighbors {

@@ -59,6 +59,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Send this node's messages along broadcast trees; false floods every link, which is faster for an infrequent publisher but uses about seven times the bandwidth"),
     key("referrals", Switch(|c| &mut c.mesh.referrals), "true or false",
         "Use referrals from other members to find neighbors; if false, the resolvers determine the topology"),
+    key("low_power", Switch(|c| &mut c.low_power), "true or false",
+        "Send keep-alives every 27s instead of every 3s, as the low-power preset does"),
     key("full_mesh_members_max", Size(|c| &mut c.mesh.full_mesh_members_max), "1 to 65",
         "Largest mesh in which every member links to every other"),
     key("members_max", Size(|c| &mut c.mesh.members_max), "2 to 1048576",

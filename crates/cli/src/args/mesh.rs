@@ -118,7 +118,8 @@ pub(crate) struct MeshOptions {
     /// Refuse new neighbors above this number
     #[arg(long, value_name = "N", help_heading = MESH)]
     pub(crate) max_neighbors: Option<usize>,
-    /// A set of defaults: default, or peer-channel (2/3/7 links, 64 KiB messages, echo)
+    /// A set of defaults: default, low-power (less idle traffic, slower failure detection), or peer-channel
+    /// (2/3/7 links, 64 KiB messages, echo)
     #[arg(long, value_name = "PRESET", help_heading = MESH, value_parser = parse_preset)]
     pub(crate) preset: Option<Preset>,
     /// Also deliver this node's messages to its own subscriptions
@@ -163,6 +164,8 @@ pub(crate) enum Preset {
     Default,
     /// The defaults of the original Peer Channel.
     PeerChannel,
+    /// Less idle traffic, at the cost of slower failure detection.
+    LowPower,
 }
 
 /// A congestion control algorithm.
@@ -194,8 +197,11 @@ fn parse_preset(text: &str) -> Result<Preset, String> {
     match text {
         "default" => Ok(Preset::Default),
         "peer-channel" => Ok(Preset::PeerChannel),
-        "lan" | "internet" => Err("not available in this version: use default or peer-channel".into()),
-        _ => Err("use default or peer-channel".into()),
+        "low-power" => Ok(Preset::LowPower),
+        "lan" | "internet" => {
+            Err("not available in this version: use default, low-power or peer-channel".into())
+        }
+        _ => Err("use default, low-power or peer-channel".into()),
     }
 }
 

@@ -37,6 +37,7 @@ pub(crate) struct StatsLine {
     overloads: u64,
     queue_full: u64,
     datagrams_dropped: u64,
+    low_power_links: u64,
     filter_panics: u64,
     admissions_refused: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -99,6 +100,7 @@ impl Line {
             overloads: mesh.overloads,
             queue_full: mesh.queue_full,
             datagrams_dropped: stats.datagrams_dropped,
+            low_power_links: stats.low_power_links,
             filter_panics: stats.filter_panics,
             admissions_refused: stats.admissions_refused,
             certificate_expiry_ms: stats
