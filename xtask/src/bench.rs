@@ -1,9 +1,10 @@
 //! The `bench` command, which runs the benchmarks: the comparison with other systems, the directory service,
-//! one-shot commands, and the wire format.
+//! one-shot commands, an idle mesh, and the wire format.
 //!
 //! The comparison is a separate workspace, so that no other command builds its several hundred dependencies.
 //! Each benchmark parses its own options, except `--record`.
 
+mod idle;
 mod one_shot;
 
 use std::fs;
@@ -28,7 +29,7 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
     let figures = target.join("bench.json");
     let (section, mut command) = match args.as_slice() {
         ["wire", rest @ ..] => return process::run(cargo(&bench("wire")).args(rest)),
-        [name @ ("cursor" | "durable" | "one-shot" | "python"), ..] if record => {
+        [name @ ("cursor" | "durable" | "idle" | "one-shot" | "python"), ..] if record => {
             return Err(format!("`bench {name}` prints its table: leave --record out"));
         }
         // The ratios need no LTO, and `--workspace` selects features that share dependencies with other
@@ -38,6 +39,7 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
                 cargo(&["bench", "--locked", "--workspace", "--bench", "cursor", "--"]).args(rest),
             );
         }
+        ["idle", rest @ ..] => return idle::run(rest),
         ["one-shot", rest @ ..] => return one_shot::run(rest),
         ["python", rest @ ..] => return python::bench(rest),
         ["durable", rest @ ..] => {

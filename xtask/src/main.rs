@@ -58,6 +58,9 @@ usage: cargo xtask COMMAND
   bench one-shot [publish|request|members]... [--calls N] [--archive] [--password] [--command FILE]
                                  500 calls in a row on the default resolver, in network namespaces
                                  (needs root); --check as above
+  bench idle [--quick] [--command FILE]
+                                 traffic and wakeups of idle members behind NATs, by default and with
+                                 the low-power preset; 16 min (needs root and nft); --check as above
   bench python [--quick]         the Python package beside eclipse-zenoh and nats-py (needs nats-server
                                  and openssl); --check as above
   bench wire [FILTER]            encoding and decoding (criterion)

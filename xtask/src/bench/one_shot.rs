@@ -151,7 +151,7 @@ fn measure(
 }
 
 /// Runs a command that must succeed, and returns its time and its stderr.
-fn call(command: &mut Command) -> Result<(Duration, String), String> {
+pub(super) fn call(command: &mut Command) -> Result<(Duration, String), String> {
     let start = Instant::now();
     let output = command.output().map_err(|error| format!("cannot start `{}`: {error}", shown(command)))?;
     let (time, stderr) = (start.elapsed(), String::from_utf8_lossy(&output.stderr).into_owned());
@@ -190,7 +190,7 @@ impl std::fmt::Display for Figures {
 }
 
 /// A network namespace, which exists as long as the process that holds it.
-struct Host(Running);
+pub(super) struct Host(Running);
 
 impl Host {
     /// Creates two hosts on one subnet.
@@ -206,7 +206,7 @@ impl Host {
         Ok(hosts)
     }
 
-    fn new() -> Result<Self, String> {
+    pub(super) fn new() -> Result<Self, String> {
         let mut command = Command::new("unshare");
         command.args(["--net", "sh", "-c", "echo; exec cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut holder = Running::start(&mut command)?;
@@ -216,22 +216,22 @@ impl Host {
     }
 
     /// Returns a command that runs its arguments on this host.
-    fn command(&self) -> Command {
+    pub(super) fn command(&self) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--net", "--target", &self.pid().to_string()]);
         command
     }
 
-    fn pid(&self) -> u32 {
+    pub(super) fn pid(&self) -> u32 {
         self.0.0.id()
     }
 }
 
 /// A process that is killed on drop.
-struct Running(Child);
+pub(super) struct Running(pub(super) Child);
 
 impl Running {
-    fn start(command: &mut Command) -> Result<Self, String> {
+    pub(super) fn start(command: &mut Command) -> Result<Self, String> {
         command.spawn().map(Self).map_err(|error| format!("cannot start `{}`: {error}", shown(command)))
     }
 }
