@@ -1,6 +1,6 @@
 //! Public methods of `Node` for controlling how neighbors are selected.
 
-use crate::input::Candidate;
+use crate::input::{Candidate, LinkId};
 use crate::node::Node;
 use crate::time::Time;
 
@@ -50,7 +50,7 @@ impl Node {
     /// Reports that a link's connection now uses the low-power keep-alive interval (docs/protocol.md section
     /// 1.4). The node then sends less periodic traffic on the link, and no longer takes it for proof that the
     /// peer is alive. An unknown link is ignored.
-    pub fn set_low_power(&mut self, link: crate::LinkId) {
+    pub fn set_low_power(&mut self, link: LinkId) {
         self.links.set_low_power(link);
     }
 
