@@ -12,10 +12,12 @@ const SAVER: usize = 2;
 
 /// Starts a mesh of five members, and lets it idle for `settle`.
 async fn five(saver: Config, settle: Duration) -> (World, Vec<Mesh>) {
-    let (mut world, mut members) = (World::new(), Vec::new());
+    let (world, mut members) = (World::new(), Vec::new());
     for index in 0..5 {
         let config = if index == SAVER { saver.clone() } else { Config::default() };
-        let join = world.join(&index.to_string()).resolver("static:10.0.0.1:4000").config(config);
+        // `World::join` adds a resolver with a dead address, whose dials would count as traffic.
+        let socket = world.network.socket(([10, 0, 0, u8::try_from(index + 1).unwrap()], 4000).into());
+        let join = Mesh::join("m").open().socket(socket).resolver("static:10.0.0.1:4000").config(config);
         members.push(join.await.unwrap());
         sleep(Duration::from_millis(700)).await;
     }
