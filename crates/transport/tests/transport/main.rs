@@ -9,5 +9,6 @@ mod hostile;
 mod idle;
 mod lanes;
 mod port;
+mod released;
 mod stopped;
 mod support;
