@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use peerchannel_security::node_id_from_spki;
@@ -50,6 +50,24 @@ struct Inner {
     first_location: (SocketAddr, Path),
     unsolicited: bool,
     _pinned: Option<Pinned>,
+}
+
+/// A reference to a connection that does not keep it open.
+#[derive(Debug)]
+pub(crate) struct WeakConnection(Weak<Inner>);
+
+impl WeakConnection {
+    pub(crate) fn new(connection: &Connection) -> Self {
+        Self(Arc::downgrade(&connection.inner))
+    }
+
+    pub(crate) fn has_handle(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
+    pub(crate) fn quic(&self) -> Option<quinn::Connection> {
+        self.0.upgrade().map(|inner| inner.quic.clone())
+    }
 }
 
 /// The endpoint resources that a new connection needs.

@@ -18,8 +18,9 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::accept;
+use crate::closing::Established;
 use crate::config::{EndpointConfig, InvalidConfig};
-use crate::connection::{Connection, Setup};
+use crate::connection::{Connection, Setup, WeakConnection};
 use crate::datagram_socket::{CustomSocket, DatagramSocket, Released};
 use crate::dial::{Dial, Target};
 use crate::gate::{Gate, GatedRuntime, GatedSocket};
@@ -71,6 +72,7 @@ pub(crate) struct EndpointShared {
     pub(crate) counters: EndpointCounters,
     tls: Tls,
     closing: AtomicBool,
+    established: Established,
     // Owned by quinn. The port is freed when quinn drops it.
     socket: Weak<GatedSocket>,
 }
@@ -82,6 +84,7 @@ impl EndpointShared {
             quic,
             Setup { config: &self.config, routes: &self.routes, meter: &self.meter, windows },
         )
+        .inspect(|connection| self.established.insert(WeakConnection::new(connection)))
     }
 }
 
@@ -247,6 +250,7 @@ impl Endpoint {
             counters: EndpointCounters::default(),
             tls,
             closing: AtomicBool::new(false),
+            established: Established::default(),
             socket: of_quic,
         });
         // Capacity one, so that further waiting connections still count as handshakes.
@@ -406,7 +410,7 @@ impl Endpoint {
     }
 
     /// Closes every connection with [`CloseReason::Shutdown`], stops accepting, and waits up to
-    /// [`close_timeout`](EndpointConfig::close_timeout) for the peers to be notified. Finish links first if
+    /// [`close_timeout`](EndpointConfig::close_timeout) for the peers to confirm that. Finish links first if
     /// they should close gracefully. The port is freed once all connection handles are dropped too, even if a
     /// cancelled dial is still draining.
     ///
@@ -414,8 +418,13 @@ impl Endpoint {
     pub async fn close(&self) {
         let shared = &self.inner.shared;
         shared.closing.store(true, Ordering::Release);
+        let confirmed = shared.established.confirmed();
         shared.quic.close(CloseReason::Shutdown.varint(), b"");
-        let _ = timeout(shared.config.close_timeout, shared.quic.wait_idle()).await;
+        tokio::select! {
+            biased;
+            _ = timeout(shared.config.close_timeout, shared.quic.wait_idle()) => {}
+            () = confirmed => {}
+        }
         self.release_port();
     }
 

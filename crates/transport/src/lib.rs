@@ -64,6 +64,7 @@ compile_error!(
 
 mod accept;
 mod byte_stream;
+mod closing;
 mod config;
 mod congestion;
 mod connection;

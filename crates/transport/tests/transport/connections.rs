@@ -220,3 +220,15 @@ async fn handshake_overload_triggers_retry_then_refusal() {
     }
     within("dial", a.connect(address, None)).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn close_ends_once_the_peer_has_confirmed_despite_a_cancelled_dial() {
+    let pair = pair().await;
+    let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let dial = pair.a.connect(silent.local_addr().unwrap(), None);
+    assert!(tokio::time::timeout(Duration::from_millis(10), dial).await.is_err());
+    let (timeout, start) = (config().close_timeout, tokio::time::Instant::now());
+    pair.a.close().await;
+    assert!(pair.at_b.is_closed());
+    assert!(start.elapsed() < timeout, "waited for the dial to drain");
+}
