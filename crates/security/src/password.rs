@@ -38,6 +38,9 @@ const STRETCH_PASSES: u32 = 3;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
+/// The start of an exported key. It must change with the stretch and with the strength rule.
+const EXPORT_FORMAT: &[u8] = b"peerchannel key 1\n";
+
 const GRANT_SECRET: &str = "peerchannel 2026 grant secret v1";
 const RESOLVER_SECRET: &str = "peerchannel 2026 resolver secret v1";
 
@@ -261,8 +264,35 @@ impl StretchedPassword {
 
     /// Returns whether the password passed [`Password::check_strength`]. Only a strong password may be used
     /// to derive values, such as a ticket's grant, that let an attacker test guesses offline.
-    pub(crate) const fn is_strong(&self) -> bool {
+    #[must_use]
+    pub const fn is_strong(&self) -> bool {
         self.strong
+    }
+
+    /// Serializes the stretched password for a cache. The bytes admit to the mesh as the password does, and
+    /// allow offline guessing of the password at the cost of one stretch per guess.
+    #[must_use]
+    pub fn export(&self) -> Zeroizing<Vec<u8>> {
+        let other_key = self.other_key.as_ref().map_or(&[][..], |key| key.as_slice());
+        let parts: [&[u8]; 5] =
+            [EXPORT_FORMAT, self.mesh.as_bytes(), &[self.strong.into()], self.key.as_slice(), other_key];
+        Zeroizing::new(parts.concat())
+    }
+
+    /// Parses the result of [`export`](Self::export). Returns `None` for any other format. The format has no
+    /// checksum.
+    #[must_use]
+    pub fn import(bytes: &[u8]) -> Option<Self> {
+        let (mesh, rest) = bytes.strip_prefix(EXPORT_FORMAT)?.split_first_chunk()?;
+        let (strong, rest) = rest.split_first()?;
+        let (key, rest) = rest.split_first_chunk()?;
+        let other_key = if rest.is_empty() { None } else { Some(Zeroizing::new(rest.try_into().ok()?)) };
+        Some(Self {
+            mesh: MeshId::from_bytes(*mesh),
+            key: Zeroizing::new(*key),
+            other_key,
+            strong: *strong == 1,
+        })
     }
 
     /// Derives the secret of a grant with these terms.
@@ -414,6 +444,20 @@ mod tests {
         let hex: String = stretched.key().iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(hex, "22c4a12d1d54ee1aa37a208ff6836024e314f3d1283ab7af4e634f55eb451a07");
         assert_ne!(stretched.resolver_secret().as_bytes(), stretched.key());
+    }
+
+    #[test]
+    fn exported_key_keeps_both_spellings_and_the_strength() {
+        for text in ["hunter2", "cafe\u{301} velvet cactus thunder mango quill"] {
+            let stretched = StretchedPassword::danger_low_cost(&password(text), &name("m")).unwrap();
+            let exported = stretched.export();
+            let StretchedPassword { mesh, key, other_key, strong } =
+                StretchedPassword::import(&exported).unwrap();
+            assert_eq!((mesh, strong), (stretched.mesh, stretched.strong));
+            assert_eq!((key, other_key), (stretched.key, stretched.other_key));
+            assert!(StretchedPassword::import(&exported[..exported.len() - 1]).is_none());
+            assert!(StretchedPassword::import(&exported[1..]).is_none());
+        }
     }
 
     #[test]
