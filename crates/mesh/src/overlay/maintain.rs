@@ -94,12 +94,7 @@ impl Overlay {
     pub(crate) fn on_resolved(&mut self, env: &mut Env<'_>, now: Time, candidates: Vec<Candidate>) {
         self.resolving = false;
         self.answers += 1;
-        for candidate in candidates {
-            let avoided = candidate.node.is_some_and(|node| env.policy.avoids(node));
-            if candidate.node != Some(env.cx.me.node) && !avoided {
-                self.resolved_one(env.cx, now, candidate);
-            }
-        }
+        self.add_resolved(env, now, candidates);
         let neighbors = env.links.flooding().count();
         let max = if neighbors == 0 {
             RESOLVE_ISOLATED_MAX
@@ -115,6 +110,16 @@ impl Overlay {
         self.resolve_backoff =
             (self.resolve_backoff * 2).min(env.cx.config.resolve_interval.max(RESOLVE_LACKING_MAX));
         env.cx.timers.set(Timer::Resolve, now + pause);
+    }
+
+    /// Adds candidates that a resolver has named. Implements `Node::add_resolved`.
+    pub(crate) fn add_resolved(&mut self, env: &mut Env<'_>, now: Time, candidates: Vec<Candidate>) {
+        for candidate in candidates {
+            let avoided = candidate.node.is_some_and(|node| env.policy.avoids(node));
+            if candidate.node != Some(env.cx.me.node) && !avoided {
+                self.resolved_one(env.cx, now, candidate);
+            }
+        }
     }
 
     fn resolved_one(&mut self, cx: &mut Context, now: Time, candidate: Candidate) {

@@ -2,6 +2,7 @@
 
 use crate::input::Candidate;
 use crate::node::Node;
+use crate::overlay::overlay_env;
 use crate::time::Time;
 
 impl Node {
@@ -35,6 +36,14 @@ impl Node {
     /// Restores the [`anchors`](Self::anchors) of an earlier run. A node without neighbors dials them first.
     pub fn add_anchors(&mut self, now: Time, anchors: Vec<Candidate>) {
         self.overlay.add_anchors(&mut self.cx, now, anchors);
+        self.dispatch(now);
+    }
+
+    /// Adds candidates ahead of the resolvers' answer, and dials them if this node needs neighbors. Unlike
+    /// [`Input::Resolved`](crate::Input::Resolved), this does not end the pending query.
+    pub fn add_resolved(&mut self, now: Time, candidates: Vec<Candidate>) {
+        self.overlay.add_resolved(&mut overlay_env!(self), now, candidates);
+        self.maintain(now);
         self.dispatch(now);
     }
 
