@@ -198,7 +198,7 @@ pub mod options {
     pub use peerchannel_transport::{CongestionControl, DatagramSocket, bind_tcp};
     pub use peerchannel_wire::Features;
 
-    pub use crate::platform::parse_address;
+    pub use crate::platform::{Cache, parse_address};
     pub use crate::types::{parse_duration, parse_size};
 }
 

@@ -9,16 +9,18 @@ use std::sync::Arc;
 
 use peerchannel_mesh::{Filter, Role};
 use peerchannel_resolver::Resolver;
-use peerchannel_security::{AdmissionRule, Applicant, Identity, Password};
+use peerchannel_security::{AdmissionRule, Applicant, Identity};
 use peerchannel_transport::{CongestionControl, DatagramSocket};
-use peerchannel_wire::{Features, GrantTerms, MemberName, MeshName, Ticket};
+use peerchannel_wire::{Features, MemberName, MeshName, Ticket};
 use zeroize::Zeroizing;
 
+use super::credential::Credential;
 use super::mesh::Mesh;
 use super::node::NodeOptions;
 use super::spelling;
-use crate::driver::{self, CertificateFiles, CheckedChoice, ResolverChoice, Secret};
+use crate::driver::{self, CertificateFiles, CheckedChoice, ResolverChoice};
 use crate::net::LocalNode;
+use crate::platform::Cache;
 use crate::types::{Config, JoinError, StoreOptions};
 
 /// A builder for joining a mesh: set options, then `.await` it.
@@ -54,11 +56,9 @@ pub struct Join {
     options: NodeOptions,
     // The first node-level option that was set. Setting one is an error when joining on an existing node.
     first_node_option: Option<&'static str>,
-    password: Option<Zeroizing<String>>,
-    allow_weak_password: bool,
-    certificate: Option<CertificateFiles>,
+    credential: Credential,
+    cache: Option<Cache>,
     rule: Option<AdmissionRule>,
-    open: bool,
     resolvers: Vec<ResolverChoice>,
     name: String,
     filter: Option<Box<dyn Filter>>,
@@ -81,11 +81,9 @@ impl Join {
             node,
             options: NodeOptions::new(),
             first_node_option: None,
-            password: None,
-            allow_weak_password: false,
-            certificate: None,
+            credential: Credential::default(),
+            cache: None,
             rule: None,
-            open: false,
             resolvers,
             name: String::new(),
             filter: None,
@@ -123,7 +121,7 @@ impl Join {
     /// # Ok(()) }
     /// ```
     pub fn password(mut self, password: impl Into<String>) -> Self {
-        self.password = Some(Zeroizing::new(password.into()));
+        self.credential.password = Some(Zeroizing::new(password.into()));
         self
     }
 
@@ -131,7 +129,14 @@ impl Join {
     /// combined with the DHT resolver, because the DHT's public records would allow offline guessing.
     /// Default: such a password is rejected.
     pub fn allow_weak_password(mut self) -> Self {
-        self.allow_weak_password = true;
+        self.credential.allow_weak_password = true;
+        self
+    }
+
+    /// Remembers the mesh's peers, and optionally the key of a password file, so that the next run of a
+    /// short-lived program joins in milliseconds; see [`Cache`]. Default: nothing is cached.
+    pub fn cache(mut self, cache: Cache) -> Self {
+        self.cache = Some(cache);
         self
     }
 
@@ -166,7 +171,7 @@ impl Join {
     /// # Ok(()) }
     /// ```
     pub fn certificate(mut self, files: CertificateFiles) -> Self {
-        self.certificate = Some(files);
+        self.credential.certificate = Some(files);
         self
     }
 
@@ -210,7 +215,7 @@ impl Join {
     /// # Ok(()) }
     /// ```
     pub fn open(mut self) -> Self {
-        self.open = true;
+        self.credential.open = true;
         self
     }
 
@@ -508,24 +513,18 @@ impl Join {
         if let Some(ticket) = other_spelling.filter(|_| self.literal_name) {
             return Err(JoinError::TicketOfOtherMesh { ticket: ticket.to_string(), mesh: mesh.to_string() });
         }
-        CheckedChoice::add_directories_of_tickets(&mut resolvers, self.certificate.is_some());
-        let password = self.credential(&mesh, resolvers.iter().find_map(CheckedChoice::grant))?;
+        CheckedChoice::add_directories_of_tickets(&mut resolvers, self.credential.certificate.is_some());
+        let password = self.credential.secret(&mesh, &resolvers, self.cache.as_ref()).await?;
         let public = resolvers.iter().any(CheckedChoice::is_public);
-        match &password {
-            Some(Secret::Password(password)) if public => {
-                password.check_strength().map_err(|_| JoinError::WeakPasswordInPublic)?;
-            }
-            Some(Secret::Ticket(..)) if public => return Err(JoinError::TicketInPublic),
-            _ => {}
-        }
-        let weak_password = self.allow_weak_password && !public;
+        let weak_password = self.credential.allow_weak_password && !public;
         let private = self.node.is_none();
         let node = match (self.node, self.first_node_option) {
             (Some(_), Some(option)) => return Err(JoinError::OptionOfNode { option }),
             (Some(node), None) => node,
             (None, _) => self.options.start().await?.local,
         };
-        let (filter, config, certificate, rule) = (self.filter, self.config, self.certificate, self.rule);
+        let (filter, config, certificate, rule) =
+            (self.filter, self.config, self.credential.certificate, self.rule);
         let mut plan = driver::Plan {
             mesh,
             name,
@@ -540,37 +539,12 @@ impl Join {
             role: self.role,
             store: self.store.or(self.outbox),
             dials_only: false,
+            cache: self.cache,
         };
         if !self.literal_name {
             spelling::choose(&node, &mut plan).await?;
         }
         driver::start(node, plan).await.map(Mesh::new)
-    }
-
-    /// Validates the credential options, and returns the password or ticket secret, if the mesh uses one.
-    fn credential(
-        &self,
-        mesh: &MeshName,
-        ticket: Option<(GrantTerms, [u8; 32])>,
-    ) -> Result<Option<Secret>, JoinError> {
-        match (&self.password, self.open) {
-            (_, true) if self.password.is_some() || self.certificate.is_some() => {
-                Err(JoinError::TwoCredentials)
-            }
-            (None, false) if self.certificate.is_some() => Ok(None),
-            (_, true) => Ok(None),
-            (None, false) => match ticket {
-                Some((terms, secret)) => Ok(Some(Secret::Ticket(terms, Zeroizing::new(secret)))),
-                None => Err(JoinError::NoCredential { mesh: mesh.as_str().to_owned() }),
-            },
-            (Some(text), false) => {
-                let password = Password::new(text)?;
-                if !self.allow_weak_password {
-                    password.check_strength()?;
-                }
-                Ok(Some(Secret::Password(password)))
-            }
-        }
     }
 }
 

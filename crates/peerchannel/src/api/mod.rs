@@ -13,6 +13,7 @@ mod doctest;
 
 mod channel;
 mod codec;
+mod credential;
 mod inspector;
 mod join;
 mod mesh;

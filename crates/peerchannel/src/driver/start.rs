@@ -37,8 +37,8 @@ use super::subscriptions::Subscriptions;
 use super::tasks::Tasks;
 use crate::dispatch::{QueueLimits, Registry};
 use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, diagnostics};
-use crate::platform::{Clock, addresses, blocking, wall_ms};
-use crate::types::{Config, JoinError, StartError, StoreOptions};
+use crate::platform::{Cache, Clock, KeyCache, PeerCache, addresses, blocking, wall_ms};
+use crate::types::{Config, JoinError, StartError, StoreOptions, log_target};
 
 /// The validated options of a join.
 pub(crate) struct Plan {
@@ -62,6 +62,8 @@ pub(crate) struct Plan {
     pub(crate) dials_only: bool,
     /// Whether the node was created for this mesh alone, and so closes when the mesh is left.
     pub(crate) private: bool,
+    /// The cache in which to remember peers.
+    pub(crate) cache: Option<Cache>,
 }
 
 impl Plan {
@@ -78,7 +80,8 @@ impl Plan {
 /// The credential for a mesh with a password.
 #[derive(Clone)]
 pub(crate) enum Secret {
-    Password(Password),
+    /// The password, and the cache of its keys if it is from a file.
+    Password(Password, Option<KeyCache>),
     /// The grant of a ticket, which replaces the password.
     Ticket(GrantTerms, Zeroizing<[u8; 32]>),
 }
@@ -94,8 +97,8 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let registry = Arc::new(registry.with_echo(plan.config.mesh.echo));
     let listeners = Arc::new(Listeners::new(registry.clone()));
     let (password, ticket) = match plan.password {
-        Some(Secret::Password(password)) => {
-            let stretched = stretch(password, plan.mesh.clone(), kind).await;
+        Some(Secret::Password(password, keys)) => {
+            let stretched = stretch(password, plan.mesh.clone(), kind, keys).await;
             (Some(stretched.map_err(StartError::from)??), None)
         }
         Some(Secret::Ticket(terms, secret)) => (None, Some((terms, secret))),
@@ -139,6 +142,9 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         certification: certification.as_ref(),
         listening: node.state().owns_port.then_some(node.state().local_address),
     };
+    let peer_cache = plan
+        .cache
+        .and_then(|cache| Some(PeerCache::new(cache, mesh, &CheckedChoice::peer_scope(&plan.resolvers)?)));
     let (mut discovery, rendezvous) =
         Discovery::open(&mesh, plan.resolvers, &local, password.as_ref(), registry.clone())?;
     let mut admission = match (password, certification.clone()) {
@@ -187,7 +193,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         core.add_anchors(now, anchors.clone());
         Some(Anchors::new(anchors))
     } else {
-        None
+        peer_cache.map(Anchors::in_cache)
     };
     let notifier = Notifier::default();
     core.resolve_in_parts(discovery.answers_in_parts());
@@ -225,7 +231,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     });
     let diagnostics = diagnostics::serve(listeners.accept_builtin(Builtin::Diagnostics), report);
     if !plan.dials_only {
-        discovery.register(state.id, &addresses, &span);
+        discovery.register(state.id, &addresses, plan.role, &span);
         reservation.open(entry.clone());
     }
     let reachability = Reachability::start((&state, &entry), rendezvous, suggested, &span);
@@ -276,6 +282,11 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     span.in_scope(|| {
         driver.tasks.spawn_background(replay::serve(durable, sessions));
         driver.tasks.spawn_background(diagnostics);
+        driver.recall_peers();
+        // A custodian is in no hurry, and picks its neighbors from all answers.
+        if plan.role != Role::Custodian {
+            driver.await_early_answers(1);
+        }
     });
     tracing::info!(parent: &span, event = "joined", epoch = epoch.get(), "joined");
     // The task ends after a leave or when the last handle is dropped, and first stops everything it owns.
@@ -283,22 +294,33 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     Ok(handle)
 }
 
-/// Stretches a password on a blocking thread. Takes about 0.2 s and 64 MiB.
+/// Stretches a password on a blocking thread. Takes about 0.2 s and 64 MiB, unless `cache` has the key.
 pub(crate) async fn stretch(
     password: Password,
     name: MeshName,
     kind: CredentialKind,
+    cache: Option<KeyCache>,
 ) -> std::io::Result<Result<StretchedPassword, StretchError>> {
     if let Some(character) = password.invisible_character() {
         tracing::warn!(
             "the password has {character}, which is part of it: remove it unless every member has it"
         );
     }
-    let stretched = blocking(move || match kind {
-        CredentialKind::PasswordAndCertificate => {
-            StretchedPassword::stretch_beside_certificate(&password, &name)
+    let stretched = blocking(move || {
+        if let Some(key) = cache.as_ref().and_then(|cache| cache.load(&mesh_id(&name, kind))) {
+            tracing::debug!(target: log_target::CACHE, event = "key_recalled", "using the cached key");
+            return Ok(key);
         }
-        _ => StretchedPassword::stretch(&password, &name),
+        let key = match kind {
+            CredentialKind::PasswordAndCertificate => {
+                StretchedPassword::stretch_beside_certificate(&password, &name)?
+            }
+            _ => StretchedPassword::stretch(&password, &name)?,
+        };
+        if let Some(cache) = cache {
+            cache.store(&key);
+        }
+        Ok(key)
     });
     stretched.await
 }

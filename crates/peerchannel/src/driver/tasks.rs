@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
 use super::LOG_TARGET;
+use super::first_peers::Lead;
 use super::signals::{Signal, Signals};
 use crate::net::Opened;
 
@@ -30,7 +31,7 @@ pub(super) enum Purpose {
     StoreEpoch,
     CheckPassword(NodeId),
     Signals,
-    /// A task that replays history or works on the store.
+    /// A task that replays history, works on the store or looks for first peers.
     Background,
 }
 
@@ -43,6 +44,7 @@ pub(super) enum Done {
         failure: DialFailure,
     },
     Resolved(Vec<Candidate>),
+    Lead(Lead),
     /// A link's reader ended without reporting that the link closed.
     ReadFailed(LinkId),
     Signaled(Signal, Box<Signals>),
@@ -58,9 +60,9 @@ pub(super) struct Joined(Result<(Id, Done), JoinError>);
 
 /// The running helper tasks and their purposes.
 ///
-/// Their number is bounded: one reader per link and one task per dial (the core limits both), one lookup, one
-/// signal watcher, an occasional write of the anchors or the epoch, one password check per link, the store's
-/// few tasks, and one per subscription that is being replayed.
+/// Their number is bounded: one reader per link and one task per dial (the core limits both), one lookup, a few
+/// for the first peers, one signal watcher, an occasional write of the anchors or the epoch, one password
+/// check per link, the store's few tasks, and one per subscription that is being replayed.
 #[derive(Default)]
 pub(super) struct Tasks {
     running: JoinSet<Done>,

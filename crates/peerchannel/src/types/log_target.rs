@@ -6,6 +6,7 @@
 pub(crate) const ADDRESSES: &str = "peerchannel::addresses";
 pub(crate) const ADMIT: &str = "peerchannel::admit";
 pub(crate) const ANCHORS: &str = "peerchannel::anchors";
+pub(crate) const CACHE: &str = "peerchannel::cache";
 pub(crate) const CERTIFICATES: &str = "peerchannel::certificates";
 pub(crate) const DIAL: &str = "peerchannel::driver::dial";
 pub(crate) const EVENTS: &str = "peerchannel::log";

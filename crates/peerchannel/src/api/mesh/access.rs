@@ -196,7 +196,7 @@ impl Mesh {
         if !weak_password {
             password.check_strength()?;
         }
-        let password = driver::stretch(password, mesh_name.clone(), *kind).await??;
+        let password = driver::stretch(password, mesh_name.clone(), *kind, None).await??;
         Ok(self.driver.ask(|reply| Command::ChangePassword { password, overlap, reply }).await?)
     }
 

@@ -10,9 +10,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_mesh::Candidate;
+use peerchannel_mesh::{Candidate, Role};
 use peerchannel_resolver::{
-    Announcement, CompositeResolver, MeshKey, Registration, Resolver as _, keep_registered,
+    Announcement, CompositeResolver, MeshKey, Registration, Resolver, keep_registered,
 };
 use peerchannel_security::{ResolverSecret, StretchedPassword, resolver_key};
 use peerchannel_wire::{MeshId, NodeId};
@@ -34,9 +34,15 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of nodes requested per lookup: twice the target number of neighbors.
 const RESOLVE_MAX: usize = 16;
 
+/// Time after which a short-lived node announces itself on the LAN (a guess). Most one-shot commands have
+/// left by then, so members do not dial them in vain, and other commands do not find them first.
+const TRANSIENT_ANNOUNCE_DELAY: Duration = Duration::from_millis(250);
+
 /// The resolvers of one mesh.
 pub(super) struct Discovery {
     resolver: Arc<CompositeResolver>,
+    /// The LAN resolver without health tracking, and its index among the parts of `resolver`.
+    lan: Option<(usize, Arc<dyn Resolver>)>,
     key: MeshKey,
     health: Arc<Health>,
     // One secret for each spelling of the password.
@@ -62,17 +68,23 @@ impl Discovery {
         let mut rendezvous = Rendezvous::new(key);
         let secrets: Vec<_> = password.into_iter().flat_map(secrets_of).map(watch::Sender::new).collect();
         let health = Health::new(registry);
-        let mut resolvers = Vec::new();
+        let (mut resolvers, mut lan) = (Vec::new(), None);
         for choice in choices {
             // The DHT uses a separate location for each secret, so it gets one resolver per secret.
             let again =
                 secrets.get(1).filter(|_| choice.is_public()).map(|secret| (choice.clone(), Some(secret)));
             for (choice, secret) in std::iter::once((choice, secrets.first())).chain(again) {
-                resolvers.push(health.watch(choice.open(local, secret, &mut rendezvous)?));
+                let is_lan = choice.is_lan();
+                let resolver = choice.open(local, secret, &mut rendezvous)?;
+                if is_lan {
+                    lan = Some((resolvers.len(), resolver.clone()));
+                }
+                resolvers.push(health.watch(resolver));
             }
         }
         let discovery = Self {
             resolver: Arc::new(CompositeResolver::new(resolvers)),
+            lan,
             key,
             health,
             secrets,
@@ -84,13 +96,22 @@ impl Discovery {
     }
 
     /// Starts the tasks that keep this node registered with the resolvers. The tasks log within `span`.
-    pub(super) fn register(&mut self, node: NodeId, addresses: &[SocketAddr], span: &Span) {
+    pub(super) fn register(&mut self, node: NodeId, addresses: &[SocketAddr], role: Role, span: &Span) {
         let (sender, receiver) = watch::channel(Announcement { addresses: addresses.to_vec(), wakes: 0 });
         let registration = Registration { mesh: self.key, node, addresses: addresses.to_vec() };
-        for resolver in self.resolver.parts() {
+        for (index, resolver) in self.resolver.parts().iter().enumerate() {
             // `Health` already reports each outcome.
             let ignore = |_, _: &_| {};
             let registrar = keep_registered(resolver.clone(), registration.clone(), receiver.clone(), ignore);
+            let is_delayed =
+                role == Role::Transient && self.lan.as_ref().is_some_and(|(lan, _)| *lan == index);
+            let mut changes = receiver.clone();
+            let registrar = async move {
+                let unregistered = async { while changes.changed().await.is_ok() {} };
+                if !is_delayed || timeout(TRANSIENT_ANNOUNCE_DELAY, unregistered).await.is_err() {
+                    registrar.await;
+                }
+            };
             self.registrars.spawn(registrar.instrument(span.clone()));
         }
         self.announcement = Some(sender);
@@ -117,15 +138,15 @@ impl Discovery {
 
     /// Returns a lookup to run as a task. A failed lookup yields no candidates; `Health` reports the error.
     pub(super) fn resolve(&self) -> impl Future<Output = Vec<Candidate>> + Send + use<> {
-        let (resolver, key) = (self.resolver.clone(), self.key);
-        async move {
-            let found = timeout(RESOLVE_TIMEOUT, resolver.resolve(key, RESOLVE_MAX)).await;
-            let found = found.ok().and_then(Result::ok).unwrap_or_default();
-            found
-                .into_iter()
-                .map(|found| Candidate { node: found.node, addresses: found.addresses })
-                .collect()
-        }
+        look_up(self.resolver.clone(), self.key, RESOLVE_MAX)
+    }
+
+    /// Returns a lookup on the LAN alone, which ends as soon as `wanted` nodes have answered.
+    pub(super) fn resolve_on_lan(
+        &self,
+        wanted: usize,
+    ) -> Option<impl Future<Output = Vec<Candidate>> + Send + use<>> {
+        self.lan.as_ref().map(|(_, lan)| look_up(lan.clone(), self.key, wanted))
     }
 
     pub(super) fn note_found(&mut self, found: &[Candidate]) {
@@ -167,6 +188,12 @@ impl Discovery {
     pub(super) fn status(&self) -> Vec<ResolverInfo> {
         self.health.report()
     }
+}
+
+async fn look_up(resolver: Arc<dyn Resolver>, key: MeshKey, max: usize) -> Vec<Candidate> {
+    let found = timeout(RESOLVE_TIMEOUT, resolver.resolve(key, max)).await;
+    let found = found.ok().and_then(Result::ok).unwrap_or_default();
+    found.into_iter().map(|found| Candidate { node: found.node, addresses: found.addresses }).collect()
 }
 
 fn secrets_of(password: &StretchedPassword) -> impl Iterator<Item = ResolverSecret> + Clone + use<> {
