@@ -6,6 +6,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use peerchannel::channel::PatternHint;
+use peerchannel::options::Cache;
 use peerchannel::{
     ChannelName, ChannelPattern, Channels, Config, ConfigError, Join, JoinError, MemberStatus, Mesh,
     MeshEvent, MeshName, Role, StoreOptions, Ticket,
@@ -206,6 +207,10 @@ async fn prepare(
             join.password(std::mem::take(&mut *password)).certificate(files)
         }
     };
+    if options.no_cache != Some(true) {
+        let cache = options.cache_dir.into_iter().fold(Cache::new(), Cache::folder);
+        join = join.cache(options.password_file.into_iter().fold(cache, Cache::password_file));
+    }
     if options.allow_weak_password == Some(true) {
         join = join.allow_weak_password();
     }

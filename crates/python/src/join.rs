@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use peerchannel::error::ParseAddressError;
-use peerchannel::options::parse_address;
+use peerchannel::options::{Cache, parse_address};
 use peerchannel::{CertificateFiles, ChannelPattern, Config, Join, Limits, Role, StoreOptions};
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -92,6 +92,7 @@ fn configuration(options: &Options<'_>) -> PyResult<Steps> {
     steps.add(Join::resolver, options.list::<String>("resolver")?);
     steps.add(Join::identity, options.get::<PathBuf>("identity")?);
     steps.add(Join::state_folder, options.get::<PathBuf>("state_folder")?);
+    steps.add(Join::cache, cache(options)?);
     steps.add(Join::port_mapping, options.get("port_mapping")?);
     steps.add(Join::relay_for_others, options.get("relay_for_others")?);
     steps.add(Join::echo, options.get("echo")?);
@@ -140,6 +141,16 @@ fn config(settings: &Bound<'_, PyDict>) -> PyResult<Config> {
         }
     }
     Ok(config)
+}
+
+/// Converts the argument `cache`, which is a switch or a folder.
+fn cache(options: &Options<'_>) -> PyResult<Option<Cache>> {
+    let cache = match options.flag("cache") {
+        Ok(is_on) => is_on.then(Cache::new),
+        Err(_) => Some(Cache::new().folder(options.required::<PathBuf>("cache")?)),
+    };
+    let password_file = options.get::<PathBuf>("password_file")?;
+    Ok(cache.map(|cache| password_file.into_iter().fold(cache, Cache::password_file)))
 }
 
 fn certificate(fields: &Options<'_>) -> PyResult<CertificateFiles> {

@@ -73,6 +73,7 @@ def start(tmp_path):
     processes = []
     environment = {k: v for k, v in os.environ.items() if not k.startswith("PEERCHANNEL_")}
     environment["PEERCHANNEL_NO_CONFIG"] = "1"
+    environment["PEERCHANNEL_NO_CACHE"] = "1"
     environment["PYTHONPATH"] = str(Path(__file__).parent)
     environment.pop("PYTHONUNBUFFERED", None)
 

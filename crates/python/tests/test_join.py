@@ -1,9 +1,11 @@
 """Credentials, resolvers and the other options of `join`."""
 
 import logging
+import os
 import re
 import socket
 import struct
+import time
 from datetime import timedelta
 
 import pytest
@@ -32,6 +34,20 @@ def test_a_password_file_equals_the_password(join, tmp_path, content):
     (file := tmp_path / "password").write_bytes(content)
     ann = join(password=PASSWORD)
     assert_connected(join(ann, password_file=file), ann)
+
+
+@pytest.mark.skipif(os.name != "posix", reason="the cache needs Unix")
+def test_only_the_key_of_a_password_file_is_cached(join, tmp_path):
+    (file := tmp_path / "password").write_text(PASSWORD)
+    cache = tmp_path / "cache"
+    ann = join(password=PASSWORD, cache=cache)
+    assert not cache.exists()
+    time.sleep(0.15)  # The key of a file that has just changed is not cached.
+    assert_connected(join(ann, password_file=file, cache=cache), ann)
+    [entry] = cache.iterdir()
+    inode = entry.stat().st_ino
+    assert join(ann, password_file=file, cache=cache).wait_members()
+    assert entry.stat().st_ino == inode
 
 
 @pytest.mark.parametrize(

@@ -51,6 +51,8 @@ fn of_machine(file: MeshOptions) -> MeshOptions {
         port_mapping: file.port_mapping,
         no_relay: file.no_relay,
         no_diagnostics: file.no_diagnostics,
+        no_cache: file.no_cache,
+        cache_dir: file.cache_dir,
         congestion_control: file.congestion_control,
         ..MeshOptions::default()
     }

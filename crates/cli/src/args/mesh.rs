@@ -89,6 +89,13 @@ pub(crate) struct MeshOptions {
     /// Folder for the epochs, known peers and lock of a node with --identity; default: beside the identity
     #[arg(long, value_name = "DIR", value_parser = path(), help_heading = MESH)]
     pub(crate) state_dir: Option<PathBuf>,
+    /// Do not cache the key of a --password-file or the last peers, which speed up repeated calls
+    #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) no_cache: Option<bool>,
+    /// Private folder for that cache; default: peerchannel-UID in $XDG_RUNTIME_DIR, else in /dev/shm (Linux)
+    /// or the temporary folder
+    #[arg(long, value_name = "DIR", value_parser = path(), help_heading = MESH)]
+    pub(crate) cache_dir: Option<PathBuf>,
     /// Use the mesh name verbatim, as release 0.1.0 does: no Unicode normalization, and net.p2p:// is kept
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) literal_name: Option<bool>,
@@ -329,6 +336,8 @@ impl MeshOptions {
             ticket_file: self.ticket_file.or(lower.ticket_file),
             identity: self.identity.or(lower.identity),
             state_dir: self.state_dir.or(lower.state_dir),
+            no_cache: self.no_cache.or(lower.no_cache),
+            cache_dir: self.cache_dir.or(lower.cache_dir),
             literal_name: self.literal_name.or(lower.literal_name),
             forget_archive: list(self.forget_archive, lower.forget_archive),
             no_origin_auth: self.no_origin_auth.or(lower.no_origin_auth),
@@ -351,6 +360,7 @@ impl MeshOptions {
             port_mapping: Some(false),
             no_relay: Some(false),
             no_diagnostics: Some(!config.diagnostics),
+            no_cache: Some(false),
             literal_name: Some(false),
             congestion_control: Some(Congestion::LossTolerant),
             password_overlap: Some(crate::password_file::OVERLAP),
@@ -380,7 +390,7 @@ impl MeshOptions {
         credentials
             .into_iter()
             .chain(others)
-            .chain([&mut self.outbox])
+            .chain([&mut self.outbox, &mut self.cache_dir])
             .flatten()
             .chain(&mut self.crl)
             .chain(&mut self.trust_history)

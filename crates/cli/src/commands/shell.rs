@@ -45,6 +45,11 @@ impl ShellCommand {
         });
         let mut passed = vec![("PEERCHANNEL_MESH", mesh.as_str().into())];
         passed.extend(settings.file_for_child(options));
+        // A command that the child runs must not cache a key where the user has ruled that out.
+        let MeshOptions { no_cache, cache_dir, .. } = settings.complete(options.clone());
+        passed.extend((no_cache == Some(true)).then(|| ("PEERCHANNEL_NO_CACHE", "1".into())));
+        let cache_dir = cache_dir.and_then(|folder| std::path::absolute(folder).ok());
+        passed.extend(cache_dir.map(|folder| ("PEERCHANNEL_CACHE_DIR", folder.into())));
         Self { text, timeout, hidden: hidden.map(|(name, _)| name).collect(), passed }
     }
 

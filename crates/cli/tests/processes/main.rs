@@ -3,6 +3,8 @@
 
 mod bad_input;
 mod bans;
+#[cfg(unix)]
+mod cache;
 mod certificates;
 mod chat;
 mod commands;

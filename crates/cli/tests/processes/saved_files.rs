@@ -145,7 +145,7 @@ fn read_only_key_works_with_and_without_state_dir() {
         let node = command(&place, &format!("node m --open --resolver none --identity secret/key {more}"));
         let mut mounted = Command::new("unshare");
         mounted.args(["-rm", "sh", "-c", MOUNT, mode]).arg(node.get_program()).args(node.get_args());
-        mounted.current_dir(place.path("")).env("PEERCHANNEL_NO_CONFIG", "1");
+        mounted.current_dir(place.path("")).envs(crate::common::ISOLATED);
         mounted
     };
     for mode in ["400", "440", "644"] {

@@ -41,7 +41,7 @@ export class Command {
     assert.ok(process.env.PEERCHANNEL, "set PEERCHANNEL to the path of the peerchannel command");
     // The user's own settings could name a resolver that is not on loopback.
     const env = Object.entries(process.env).filter(([name]) => !name.startsWith("PEERCHANNEL"));
-    env.push(["PEERCHANNEL_NO_CONFIG", "1"]);
+    env.push(["PEERCHANNEL_NO_CONFIG", "1"], ["PEERCHANNEL_NO_CACHE", "1"]);
     this.#child = spawn(process.env.PEERCHANNEL, args, { env: Object.fromEntries(env) });
     this.#closed = once(this.#child, "close");
     this.#child.stderr.on("data", (data) => (this.#stderr += data));

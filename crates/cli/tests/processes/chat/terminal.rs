@@ -25,7 +25,7 @@ impl Terminal {
         let line = shlex::try_join(words.map(|word| word.to_str().unwrap())).unwrap();
         let mut script = Command::new("script");
         script.args(["-qefc", &format!("stty rows 24 cols 80; exec {line}"), "/dev/null"]);
-        script.env("SHELL", "/bin/sh").env("TERM", "xterm").env("PEERCHANNEL_NO_CONFIG", "1");
+        script.env("SHELL", "/bin/sh").env("TERM", "xterm").envs(common::ISOLATED);
         let mut process = Proc::start_unread("the terminal", script);
         let (mut drawn, seen) = (process.take_stdout(), Arc::<Mutex<String>>::default());
         let kept = seen.clone();

@@ -34,6 +34,10 @@ const HANG_FACTOR: u32 = 5;
 /// debug-build processes share a small machine.
 pub(crate) const ONLINE: Duration = Duration::from_secs(10);
 
+/// Variables that keep a process, and its children, away from the user's configuration file and cache.
+pub(crate) const ISOLATED: [(&str, &str); 2] =
+    [("PEERCHANNEL_NO_CONFIG", "1"), ("XDG_RUNTIME_DIR", "/dev/null")];
+
 /// One test's folder, mesh credential and ports.
 pub(crate) struct Place {
     folder: TempDir,
@@ -130,7 +134,7 @@ pub(crate) fn command_of<A: AsRef<OsStr>>(binary: &Path, args: impl IntoIterator
             command.env_remove(name);
         }
     }
-    command.env("PEERCHANNEL_NO_CONFIG", "1").args(args);
+    command.envs(ISOLATED).args(args);
     command
 }
 

@@ -57,6 +57,7 @@ impl Machines {
             .env("PATH", format!("{}:{}", built.display(), std::env::var("PATH").unwrap()))
             .envs([("SHELL", "/bin/sh"), ("TERM", "xterm")])
             .env("HOME", self.home.path())
+            .env("XDG_RUNTIME_DIR", self.home.path())
             .env_remove("XDG_CONFIG_HOME")
             .env_remove("PEERCHANNEL_NO_CONFIG")
             .current_dir(self.home.path());
