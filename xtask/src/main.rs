@@ -57,7 +57,8 @@ usage: cargo xtask COMMAND
   bench cursor [--quick]         the size and the cost of a cursor after a million publishers
   bench one-shot [publish|request|members]... [--calls N] [--archive] [--password] [--command FILE]
                                  500 calls in a row on the default resolver, in network namespaces
-                                 (needs root); --check as above
+                                 (needs root), and `publish` beside mosquitto_pub (needs mosquitto);
+                                 --check as above
   bench python [--quick]         the Python package beside eclipse-zenoh and nats-py (needs nats-server
                                  and openssl); --check as above
   bench wire [FILTER]            encoding and decoding (criterion)

@@ -2,6 +2,9 @@
 //!
 //! A long-running member and the calls run on two hosts, which are network namespaces joined by a veth pair.
 //! The target is that nothing is printed on stderr, and that no call is much slower than the median.
+//! A second table compares `publish` with a password file to `mosquitto_pub -q 1`.
+
+mod mosquitto;
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -15,6 +18,8 @@ use crate::process::{self, at, cargo, shown, target_dir};
 const RATIO_MAX: f64 = 5.0;
 
 const CALLS_DEFAULT: usize = 500;
+
+const SERVER_IP: &str = "10.77.0.1";
 
 const PASSWORD: &str = "walnut ferry 83 lantern quartz";
 
@@ -51,6 +56,9 @@ pub(super) fn run(args: &[&str]) -> Result<(), String> {
         let figures = measure(workload, &options, &binary, &hosts)?;
         println!("| `{}` | {figures} |", workload.call[0]);
         is_met &= figures.meets_target();
+    }
+    if options.workloads.iter().any(|workload| workload.call[0] == "publish") {
+        is_met &= mosquitto::compare(options.calls, &binary, &hosts)?;
     }
     if options.checks && !is_met { Err("a target was missed".into()) } else { Ok(()) }
 }
@@ -107,20 +115,14 @@ fn measure(
 ) -> Result<Figures, String> {
     let [server, client] = hosts;
     let home = tempfile::tempdir().map_err(|error| format!("a temporary folder: {error}"))?;
-    // An empty environment and home folder keep the user's configuration out.
     let peerchannel = |host: &Host, args: &[&str]| {
-        let mut command = host.command();
-        command
-            .env_clear()
-            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
-            .env("HOME", home.path());
-        command.arg(binary).args([args[0], workload.call[0]]).args(&args[1..]).current_dir(home.path());
+        let mut command = isolated(host.command(), home.path());
+        command.arg(binary).args([args[0], workload.call[0]]).args(&args[1..]);
         if options.has_password {
             command.env("PEERCHANNEL_PASSWORD", PASSWORD)
         } else {
             command.arg("--open")
         };
-        command.stdin(Stdio::null()).stdout(Stdio::null());
         command
     };
     let log = home.path().join("member.log");
@@ -148,6 +150,15 @@ fn measure(
         eprintln!("member: {note}");
     }
     Ok(figures)
+}
+
+/// Gives a command an empty environment and the folder `home`, which keep the user's configuration and cache
+/// out.
+fn isolated(mut command: Command, home: &Path) -> Command {
+    command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    command.envs([("HOME", home), ("XDG_RUNTIME_DIR", home)]).current_dir(home);
+    command.stdin(Stdio::null()).stdout(Stdio::null());
+    command
 }
 
 /// Runs a command that must succeed, and returns its time and its stderr.
@@ -198,9 +209,9 @@ impl Host {
         let hosts = [Self::new()?, Self::new()?];
         let ip = |host: &Self, args: &str| call(host.command().arg("ip").args(args.split(' ')));
         ip(&hosts[0], &format!("link add eth0 type veth peer name eth0 netns {}", hosts[1].pid()))?;
-        for (host, address) in hosts.iter().zip(["10.77.0.1/24", "10.77.0.2/24"]) {
+        for (host, address) in hosts.iter().zip([SERVER_IP, "10.77.0.2"]) {
             ip(host, "link set lo up")?;
-            ip(host, &format!("address add {address} dev eth0"))?;
+            ip(host, &format!("address add {address}/24 dev eth0"))?;
             ip(host, "link set eth0 up")?;
         }
         Ok(hosts)
@@ -220,6 +231,24 @@ impl Host {
         let mut command = Command::new("nsenter");
         command.args(["--net", "--target", &self.pid().to_string()]);
         command
+    }
+
+    /// Runs `work` on a thread of this host. The processes that it starts avoid the cost of `nsenter`.
+    #[cfg(target_os = "linux")]
+    fn enter<T: Send>(&self, work: impl FnOnce() -> Result<T, String> + Send) -> Result<T, String> {
+        let path = PathBuf::from(format!("/proc/{}/ns/net", self.pid()));
+        let namespace = File::open(&path).map_err(at(&path))?;
+        let entered = || {
+            nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET)
+                .map_err(|error| format!("cannot enter a network namespace: {error}"))?;
+            work()
+        };
+        std::thread::scope(|scope| scope.spawn(entered).join()).map_err(|_| "the measurement panicked")?
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn enter<T>(&self, _: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+        Err("network namespaces need Linux".into())
     }
 
     fn pid(&self) -> u32 {
