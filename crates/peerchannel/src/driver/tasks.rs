@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
 use super::LOG_TARGET;
+use super::first_peers::Lead;
 use super::signals::{Signal, Signals};
 use crate::net::Opened;
 
@@ -29,7 +30,7 @@ pub(super) enum Purpose {
     StoreEpoch,
     CheckPassword(NodeId),
     Signals,
-    /// A task that replays history or works on the store.
+    /// A task that replays history, works on the store or looks for first peers.
     Background,
 }
 
@@ -42,6 +43,7 @@ pub(super) enum Done {
         failure: DialFailure,
     },
     Resolved(Vec<Candidate>),
+    Lead(Lead),
     Signaled(Signal, Box<Signals>),
     EpochStored(Epoch),
     /// A neighbor did not prove the new password.
@@ -55,9 +57,9 @@ pub(super) struct Joined(Result<(Id, Done), JoinError>);
 
 /// The running helper tasks and their purposes.
 ///
-/// Their number is bounded: one task per dial (the core limits them), one lookup, one
-/// signal watcher, an occasional write of the anchors or the epoch, one password check per link, the store's
-/// few tasks, and one per subscription that is being replayed.
+/// Their number is bounded: one task per dial (the core limits them), one lookup, a few
+/// for the first peers, one signal watcher, an occasional write of the anchors or the epoch, one password
+/// check per link, the store's few tasks, and one per subscription that is being replayed.
 #[derive(Default)]
 pub(super) struct Tasks {
     running: JoinSet<Done>,
