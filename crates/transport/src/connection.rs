@@ -70,8 +70,10 @@ impl WeakConnection {
         self.0.strong_count() > 0
     }
 
+    /// Returns the QUIC connection, unless it was dropped or its peer timed out.
     pub(crate) fn quic(&self) -> Option<quinn::Connection> {
-        self.0.upgrade().map(|inner| inner.quic.clone())
+        let inner = self.0.upgrade()?;
+        (inner.closed_locally.get() != Some(&CloseReason::IdleTimeout)).then(|| inner.quic.clone())
     }
 }
 

@@ -377,6 +377,7 @@ mod tests {
         let addresses =
             places.iter().map(|place| ServiceAddress { proof: None, host: place.parse().unwrap() });
         Connector::new(Arc::new(Setup {
+            stays_connected: false,
             identity: Identity::from_seed(&[1; 32]),
             addresses: addresses.collect(),
             certification: None,
