@@ -5,7 +5,6 @@ import os
 import re
 import socket
 import struct
-import time
 from datetime import timedelta
 
 import pytest
@@ -40,13 +39,15 @@ def test_a_password_file_equals_the_password(join, tmp_path, content):
 def test_only_the_key_of_a_password_file_is_cached(join, tmp_path):
     (file := tmp_path / "password").write_text(PASSWORD)
     cache = tmp_path / "cache"
-    ann = join(password=PASSWORD, cache=cache)
+    ann = join(password=PASSWORD)
+    join(ann, password=PASSWORD, cache=cache, role="transient")
     assert not cache.exists()
-    time.sleep(0.15)  # The key of a file that has just changed is not cached.
-    assert_connected(join(ann, password_file=file, cache=cache), ann)
+    join(ann, password_file=file, cache=cache)
+    assert not cache.exists()
+    assert_connected(join(ann, password_file=file, cache=cache, role="transient"), ann)
     [entry] = cache.iterdir()
     inode = entry.stat().st_ino
-    assert join(ann, password_file=file, cache=cache).wait_members()
+    assert join(ann, password_file=file, cache=cache, role="transient").wait_members()
     assert entry.stat().st_ino == inode
 
 

@@ -39,8 +39,9 @@ const STRETCH_PASSES: u32 = 3;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The start of an exported key. It must change with the stretch and with the strength rule.
-const EXPORT_FORMAT: &[u8] = b"peerchannel key 1\n";
+const EXPORT_FORMAT: &[u8] = b"peerchannel key 2\n";
 
+const EXPORT_TAG: &str = "peerchannel 2026 exported key tag v1";
 const GRANT_SECRET: &str = "peerchannel 2026 grant secret v1";
 const RESOLVER_SECRET: &str = "peerchannel 2026 resolver secret v1";
 
@@ -269,28 +270,34 @@ impl StretchedPassword {
         self.strong
     }
 
-    /// Serializes the stretched password for a cache. The bytes admit to the mesh as the password does, and
-    /// allow offline guessing of the password at the cost of one stretch per guess.
+    /// Serializes the key for a cache, bound to the `password` from which it was stretched. The length is the
+    /// same for every password.
+    ///
+    /// **Protect the bytes like the password.** They admit to the mesh, and their reader can test a guess of
+    /// the password with one fast hash.
     #[must_use]
-    pub fn export(&self) -> Zeroizing<Vec<u8>> {
-        let other_key = self.other_key.as_ref().map_or(&[][..], |key| key.as_slice());
+    pub fn export(&self, password: &Password) -> Zeroizing<Vec<u8>> {
+        let other_key = self.other_key.as_ref().unwrap_or(&self.key).as_slice();
         let parts: [&[u8]; 5] =
             [EXPORT_FORMAT, self.mesh.as_bytes(), &[self.strong.into()], self.key.as_slice(), other_key];
-        Zeroizing::new(parts.concat())
+        let body = Zeroizing::new(parts.concat());
+        Zeroizing::new([body.as_slice(), export_tag(&body, password).as_bytes()].concat())
     }
 
-    /// Parses the result of [`export`](Self::export). Returns `None` for any other format. The format has no
-    /// checksum.
+    /// Parses the result of [`export`](Self::export). Returns `None` if the bytes are damaged, have another
+    /// format, or were exported with another password.
     #[must_use]
-    pub fn import(bytes: &[u8]) -> Option<Self> {
-        let (mesh, rest) = bytes.strip_prefix(EXPORT_FORMAT)?.split_first_chunk()?;
+    pub fn import(bytes: &[u8], password: &Password) -> Option<Self> {
+        let (body, _) =
+            bytes.split_last_chunk::<32>().filter(|(body, tag)| export_tag(body, password) == **tag)?;
+        let (mesh, rest) = body.strip_prefix(EXPORT_FORMAT)?.split_first_chunk()?;
         let (strong, rest) = rest.split_first()?;
-        let (key, rest) = rest.split_first_chunk()?;
-        let other_key = if rest.is_empty() { None } else { Some(Zeroizing::new(rest.try_into().ok()?)) };
+        let (key, other_key) = rest.split_first_chunk::<32>()?;
+        let other_key: &[u8; 32] = other_key.try_into().ok()?;
         Some(Self {
             mesh: MeshId::from_bytes(*mesh),
             key: Zeroizing::new(*key),
-            other_key,
+            other_key: (other_key != key).then(|| Zeroizing::new(*other_key)),
             strong: *strong == 1,
         })
     }
@@ -322,6 +329,12 @@ impl fmt::Debug for StretchedPassword {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "StretchedPassword({:?}, redacted)", self.mesh)
     }
+}
+
+/// Returns a hash of the password that is keyed with the `body` of an exported key.
+fn export_tag(body: &[u8], password: &Password) -> blake3::Hash {
+    let key = Zeroizing::new(blake3::derive_key(EXPORT_TAG, body));
+    blake3::keyed_hash(&key, password.0.as_bytes())
 }
 
 /// A secret shared by a mesh's members, for resolvers whose records are public.
@@ -447,16 +460,18 @@ mod tests {
     }
 
     #[test]
-    fn exported_key_keeps_both_spellings_and_the_strength() {
+    fn exported_key_has_a_fixed_length_and_needs_its_password() {
         for text in ["hunter2", "cafe\u{301} velvet cactus thunder mango quill"] {
             let stretched = StretchedPassword::danger_low_cost(&password(text), &name("m")).unwrap();
-            let exported = stretched.export();
+            let exported = stretched.export(&password(text));
+            assert_eq!(exported.len(), EXPORT_FORMAT.len() + 4 * 32 + 1);
+            assert!(StretchedPassword::import(&exported, &password("hunter3")).is_none());
             let StretchedPassword { mesh, key, other_key, strong } =
-                StretchedPassword::import(&exported).unwrap();
+                StretchedPassword::import(&exported, &password(text)).unwrap();
             assert_eq!((mesh, strong), (stretched.mesh, stretched.strong));
             assert_eq!((key, other_key), (stretched.key, stretched.other_key));
-            assert!(StretchedPassword::import(&exported[..exported.len() - 1]).is_none());
-            assert!(StretchedPassword::import(&exported[1..]).is_none());
+            assert!(StretchedPassword::import(&exported[..exported.len() - 1], &password(text)).is_none());
+            assert!(StretchedPassword::import(&exported[1..], &password(text)).is_none());
         }
     }
 

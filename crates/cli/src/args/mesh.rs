@@ -89,7 +89,7 @@ pub(crate) struct MeshOptions {
     /// Folder for the epochs, known peers and lock of a node with --identity; default: beside the identity
     #[arg(long, value_name = "DIR", value_parser = path(), help_heading = MESH)]
     pub(crate) state_dir: Option<PathBuf>,
-    /// Do not cache the key of a --password-file or the last peers, which speed up repeated calls
+    /// Do not cache the key of a --password-file, which speeds up repeated calls
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) no_cache: Option<bool>,
     /// Private folder for that cache; default: peerchannel-UID in $XDG_RUNTIME_DIR, else in /dev/shm (Linux)

@@ -1,18 +1,15 @@
-//! End-to-end tests of the cache of keys and peers that repeated commands share.
+//! End-to-end tests of the cache of keys that repeated commands share, and of what they must not assume.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::common::{ONLINE, PASSWORD, Place, Proc, Ran, eventually, peerchannel, run};
 
 /// A password of the same length as [`PASSWORD`].
 const OTHER_PASSWORD: &str = "copper lantern misty walnut fable drum";
-
-/// Longer than the time after which the key of a changed password file may be cached.
-const SETTLED: Duration = Duration::from_millis(150);
 
 /// Builds a `publish` whose default cache is in the test's folder.
 fn publish(place: &Place, resolver: &str) -> Command {
@@ -56,7 +53,6 @@ fn files(place: &Place) -> Vec<PathBuf> {
 fn member(place: &Place) -> (Proc, String) {
     let member = place.node("ann", &[]);
     let resolver = format!("static:{}", member.addr());
-    std::thread::sleep(SETTLED);
     (member, resolver)
 }
 
@@ -68,13 +64,13 @@ fn directory(place: &Place) -> (Proc, String) {
     (directory, resolver)
 }
 
-/// Publishes until `member` is cached. It is not while it has yet to register with the directory.
-fn publish_until_cached(place: &Place, resolver: &str, member: &Proc) {
-    let address = member.addr();
-    eventually("the member is cached", ONLINE, || {
-        succeed_silently(publish(place, resolver));
-        files(place).iter().any(|file| fs::read_to_string(file).unwrap().contains(&address))
-    });
+/// Starts a node whose default cache is in the test's folder, and waits until it has joined.
+fn node_with_cache(place: &Place, more: &[&str]) -> Proc {
+    let mut command = peerchannel(["node", "m", "--json", "--resolver", "none", "--listen", "127.0.0.1:0"]);
+    command.arg(place.credential()).args(more).env("XDG_RUNTIME_DIR", place.path(""));
+    let node = Proc::start("node", command);
+    node.addr();
+    node
 }
 
 #[test]
@@ -97,7 +93,6 @@ fn cached_key_does_not_make_a_weak_password_acceptable() {
     place.secret("password", "hunter2");
     let ann = place.node_with("ann", &[], &["--allow-weak-password"]);
     let at_ann = format!("static:{}", ann.addr());
-    std::thread::sleep(SETTLED);
     let mut allowed = publish(&place, &at_ann);
     allowed.arg("--allow-weak-password");
     succeed_silently(allowed);
@@ -146,38 +141,59 @@ fn nothing_is_cached_if_turned_off_or_for_a_password_from_a_variable() {
 }
 
 #[test]
-fn cached_peer_stands_in_only_for_the_resolver_that_named_it() {
-    let place = Place::open();
-    let (service, resolver) = directory(&place);
-    let ann = place.node_at("ann", &["--resolver", &resolver]);
-    publish_until_cached(&place, &resolver, &ann);
-    service.crash();
-    let ran = run_logged(publish(&place, &resolver));
-    ran.expect(0, &["peer_recalled"]);
-
-    let elsewhere = Place::open();
-    let (_other_service, other_resolver) = directory(&elsewhere);
-    let mut turned_off = publish(&place, &resolver);
-    turned_off.arg("--no-cache");
-    for mut command in [turned_off, publish(&place, &other_resolver), publish(&place, "none")] {
-        command.args(["--timeout", "1s"]);
-        run(command, "", ONLINE).expect(1, &["no member"]);
-    }
+fn long_running_node_caches_no_key() {
+    let place = Place::new();
+    let _node = node_with_cache(&place, &[]);
+    assert!(!folder(&place).exists());
 }
 
 #[test]
-fn stale_peer_is_replaced_silently() {
-    let place = Place::open();
-    let (_service, resolver) = directory(&place);
-    let identity = place.path("ann.key");
-    let start = || place.node_at("ann", &["--resolver", &resolver, "--identity", identity.to_str().unwrap()]);
-    let mut ann = start();
-    publish_until_cached(&place, &resolver, &ann);
+fn transient_node_removes_its_key_when_the_password_changes() {
+    let place = Place::new();
+    let _node = node_with_cache(&place, &["--transient"]);
+    assert_eq!(files(&place).len(), 1);
+    place.secret("password", OTHER_PASSWORD);
+    eventually("the old key is gone", ONLINE, || files(&place).is_empty());
+}
+
+#[test]
+fn call_does_not_reach_a_member_that_has_moved_to_another_directory() {
+    let (place, elsewhere) = (Place::open(), Place::open());
+    let ((service, first), (_other_service, second)) = (directory(&place), directory(&elsewhere));
+    let (identity, address) = (place.path("ann.key"), place.reserve_address());
+    let start = |resolver: &str| {
+        let identity = identity.to_str().unwrap();
+        let ann =
+            place.node_at("ann", &["--resolver", resolver, "--identity", identity, "--listen", &address]);
+        succeed_silently(publish(&place, resolver));
+        ann
+    };
+    let expect_no_member = || {
+        let mut command = publish(&place, &first);
+        command.args(["--timeout", "1s"]);
+        run(command, "", ONLINE).expect(1, &["no member"]);
+    };
+    let mut ann = start(&first);
+    // By now the directory names her in its first answer.
+    succeed_silently(publish(&place, &first));
     ann.terminate();
     ann.wait_end(ONLINE);
 
-    // The same node returns on another port.
-    let ann = start();
-    publish_until_cached(&place, &resolver, &ann);
-    ann.wait_from(0, "message", ONLINE, |event| event["payload"] == "hello");
+    let _ann = start(&second);
+    expect_no_member();
+    service.crash();
+    expect_no_member();
+}
+
+#[test]
+fn members_waits_for_further_answers_however_old_its_first_neighbor_is() {
+    let place = Place::open();
+    let (_ann, at_ann) = member(&place);
+    // Older than the longest wait for a member list to settle.
+    std::thread::sleep(Duration::from_secs(3));
+    let command = peerchannel(["members", "m", "--open", "--listen", "127.0.0.1:0", "--resolver", &at_ann]);
+    let started = Instant::now();
+    run(command, "", ONLINE).expect(0, &[]);
+    // A lower bound, which a slow machine cannot break.
+    assert!(started.elapsed() >= Duration::from_millis(400), "the quiet period was skipped");
 }

@@ -1,7 +1,5 @@
 //! Validation of the credential options of a join.
 
-use std::time::SystemTime;
-
 use peerchannel_security::{Password, mesh_id};
 use peerchannel_wire::{CredentialKind, MeshName};
 use zeroize::Zeroizing;
@@ -42,7 +40,7 @@ impl Credential {
             (Some(text), false) => {
                 let password = Password::new(text)?;
                 let (keys, is_known_strong) = match cache {
-                    Some(cache) => self.look_up(cache.clone(), text.clone(), mesh).await?,
+                    Some(cache) => self.look_up(cache.clone(), text.clone(), password.clone(), mesh).await?,
                     None => (None, false),
                 };
                 // The estimate builds dictionaries, which takes longer than the rest of a cached join.
@@ -60,7 +58,8 @@ impl Credential {
     async fn look_up(
         &self,
         cache: Cache,
-        password: Zeroizing<String>,
+        text: Zeroizing<String>,
+        password: Password,
         mesh: &MeshName,
     ) -> Result<(Option<KeyCache>, bool), StartError> {
         let kind = match self.certificate {
@@ -69,8 +68,8 @@ impl Credential {
         };
         let mesh = mesh_id(mesh, kind);
         let found = blocking(move || {
-            let keys = KeyCache::open(&cache, &password, SystemTime::now());
-            let key = keys.as_ref().and_then(|keys| keys.load(&mesh));
+            let keys = KeyCache::open(&cache, &text);
+            let key = keys.as_ref().and_then(|keys| keys.load(&mesh, &password));
             (keys, key.is_some_and(|key| key.is_strong()))
         });
         Ok(found.await?)

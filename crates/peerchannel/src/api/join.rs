@@ -133,8 +133,8 @@ impl Join {
         self
     }
 
-    /// Remembers the mesh's peers, and optionally the key of a password file, so that the next run of a
-    /// short-lived program joins in milliseconds; see [`Cache`]. Default: nothing is cached.
+    /// Remembers the key of a password file, so that the next run of a short-lived program joins in
+    /// milliseconds; see [`Cache`]. Only a node with [`Role::Transient`] uses it. Default: nothing is cached.
     pub fn cache(mut self, cache: Cache) -> Self {
         self.cache = Some(cache);
         self
@@ -514,7 +514,8 @@ impl Join {
             return Err(JoinError::TicketOfOtherMesh { ticket: ticket.to_string(), mesh: mesh.to_string() });
         }
         CheckedChoice::add_directories_of_tickets(&mut resolvers, self.credential.certificate.is_some());
-        let password = self.credential.secret(&mesh, &resolvers, self.cache.as_ref()).await?;
+        let cache = self.cache.as_ref().filter(|_| self.role == Role::Transient);
+        let password = self.credential.secret(&mesh, &resolvers, cache).await?;
         let public = resolvers.iter().any(CheckedChoice::is_public);
         let weak_password = self.credential.allow_weak_password && !public;
         let private = self.node.is_none();
@@ -539,7 +540,6 @@ impl Join {
             role: self.role,
             store: self.store.or(self.outbox),
             dials_only: false,
-            cache: self.cache,
         };
         if !self.literal_name {
             spelling::choose(&node, &mut plan).await?;

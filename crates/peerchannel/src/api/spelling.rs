@@ -73,7 +73,6 @@ fn lookup_of(plan: &Plan) -> Plan {
         // Accept no links, so that two concurrent lookups do not mistake each other for members.
         dials_only: true,
         private: false,
-        cache: None,
     }
 }
 

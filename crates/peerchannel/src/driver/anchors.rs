@@ -1,7 +1,4 @@
 //! Persistence of a mesh's anchors: this node's longest-lived neighbors, which it dials after a restart.
-//!
-//! A node without an identity file may use the cache instead. Its next run is another node, which has no
-//! claim to this mesh, so it caches only neighbors that its resolvers have named.
 
 use std::time::Duration;
 
@@ -10,7 +7,6 @@ use tokio::time::Instant;
 
 use super::context::Context;
 use super::tasks::{Done, Purpose, Tasks};
-use crate::platform::{PeerCache, blocking};
 
 /// Delay between joining and the first write of the anchors to disk. It is long enough to find neighbors, but
 /// short in case the node crashes early.
@@ -20,32 +16,15 @@ const FIRST_DELAY: Duration = Duration::from_secs(30);
 /// rarely change.
 const INTERVAL: Duration = Duration::from_secs(600);
 
-/// Number of neighbors that are cached, equal to the number of anchors.
-const CACHED_MAX: usize = 2;
-
 /// The anchors that were last written to disk, and the time of the next check for changes.
 pub(super) struct Anchors {
     due: Instant,
     stored: Vec<Candidate>,
-    /// Set if the anchors are kept in the cache instead of beside the identity.
-    cache: Option<PeerCache>,
-    /// The peers that the resolvers last named. Empty without a cache.
-    named: Vec<Candidate>,
 }
 
 impl Anchors {
     pub(super) fn new(stored: Vec<Candidate>) -> Self {
-        Self { due: Instant::now() + FIRST_DELAY, stored, cache: None, named: Vec::new() }
-    }
-
-    pub(super) fn in_cache(cache: PeerCache) -> Self {
-        Self { cache: Some(cache), ..Self::new(Vec::new()) }
-    }
-
-    pub(super) fn note_named(&mut self, found: &[Candidate]) {
-        if self.cache.is_some() {
-            self.named = found.to_vec();
-        }
+        Self { due: Instant::now() + FIRST_DELAY, stored }
     }
 
     /// Calls [`store`](Self::store) if the next periodic write of the anchors is due.
@@ -58,9 +37,10 @@ impl Anchors {
 
     /// Spawns a task that persists the core's anchors, if they have changed.
     pub(super) fn store(&mut self, cx: &Context, tasks: &mut Tasks) {
-        if let Some(write) = self.write(cx) {
+        if let Some(changed) = self.update(cx.core.with(|core, _| core.anchors())) {
+            let (node, mesh) = (cx.node.clone(), cx.info.mesh);
             tasks.spawn(Purpose::StoreAnchors, async move {
-                write.await;
+                node.save_anchors(mesh, changed).await;
                 Done::Nothing
             });
         }
@@ -68,41 +48,13 @@ impl Anchors {
 
     /// Persists the core's anchors if they have changed, and waits for the write.
     pub(super) async fn flush(&mut self, cx: &Context) {
-        if let Some(write) = self.write(cx) {
-            write.await;
+        if let Some(changed) = self.update(cx.core.with(|core, _| core.anchors())) {
+            cx.node.save_anchors(cx.info.mesh, changed).await;
         }
     }
 
     pub(super) const fn due(&self) -> Instant {
         self.due
-    }
-
-    pub(super) const fn cache(&self) -> Option<&PeerCache> {
-        self.cache.as_ref()
-    }
-
-    /// Returns whether the resolvers' last answer included this peer.
-    pub(super) fn is_named(&self, peer: &Candidate) -> bool {
-        self.named.iter().any(|named| named.node == peer.node)
-    }
-
-    /// Returns the write of the current anchors, or `None` if they need none.
-    fn write(&mut self, cx: &Context) -> Option<impl Future<Output = ()> + Send + use<>> {
-        let current = cx.core.with(|core, _| {
-            if self.cache.is_none() {
-                return core.anchors();
-            }
-            let named = |node| self.named.iter().find(|named| named.node == Some(node)).cloned();
-            core.neighbors().filter_map(|neighbor| named(neighbor.node)).take(CACHED_MAX).collect()
-        });
-        let changed = self.update(current)?;
-        let (cache, node, mesh) = (self.cache.clone(), cx.node.clone(), cx.info.mesh);
-        Some(async move {
-            match cache {
-                Some(cache) => drop(blocking(move || cache.store(&changed)).await),
-                None => node.save_anchors(mesh, changed).await,
-            }
-        })
     }
 
     /// Returns the `current` anchors if they differ from the stored ones and so need to be written. An empty

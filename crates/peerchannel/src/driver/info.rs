@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use peerchannel_wire::{CredentialKind, Epoch, MemberName, MeshId, MeshName, NodeId};
 use tokio::sync::watch;
 
+use crate::platform::KeyCache;
 use crate::types::LeaveError;
 
 /// The properties of a joined mesh. All but the epoch are constant.
@@ -15,6 +16,8 @@ pub(crate) struct MeshInfo {
     pub(crate) kind: CredentialKind,
     /// Whether passwords that are easy to guess are accepted.
     pub(crate) weak_password: bool,
+    /// The cache that may hold the key with which this node joined.
+    pub(crate) key_cache: Option<KeyCache>,
     pub(crate) node: NodeId,
     pub(crate) name: MemberName,
     /// The current epoch, which a rejoin raises.

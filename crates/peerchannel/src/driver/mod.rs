@@ -142,7 +142,7 @@ struct Driver {
     notifier: Notifier,
     network: Network,
     discovery: Discovery,
-    /// The state for persisting anchors. `None` without an identity file or a cache, or once a leave has started.
+    /// The state for persisting anchors. `None` if the identity has no file, or once a leave has started.
     anchors: Option<Anchors>,
     credentials: Credentials,
     recording: Recording,
@@ -333,12 +333,11 @@ impl Driver {
             }
             Done::Resolved(candidates) => {
                 self.discovery.note_found(&candidates);
-                self.note_named(&candidates);
                 let allowed = self.discovery.can_share_referrals();
                 self.cx.core.with(|core, _| core.allow_referrals(allowed));
                 self.feed(Input::Resolved(candidates));
             }
-            Done::Lead(lead) => self.handle_lead(lead),
+            Done::Answered(answers) => self.handle_early_answers(answers),
             Done::ReadFailed(link) => {
                 self.links.close(link, CloseReason::Abandoned);
                 self.handle_link_closed(link, LinkLoss::ClosedLocally);

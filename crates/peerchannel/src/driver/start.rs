@@ -37,7 +37,7 @@ use super::subscriptions::Subscriptions;
 use super::tasks::Tasks;
 use crate::dispatch::{QueueLimits, Registry};
 use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, diagnostics};
-use crate::platform::{Cache, Clock, KeyCache, PeerCache, addresses, blocking, wall_ms};
+use crate::platform::{Clock, KeyCache, addresses, blocking, wall_ms};
 use crate::types::{Config, JoinError, StartError, StoreOptions, log_target};
 
 /// The validated options of a join.
@@ -62,8 +62,6 @@ pub(crate) struct Plan {
     pub(crate) dials_only: bool,
     /// Whether the node was created for this mesh alone, and so closes when the mesh is left.
     pub(crate) private: bool,
-    /// The cache in which to remember peers.
-    pub(crate) cache: Option<Cache>,
 }
 
 impl Plan {
@@ -96,8 +94,10 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let registry = Registry::new(QueueLimits::new(&plan.config), node.state().clock.clone());
     let registry = Arc::new(registry.with_echo(plan.config.mesh.echo));
     let listeners = Arc::new(Listeners::new(registry.clone()));
+    let mut key_cache = None;
     let (password, ticket) = match plan.password {
         Some(Secret::Password(password, keys)) => {
+            key_cache.clone_from(&keys);
             let stretched = stretch(password, plan.mesh.clone(), kind, keys).await;
             (Some(stretched.map_err(StartError::from)??), None)
         }
@@ -142,9 +142,6 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         certification: certification.as_ref(),
         listening: node.state().owns_port.then_some(node.state().local_address),
     };
-    let peer_cache = plan
-        .cache
-        .and_then(|cache| Some(PeerCache::new(cache, mesh, &CheckedChoice::peer_scope(&plan.resolvers)?)));
     let (mut discovery, rendezvous) =
         Discovery::open(&mesh, plan.resolvers, &local, password.as_ref(), registry.clone())?;
     let mut admission = match (password, certification.clone()) {
@@ -193,7 +190,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         core.add_anchors(now, anchors.clone());
         Some(Anchors::new(anchors))
     } else {
-        peer_cache.map(Anchors::in_cache)
+        None
     };
     let notifier = Notifier::default();
     core.resolve_in_parts(discovery.answers_in_parts());
@@ -208,6 +205,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         mesh,
         kind,
         weak_password: plan.weak_password,
+        key_cache,
         node: state.id,
         name: plan.name,
         epoch: watch::Sender::new(epoch),
@@ -282,7 +280,6 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     span.in_scope(|| {
         driver.tasks.spawn_background(replay::serve(durable, sessions));
         driver.tasks.spawn_background(diagnostics);
-        driver.recall_peers();
         // A custodian is in no hurry, and picks its neighbors from all answers.
         if plan.role != Role::Custodian {
             driver.await_early_answers(1);
@@ -307,7 +304,7 @@ pub(crate) async fn stretch(
         );
     }
     let stretched = blocking(move || {
-        if let Some(key) = cache.as_ref().and_then(|cache| cache.load(&mesh_id(&name, kind))) {
+        if let Some(key) = cache.as_ref().and_then(|cache| cache.load(&mesh_id(&name, kind), &password)) {
             tracing::debug!(target: log_target::CACHE, event = "key_recalled", "using the cached key");
             return Ok(key);
         }
@@ -318,7 +315,7 @@ pub(crate) async fn stretch(
             _ => StretchedPassword::stretch(&password, &name)?,
         };
         if let Some(cache) = cache {
-            cache.store(&key);
+            cache.store(&key, &password);
         }
         Ok(key)
     });

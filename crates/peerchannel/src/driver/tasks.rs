@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
 use super::LOG_TARGET;
-use super::first_peers::Lead;
+use super::first_peers::EarlyAnswers;
 use super::signals::{Signal, Signals};
 use crate::net::Opened;
 
@@ -44,7 +44,7 @@ pub(super) enum Done {
         failure: DialFailure,
     },
     Resolved(Vec<Candidate>),
-    Lead(Lead),
+    Answered(EarlyAnswers),
     /// A link's reader ended without reporting that the link closed.
     ReadFailed(LinkId),
     Signaled(Signal, Box<Signals>),
@@ -60,9 +60,9 @@ pub(super) struct Joined(Result<(Id, Done), JoinError>);
 
 /// The running helper tasks and their purposes.
 ///
-/// Their number is bounded: one reader per link and one task per dial (the core limits both), one lookup, a few
-/// for the first peers, one signal watcher, an occasional write of the anchors or the epoch, one password
-/// check per link, the store's few tasks, and one per subscription that is being replayed.
+/// Their number is bounded: one reader per link and one task per dial (the core limits both), two lookups, one
+/// signal watcher, an occasional write of the anchors or the epoch, one password check per link, the store's
+/// few tasks, and one per subscription that is being replayed.
 #[derive(Default)]
 pub(super) struct Tasks {
     running: JoinSet<Done>,

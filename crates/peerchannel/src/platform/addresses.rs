@@ -178,19 +178,6 @@ fn lacks_scope_id(address: &SocketAddr) -> bool {
     matches!(address, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() && v6.scope_id() == 0)
 }
 
-/// Returns a test for whether an address is in the subnet of an interface on which mDNS runs.
-pub(crate) fn on_link() -> impl Fn(IpAddr) -> bool {
-    let mut links = interfaces();
-    links.retain(|link| link.is_oper_up() && !link.is_p2p);
-    move |ip| {
-        links.iter().any(|link| match (&link.addr, ip) {
-            (IfAddr::V4(own), IpAddr::V4(ip)) => own.ip & own.netmask == ip & own.netmask,
-            (IfAddr::V6(own), IpAddr::V6(ip)) => own.ip & own.netmask == ip & own.netmask,
-            _ => false,
-        })
-    }
-}
-
 /// Returns whether a node is bound to an address that its machine no longer has. Returns `false` if the
 /// machine's addresses are unreadable or momentarily empty.
 pub(crate) fn is_lost(listening: SocketAddr, of_machine: &[IpAddr]) -> bool {

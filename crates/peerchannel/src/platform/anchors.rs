@@ -30,37 +30,24 @@ const FILE_MAX: usize = 64 + LINES_MAX * (2 * 65 + NODE_ADDRESSES_MAX * 48);
 
 /// Loads the anchors of a mesh. Blocks on file I/O.
 pub(crate) fn load(file: &IdentityFile, mesh: &MeshId) -> Vec<Candidate> {
-    of_mesh(read(file).iter().map(String::as_str), mesh)
+    let prefix = HEXLOWER.encode(mesh.as_bytes());
+    read(file).iter().filter_map(|line| parse(line.strip_prefix(&prefix)?)).collect()
 }
 
 /// Replaces the anchors of a mesh. Blocks for two fsyncs.
 pub(crate) fn store(file: &IdentityFile, mesh: &MeshId, anchors: &[Candidate]) {
-    if let Err(error) = file.write_beside(FILE, &encode(read(file), mesh, anchors)) {
+    let prefix = HEXLOWER.encode(mesh.as_bytes());
+    let mut lines = read(file);
+    lines.retain(|line| !line.starts_with(&prefix));
+    lines.extend(anchors.iter().filter_map(|anchor| write(&prefix, anchor)));
+    let first = lines.len().saturating_sub(LINES_MAX);
+    let text = format!("{HEAD}\n{}\n", lines[first..].join("\n"));
+    if let Err(error) = file.write_beside(FILE, &text) {
         tracing::warn!(
             target: log_target::ANCHORS,
             %error, "cannot save this node's known peers for its next start"
         );
     }
-}
-
-/// Returns the text of an anchor file with the given `lines`, in which those of `mesh` are replaced.
-pub(super) fn encode(mut lines: Vec<String>, mesh: &MeshId, anchors: &[Candidate]) -> String {
-    let prefix = HEXLOWER.encode(mesh.as_bytes());
-    lines.retain(|line| !line.starts_with(&prefix));
-    lines.extend(anchors.iter().filter_map(|anchor| write(&prefix, anchor)));
-    let first = lines.len().saturating_sub(LINES_MAX);
-    format!("{HEAD}\n{}\n", lines[first..].join("\n"))
-}
-
-/// Returns the anchors of a mesh in the text of an anchor file, or none if it has the wrong header.
-pub(super) fn decode(text: &str, mesh: &MeshId) -> Vec<Candidate> {
-    let mut lines = text.lines();
-    if lines.next() == Some(HEAD) { of_mesh(lines, mesh) } else { Vec::new() }
-}
-
-fn of_mesh<'a>(lines: impl Iterator<Item = &'a str>, mesh: &MeshId) -> Vec<Candidate> {
-    let prefix = HEXLOWER.encode(mesh.as_bytes());
-    lines.filter_map(|line| parse(line.strip_prefix(&prefix)?)).collect()
 }
 
 /// Returns the file's anchor lines, or none if the file is missing, unreadable or has the wrong header.

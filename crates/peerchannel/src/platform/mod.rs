@@ -20,7 +20,7 @@ pub use self::contacts::{Contacts, ContactsError};
 pub use self::host::{ParseAddressError, parse_address};
 
 pub(crate) use self::blocking::{blocking, blocking_if};
-pub(crate) use self::cache::{KeyCache, PeerCache, PeerScope};
+pub(crate) use self::cache::KeyCache;
 pub(crate) use self::clock::{Clock, WallClock, millis, unix_time, wall_ms};
 pub(crate) use self::pause::PauseWatch;
 pub(crate) use self::sleep::SleepClock;

@@ -42,8 +42,6 @@ pub(super) async fn examine(
         );
         return Ok(vec![("mesh", Finding::Warn(text))]);
     }
-    // A cached peer would hide a resolver that finds no member.
-    let options = MeshOptions { no_cache: Some(true), ..options };
     let mesh = match session::visit(name, options, settings, stop).await {
         Ok(Some(mesh)) => mesh,
         Ok(None) => return Ok(Vec::new()),

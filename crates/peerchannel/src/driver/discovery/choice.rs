@@ -11,7 +11,7 @@ use peerchannel_security::{Certification, Identity, ResolverSecret, verify};
 use peerchannel_wire::{GrantTerms, MeshName, NodeId, Ticket};
 use tokio::sync::watch;
 
-use crate::platform::{PeerScope, wall_ms};
+use crate::platform::wall_ms;
 use crate::types::JoinError;
 
 /// The properties of this node that resolvers need.
@@ -114,22 +114,6 @@ impl CheckedChoice {
                 choices.push(choice);
             }
         }
-    }
-
-    /// Returns the scope in which peers found through `choices` may be cached, or `None` if they may not.
-    ///
-    /// A cached peer stands in for a resolver with which running members register themselves. Addresses, DNS
-    /// names, tickets and custom resolvers instead say which nodes to join, and may name others next time.
-    pub(crate) fn peer_scope(choices: &[Self]) -> Option<PeerScope> {
-        let uris = choices.iter().map(|choice| match choice {
-            Self::Uri(uri @ (ResolverUri::Lan | ResolverUri::Service(_) | ResolverUri::Dht(_))) => {
-                Some(uri.to_string())
-            }
-            _ => None,
-        });
-        let mut resolvers = uris.collect::<Option<Vec<_>>>()?;
-        resolvers.sort_unstable();
-        Some(PeerScope { resolvers, is_local: choices.iter().any(Self::is_lan) })
     }
 
     pub(super) const fn is_lan(&self) -> bool {
@@ -243,26 +227,4 @@ fn check_ticket(ticket: &Ticket, mesh: &MeshName) -> Result<(), JoinError> {
         return Err(JoinError::TicketForged);
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn scope(uris: &[&str]) -> Option<PeerScope> {
-        let choices: Vec<_> =
-            uris.iter().map(|uri| CheckedChoice::Uri(parse_resolver_uri(uri).unwrap())).collect();
-        CheckedChoice::peer_scope(&choices)
-    }
-
-    #[test]
-    fn peers_are_cached_only_for_resolvers_with_which_members_register() {
-        assert!(scope(&["lan"]).unwrap().is_local);
-        assert!(!scope(&["service:192.0.2.1:7000"]).unwrap().is_local);
-        assert_ne!(scope(&["service:192.0.2.1:7000"]), scope(&["service:192.0.2.2:7000"]));
-        assert_eq!(scope(&["lan", "service:192.0.2.1:7000"]), scope(&["service:192.0.2.1:7000", "lan"]));
-        for other in ["none", "static:192.0.2.1:7000"] {
-            assert_eq!((scope(&[other]), scope(&["lan", other])), (None, None), "{other}");
-        }
-    }
 }

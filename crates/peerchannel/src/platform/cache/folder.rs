@@ -16,17 +16,17 @@ use zeroize::Zeroizing;
 
 use super::file_name;
 
-/// Time for which a file is valid after it was written. A script that runs often then repeats the cached work
-/// once a day.
-const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+/// Time for which a file is valid after it was written (a guess). It is short because an entry is as sensitive
+/// as the password. A script that runs often then spends under 0.1% of its time on deriving the key.
+const LIFETIME: Duration = Duration::from_secs(15 * 60);
 
-/// Maximum number of files: a key and a list of peers for each of 32 meshes (a guess).
+/// Maximum number of files, each with the key of one mesh (a guess).
 const FILES_MAX: usize = 64;
 
 /// Maximum number of folder entries that are examined, in case the folder also holds other files.
 const LISTED_MAX: usize = 16 * FILES_MAX;
 
-/// Maximum file size in bytes. Two peers with 16 addresses each take about 2 KiB.
+/// Maximum file size in bytes. An entry takes about 150.
 const FILE_BYTES_MAX: usize = 4096;
 
 /// An open folder that belongs to this user alone.
@@ -133,7 +133,7 @@ fn check_private(metadata: &Metadata) -> io::Result<()> {
 /// Returns whether [`file_name`] may have produced a name. Other files are never removed.
 fn is_cache_file(name: &str) -> bool {
     name.strip_suffix(".cache").and_then(|stem| stem.split_once('-')).is_some_and(|(kind, hash)| {
-        ["key", "peers", "new"].contains(&kind)
+        ["key", "new"].contains(&kind)
             && hash.len() == 32
             && hash.bytes().all(|digit| digit.is_ascii_hexdigit())
     })

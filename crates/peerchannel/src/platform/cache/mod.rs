@@ -1,13 +1,12 @@
 //! The user's cache, which lets a short-lived program skip work that its last run did.
 //!
-//! It holds stretched keys (`keys`) and the peers of meshes (`peers`) in one private folder (`folder`). Every
-//! operation is best effort: a failure is logged at debug level, and the join then does the work itself.
-//! docs/security.md gives the threat model.
+//! It holds stretched keys (`keys`) in one private folder (`folder`). Every operation is best effort: a
+//! failure is logged at debug level, and the join then does the work itself. It holds no peers, because only
+//! the resolvers know whether a peer still belongs to the mesh. docs/security.md gives the threat model.
 
 #[cfg_attr(not(unix), path = "unsupported.rs")]
 mod folder;
 mod keys;
-mod peers;
 
 use std::io;
 use std::path::PathBuf;
@@ -18,27 +17,31 @@ use self::folder::Folder;
 use crate::types::log_target;
 
 pub(crate) use self::keys::KeyCache;
-pub(crate) use self::peers::{PeerCache, PeerScope};
 
 const NAME_CONTEXT: &str = "peerchannel 2026 cache file name v1";
 
 /// A cache that speeds up repeated joins of a short-lived program; see [`Join::cache`](crate::Join::cache).
 ///
-/// It remembers two peers of each mesh for a node without an identity file, if the node uses only the
-/// resolvers `lan`, `service:` and `dht`. With [`password_file`](Self::password_file), it also holds the key
-/// that is derived from the password, which otherwise takes about 0.2 s per join.
+/// It holds the key that is derived from the password in a [`password_file`](Self::password_file), which
+/// otherwise takes about 0.2 s per join. Only a node with
+/// [`Role::Transient`](crate::membership::Role::Transient) uses it.
 ///
-/// The cache holds at most 64 small files, each valid for 24 hours. Processes may share it. If it cannot be
+/// **Protect the cache like the password file.** An entry admits to the mesh, and lets its reader test guesses
+/// of the password without the cost of the derivation.
+///
+/// The cache holds at most 64 small files, each valid for 15 minutes. Processes may share it. If it cannot be
 /// used, the join succeeds without it. It is available only on Unix.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// use peerchannel::Mesh;
+/// use peerchannel::membership::Role;
 /// use peerchannel::options::Cache;
 ///
 /// let password = std::fs::read_to_string("mesh.password")?;
 /// let cache = Cache::new().password_file("mesh.password");
-/// let mesh = Mesh::join("kitchen").password(password.trim_end_matches('\n')).cache(cache).await?;
+/// let join = Mesh::join("kitchen").password(password.trim_end_matches('\n'));
+/// let mesh = join.role(Role::Transient).cache(cache).await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -67,8 +70,8 @@ impl Cache {
     }
 
     /// Names the file from which the [password](crate::Join::password) was read, and so allows its key to be
-    /// cached. The key admits to the mesh as the password does. It is cached only if the password is the one
-    /// line of that regular file, and is used only until the file changes. Default: no key is cached.
+    /// cached. The key is cached only if the password is the one line of that regular file, and is used only
+    /// for the same password. Default: no key is cached.
     pub fn password_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.password_file = Some(path.into());
         self

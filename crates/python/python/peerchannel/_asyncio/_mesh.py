@@ -73,8 +73,9 @@ async def join(
         relay_for_others: Relay traffic for members behind NATs.
         identity: The file of this node's key, created if missing. The default is a new key.
         state_folder: Where a node with an `identity` keeps its state. The default is beside it.
-        cache: Remember the last peers and the key of `password_file`, so that a short script joins
-            in milliseconds. `True` uses the command's cache, and a path names a private folder.
+        cache: With `role="transient"`, remember the key of `password_file`, so that a short script
+            joins in milliseconds. `True` uses the command's cache, and a path names a private
+            folder. Protect it like the password file.
         store: A folder or a `Store`. It makes this node an archive of the mesh's messages, and
             includes an outbox.
         outbox: Instead of `store`, a folder for only this node's unsent messages. They are sent
