@@ -19,10 +19,6 @@ const RATIO_MAX: f64 = 5.0;
 
 const CALLS_DEFAULT: usize = 500;
 
-/// Time for which the member runs before the measurement. `members` waits for the list of a younger member to
-/// settle.
-const MEMBER_AGE_MIN: Duration = Duration::from_secs(3);
-
 const SERVER_IP: &str = "10.77.0.1";
 
 const PASSWORD: &str = "walnut ferry 83 lantern quartz";
@@ -139,7 +135,6 @@ fn measure(
 
     // The first call waits for the member to start, and is not counted.
     call(&mut peerchannel(client, workload.call))?;
-    std::thread::sleep(MEMBER_AGE_MIN);
     let at_start = notes()?.lines().count();
     let mut figures = Figures::default();
     for number in 1..=options.calls {

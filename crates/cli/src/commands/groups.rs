@@ -2,7 +2,7 @@
 
 use peerchannel_work::GroupStatus;
 
-use super::status::{Need, join_briefly};
+use super::status::join_briefly;
 use crate::args::{GroupsArgs, Settings};
 use crate::failure::Failure;
 use crate::json::GroupLine;
@@ -17,7 +17,7 @@ const COLUMNS: [&str; 9] =
 pub(super) async fn run(args: GroupsArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let json = args.look.json;
     let interrupted = || Failure::runtime("interrupted before the groups were read");
-    let mesh = join_briefly(args.look, Need::Links, settings, &mut stop).await?.ok_or_else(interrupted)?;
+    let mesh = join_briefly(args.look, settings, &mut stop).await?.ok_or_else(interrupted)?;
     let groups = tokio::select! {
         groups = peerchannel_work::groups(&mesh, args.backlog_max) => {
             groups.map_err(|error| Failure::runtime(error.to_string()))

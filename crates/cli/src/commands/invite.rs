@@ -45,7 +45,7 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
     let work = async {
         // Wait for other members. Otherwise the ticket would name only this short-lived process, and its
         // holders would be left without peers.
-        status::found(&mesh, status::Need::Links, args.timeout).await?;
+        status::found(&mesh, args.timeout).await?;
         if let Some(uses) = args.uses {
             return admit_newcomers(&mesh, events, lifetime.unwrap_or(ADMIT_LIFETIME), uses, out).await;
         }

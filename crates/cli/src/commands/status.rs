@@ -1,7 +1,7 @@
 //! `members` and `status`: join a mesh briefly and print its state.
 
 use std::io::IsTerminal as _;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use peerchannel::{MemberInfo, MemberStatus, Mesh, MeshStats, Path, Status};
 use serde_json::json;
@@ -33,7 +33,7 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 pub(super) async fn members(args: MembersArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let MembersArgs { look: args, all } = args;
     let json = args.json;
-    let Some(mesh) = join_briefly(args, Need::Members, settings, &mut stop).await? else { return Ok(()) };
+    let Some(mesh) = join_briefly(args, settings, &mut stop).await? else { return Ok(()) };
     let (members, size) = (mesh.members().await, mesh.size().await);
     session::leave(&mesh).await;
     let (members, size) = (members?, size?);
@@ -73,7 +73,7 @@ const fn rank(status: MemberStatus) -> u8 {
 pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let StatusArgs { look: args, watch } = args;
     let json = args.json;
-    let Some(mesh) = join_briefly(args, Need::Links, settings, &mut stop).await? else { return Ok(()) };
+    let Some(mesh) = join_briefly(args, settings, &mut stop).await? else { return Ok(()) };
     let result = loop {
         let printed = match (mesh.status().await, mesh.stats().await) {
             (Ok(status), Ok(stats)) if json => say(&status_json(&status, &stats)),
@@ -93,19 +93,9 @@ pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop
     result
 }
 
-/// What a command needs to have settled after joining.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
-    /// The member list.
-    Members,
-    /// The member list and this node's links.
-    Links,
-}
-
 /// Joins, and waits for a link and the initial membership. Returns `None` if a signal interrupts.
 pub(super) async fn join_briefly(
     args: LookArgs,
-    need: Need,
     settings: &Settings,
     stop: &mut Stop,
 ) -> Result<Option<Mesh>, Failure> {
@@ -113,7 +103,7 @@ pub(super) async fn join_briefly(
         return Ok(None);
     };
     let found = tokio::select! {
-        found = found(&mesh, need, args.timeout) => found,
+        found = found(&mesh, args.timeout) => found,
         () = stop.requested() => {
             session::leave(&mesh).await;
             return Ok(None);
@@ -127,7 +117,7 @@ pub(super) async fn join_briefly(
 }
 
 /// Waits for a first link and then for the member list to settle. The error explains why no link came up.
-pub(super) async fn found(mesh: &Mesh, need: Need, time_limit: Duration) -> Result<(), Failure> {
+pub(super) async fn found(mesh: &Mesh, time_limit: Duration) -> Result<(), Failure> {
     // The first event subscription starts at the join, so it includes refusals that have already happened.
     let watched = mesh.events();
     let mut events = mesh.events();
@@ -137,23 +127,10 @@ pub(super) async fn found(mesh: &Mesh, need: Need, time_limit: Duration) -> Resu
         failure = watch_quietly(mesh, watched, Some(time_limit)) => return Err(failure),
     }
     let limit = Instant::now() + QUIET_LIMIT;
-    let members = mesh.wait_members().await?;
-    if need == Need::Members && has_only_established_neighbors(&mesh.status().await?, &members) {
-        return Ok(());
-    }
+    mesh.wait_members().await?;
     let limit = limit.max(Instant::now() + QUIET);
     while Instant::now() < limit && matches!(timeout(QUIET, events.next()).await, Ok(Some(_))) {}
     Ok(())
-}
-
-/// Returns whether every neighbor joined long enough ago for its member list to have settled. A member's epoch
-/// is at least the time of its join, in ms.
-fn has_only_established_neighbors(status: &Status, members: &[MemberInfo]) -> bool {
-    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-    let age = |member: &MemberInfo| now.saturating_sub(Duration::from_millis(member.epoch.get()));
-    let is_established =
-        |node| members.iter().any(|member| member.node == node && age(member) >= QUIET_LIMIT);
-    !status.neighbors.is_empty() && status.neighbors.iter().all(|neighbor| is_established(neighbor.node))
 }
 
 /// Formats the members as a table, live members first.

@@ -3,7 +3,7 @@
 use peerchannel_dashboard::{Link, Member, MemberState, ReportState, Topology};
 
 use super::dashboard::named;
-use super::status::{Need, join_briefly};
+use super::status::join_briefly;
 use crate::args::{LookArgs, Settings, TopologyArgs};
 use crate::failure::Failure;
 use crate::output::say;
@@ -14,9 +14,7 @@ use crate::signals::Stop;
 pub(super) async fn run(args: TopologyArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let TopologyArgs { mesh, timeout, dot, json, options } = args;
     let args = LookArgs { mesh, timeout, json, options: named("topology", options, settings) };
-    let Some(mesh) = join_briefly(args, Need::Links, settings, &mut stop).await? else {
-        return Err(Failure::Interrupted);
-    };
+    let Some(mesh) = join_briefly(args, settings, &mut stop).await? else { return Err(Failure::Interrupted) };
     let topology = tokio::select! {
         topology = Topology::of(&mesh, timeout) => topology.map_err(Failure::from),
         () = stop.requested() => Err(Failure::Interrupted),
