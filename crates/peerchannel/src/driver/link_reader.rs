@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 
-use futures_util::stream::{self, BoxStream, StreamExt as _};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use peerchannel_mesh::{LinkId, LinkLoss};
 use peerchannel_transport::{
     CloseReason, ConnectionLost, Lane, Link, LinkEvent as TransportEvent, LinkLost, LinkReader,
@@ -32,10 +32,19 @@ pub(super) fn events(id: LinkId, link: Link, reader: LinkReader) -> LinkEvents {
         let is_open = !matches!(event, LinkEvent::Closed(_));
         Some((event, is_open.then_some(decoder)))
     });
+    contain_panic(id, events, move || link.close(CloseReason::Abandoned))
+}
+
+/// Replaces a panic of `events` by a call of `close` and a final event.
+fn contain_panic(
+    id: LinkId,
+    events: impl Stream<Item = LinkEvent> + Send + 'static,
+    close: impl Fn() + Send + 'static,
+) -> LinkEvents {
     let arrival = move |event: Result<LinkEvent, _>| {
         let event = event.unwrap_or_else(|_| {
             tracing::error!(target: super::LOG_TARGET, "a link's reader panicked");
-            link.close(CloseReason::Abandoned);
+            close();
             LinkEvent::Closed(LinkLoss::ClosedLocally)
         });
         Arrival::Link { link: id, event }
@@ -86,5 +95,22 @@ fn loss(lost: &LinkLost) -> LinkLoss {
             LinkLoss::ClosedByPeer(reason.to_string())
         }
         other => LinkLoss::ClosedByPeer(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn panic_of_a_reader_closes_its_link() {
+        let (closed, was_closed) = mpsc::channel();
+        let events = stream::repeat_with(|| panic!("a bug in the decoder"));
+        let arrivals: Vec<_> =
+            contain_panic(LinkId(3), events, move || closed.send(()).unwrap()).collect().await;
+        assert!(matches!(arrivals[..], [Arrival::Link { link: LinkId(3), event: LinkEvent::Closed(_) }]));
+        assert_eq!(was_closed.try_iter().count(), 1);
     }
 }

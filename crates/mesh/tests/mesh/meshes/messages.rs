@@ -318,6 +318,26 @@ fn downstream_member_reports_gaps_for_messages_that_a_forwarder_filtered_out() {
 }
 
 #[test]
+fn member_without_a_link_to_a_badly_signing_publisher_reports_a_gap() {
+    let mut world = World::full(3, &Config::default());
+    world.run_for(15 * SECOND);
+    world.publish(0, "signed");
+    world.run_for(SECOND);
+    world.blackhole(0, 2);
+    world.forge();
+    world.publish(0, "badly signed");
+    world.run_for(40 * SECOND);
+    assert_eq!(world.texts(1), ["signed", "badly signed"]);
+    assert_eq!(world.texts(2), ["signed"]);
+    assert!(
+        world.saw(2, |e| matches!(e, Event::Gap { first, last, .. } if (first.get(), last.get()) == (2, 2)))
+    );
+    assert!(world.saw(1, |e| matches!(e, Event::Misbehaved { node, .. } if *node == node_id(0))));
+    assert!(!world.saw(2, |e| matches!(e, Event::Misbehaved { node, .. } if *node == node_id(1))));
+    assert!(world.linked(1, 2));
+}
+
+#[test]
 fn node_disconnects_a_neighbor_that_sends_a_forged_batch() {
     let mut world = pair();
     world.run_for(SECOND);

@@ -181,8 +181,12 @@ pub fn node_id(index: usize) -> NodeId {
 /// Returns a fake signature in place of Ed25519. It is bound to the signer and the content, which is all that
 /// the core relies on.
 pub fn sign(signer: NodeId, transcript: &Transcript) -> Signature {
+    sign_bytes(signer, transcript.as_bytes())
+}
+
+fn sign_bytes(signer: NodeId, transcript: &[u8]) -> Signature {
     let mut bytes = [0u8; 64];
-    for (index, byte) in transcript.as_bytes().iter().enumerate() {
+    for (index, byte) in transcript.iter().enumerate() {
         let slot = index % 64;
         bytes[slot] =
             bytes[slot].wrapping_mul(31).wrapping_add(*byte).wrapping_add(signer.as_bytes()[index % 32]);
@@ -303,6 +307,9 @@ impl World {
             wall_ms: member.clock_ms + self.now.as_nanos() / 1_000_000,
         };
         let mut node = Node::new(member.config.clone(), me, seed, self.now).unwrap();
+        node.defer_verification(|signer, transcript, signature| {
+            sign_bytes(*signer, transcript) == *signature
+        });
         if self.certified {
             node.set_certificate(self.now, certificate(index));
         }
