@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -39,7 +40,7 @@ pub struct ServerConfig {
     /// Default: `None`, which serves all.
     pub meshes: Option<BTreeSet<MeshKey>>,
     /// Maximum number of concurrently connected clients. Default: 10 000 (a guess; each client takes about 50
-    /// KiB of memory). A client stays connected only while it makes requests.
+    /// KiB of memory). [`idle_timeout`](Self::idle_timeout) says how long a client keeps its slot.
     pub clients_max: usize,
     /// Maximum number of concurrent connections from one node key. Default: 16 (a guess). A node may briefly
     /// have one connection for each of its meshes, and a connection from before the node restarted may still
@@ -52,8 +53,9 @@ pub struct ServerConfig {
     pub requests_burst: u32,
     /// Time without a request after which a client is disconnected. Default: 60 s.
     ///
-    /// While at most half of `clients_max` are connected, a client on a low-power connection may stay ten
-    /// times as long, so that it needs no handshake to refresh its registration.
+    /// A client on a low-power connection may stay ten times as long, so that it needs no handshake to refresh
+    /// its registration. That applies only while at most half of `clients_max` are connected. If its node key
+    /// uses more than half of `client_connections_max`, it is disconnected after a quarter of this time.
     pub idle_timeout: Duration,
     /// How long [`Server::shutdown`] waits for requests in progress. Default: 5 s.
     pub drain_timeout: Duration,
@@ -308,9 +310,9 @@ impl Server {
 /// Per-client state. The server retains it after the client disconnects, until the token bucket has refilled.
 /// Otherwise a client could bypass the rate limit by reconnecting.
 #[derive(Debug)]
-struct Client {
-    connections: usize,
-    rate: Arc<Mutex<TokenBucket>>,
+pub(crate) struct Client {
+    connections: AtomicUsize,
+    rate: Mutex<TokenBucket>,
 }
 
 impl Client {
@@ -318,10 +320,15 @@ impl Client {
         let burst = config.requests_burst.max(1);
         let interval = Duration::from_secs(1) / config.requests_per_second.max(1);
         let bucket = TokenBucket::new(burst, interval * burst);
-        Self { connections: 0, rate: Arc::new(Mutex::new(bucket)) }
+        Self { connections: AtomicUsize::new(0), rate: Mutex::new(bucket) }
     }
 
-    fn rate(&self) -> MutexGuard<'_, TokenBucket> {
+    /// Returns the number of open connections with this client's node key.
+    pub(crate) fn connections(&self) -> usize {
+        self.connections.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn rate(&self) -> MutexGuard<'_, TokenBucket> {
         self.rate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -338,7 +345,7 @@ async fn accept(
     let mut clients: JoinSet<()> = JoinSet::new();
     // The client of each task, since a task that panicked cannot return it.
     let mut tasks: HashMap<task::Id, NodeId> = HashMap::new();
-    let mut known: HashMap<NodeId, Client> = HashMap::new();
+    let mut known: HashMap<NodeId, Arc<Client>> = HashMap::new();
     let mut ticks = interval(EXPIRE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let stopped = stop.clone();
@@ -350,7 +357,7 @@ async fn accept(
                     ticks.reset_immediately();
                 }
                 let now = shared.started.elapsed();
-                known.retain(|_, client| client.connections > 0 || !client.rate().is_full(now));
+                known.retain(|_, client| client.connections() > 0 || !client.rate().is_full(now));
             }
             Some(gone) = clients.join_next_with_id() => {
                 shared.counters.clients.decrement();
@@ -362,9 +369,9 @@ async fn accept(
                     }
                 };
                 if let Some(node) = tasks.remove(&id)
-                    && let Some(client) = known.get_mut(&node)
+                    && let Some(client) = known.get(&node)
                 {
-                    client.connections -= 1;
+                    client.connections.fetch_sub(1, Ordering::Relaxed);
                 }
             }
             connection = endpoint.accept() => {
@@ -374,7 +381,7 @@ async fn accept(
                     continue;
                 }
                 let node = connection.peer();
-                let count = known.get(&node).map_or(0, |client| client.connections);
+                let count = known.get(&node).map_or(0, |client| client.connections());
                 // Recently disconnected clients count too, because new keys are free to generate.
                 let full = count == 0 && known.len() >= shared.config.clients_max.saturating_mul(2);
                 if full
@@ -384,14 +391,13 @@ async fn accept(
                     refuse(&shared, &connection);
                     continue;
                 }
-                let client = known.entry(node).or_insert_with(|| Client::new(&shared.config));
-                client.connections += 1;
-                let rate = client.rate.clone();
+                let client = known.entry(node).or_insert_with(|| Arc::new(Client::new(&shared.config))).clone();
+                client.connections.fetch_add(1, Ordering::Relaxed);
                 shared.counters.connections.add(1);
                 shared.counters.clients.add(1);
                 let (shared, stopped) = (shared.clone(), stopped.clone());
                 let task =
-                    clients.spawn(async move { session::serve(&shared, &connection, &rate, stopped).await });
+                    clients.spawn(async move { session::serve(&shared, &connection, &client, stopped).await });
                 tasks.insert(task.id(), node);
             }
         }

@@ -3,17 +3,16 @@
 //! If a client misbehaves, the server closes that client's connection with a reason. Other clients are
 //! unaffected.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_security::TokenBucket;
 use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError};
 use peerchannel_wire::limits::RESOLVER_FRAME_MAX;
 use peerchannel_wire::{NodeId, ResolverRefusal, ResolverRefusalKind, ResolverReply, ResolverRequest};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::server::Shared;
+use crate::server::{Client, Shared};
 
 /// Timeout for a client to open its first stream, equal to the admission timeout (protocol.md section 2).
 const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,15 +25,18 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// keeps sending beyond this number is disconnected.
 const THROTTLED_MAX: u32 = 200;
 
-/// Number of idle timeouts for which a client on a low-power connection may stay without a request. With the
+/// Number of periods into which the idle timeout is divided. After each, an idle client's stay is reviewed.
+const IDLE_PERIODS: u32 = 4;
+
+/// Number of such periods for which a client on a low-power connection may stay without a request. With the
 /// defaults, that is the lifetime of a registration.
-const LOW_POWER_IDLE_PERIODS: u32 = 10;
+const LOW_POWER_IDLE_PERIODS: u32 = 10 * IDLE_PERIODS;
 
 /// Serves a client until it disconnects or the server stops, and logs the reason.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
     connection: &Connection,
-    rate: &Mutex<TokenBucket>,
+    usage: &Client,
     mut stop: watch::Receiver<bool>,
 ) {
     let client = connection.peer();
@@ -48,7 +50,7 @@ pub(crate) async fn serve(
         Err(_) => return connection.close(CloseReason::DeadlinePassed),
     };
     stream.set_frame_limit(RESOLVER_FRAME_MAX);
-    let reason = requests(shared, connection, rate, &mut stream, &mut stop).await;
+    let reason = requests(shared, connection, usage, &mut stream, &mut stop).await;
     if reason == CloseReason::ProtocolViolation {
         shared.counters.violations.add(1);
     }
@@ -63,7 +65,7 @@ pub(crate) async fn serve(
 async fn requests(
     shared: &Arc<Shared>,
     connection: &Connection,
-    rate: &Mutex<TokenBucket>,
+    usage: &Client,
     stream: &mut ControlStream,
     stop: &mut watch::Receiver<bool>,
 ) -> CloseReason {
@@ -74,13 +76,10 @@ async fn requests(
         let frame = tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return CloseReason::Shutdown,
-            frame = timeout(config.idle_timeout, stream.recv()) => frame,
+            frame = timeout(config.idle_timeout / IDLE_PERIODS, stream.recv()) => frame,
         };
         idle_periods = if frame.is_err() { idle_periods + 1 } else { 0 };
-        if (1..LOW_POWER_IDLE_PERIODS).contains(&idle_periods)
-            && connection.is_low_power()
-            && shared.counters.clients.read() <= config.clients_max as u64 / 2
-        {
+        if frame.is_err() && idle_periods < idle_periods_max(shared, connection, usage) {
             continue;
         }
         let frame = match frame {
@@ -101,7 +100,7 @@ async fn requests(
                 return CloseReason::ProtocolViolation;
             }
         };
-        let may_ask = rate.lock().unwrap_or_else(PoisonError::into_inner).take(shared.started.elapsed());
+        let may_ask = usage.rate().take(shared.started.elapsed());
         let reply = if may_ask {
             throttled = 0;
             tokio::select! {
@@ -128,6 +127,21 @@ async fn requests(
             Ok(Err(_)) => return CloseReason::Abandoned,
             Err(_) => return CloseReason::TooSlow,
         }
+    }
+}
+
+/// Returns for how many periods a client may currently stay without a request.
+fn idle_periods_max(shared: &Shared, connection: &Connection, usage: &Client) -> u32 {
+    let config = &shared.config;
+    if !connection.is_low_power() {
+        IDLE_PERIODS
+    } else if usage.connections() > config.client_connections_max / 2 {
+        // A node has one connection per mesh, so idle ones would lock out its other meshes.
+        1
+    } else if shared.counters.clients.read() > config.clients_max as u64 / 2 {
+        IDLE_PERIODS
+    } else {
+        LOW_POWER_IDLE_PERIODS
     }
 }
 

@@ -601,6 +601,20 @@ async fn low_power_clients_stay_in_at_most_half_of_the_slots() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn idle_connections_of_one_node_do_not_lock_out_its_other_meshes() {
+    let mut config = config();
+    (config.idle_timeout, config.client_connections_max) = (Duration::from_secs(4), 2);
+    let server = serve(config, MemoryStore).await;
+    let meshes = [(); 3].map(|()| client(1, &uri_of(&server)));
+    meshes[0].register().await.unwrap();
+    meshes[1].register().await.unwrap();
+    // The client would close a connection after 50 s, and the server after 40 s.
+    let freed = eventually("a slot is free", async || server.metrics().clients < 2);
+    tokio::time::timeout(Duration::from_secs(20), freed).await.unwrap();
+    meshes[2].register().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shutdown_does_not_wait_for_idle_clients() {
     let mut config = config();
     // With this timeout, a drain that waited for an idle client would hang the test.

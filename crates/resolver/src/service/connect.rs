@@ -263,7 +263,8 @@ impl Connector {
         }
         let mut config = EndpointConfig::default();
         config.alpn = RESOLVER_ALPN.to_vec();
-        // Each request has a timeout of its own, so the keep-alives need not detect a failure.
+        // Each request has a timeout of its own, so the keep-alives need not detect a failure. At the normal
+        // rate, they would add a sixth to the traffic of an idle member of five.
         config.low_power = true;
         // This endpoint expects no incoming connections.
         config.handshakes_max = 1;
