@@ -54,6 +54,7 @@ struct Inner {
     // The initial address and path, reported after the connection's tunnel is gone.
     first_location: (SocketAddr, Path),
     unsolicited: bool,
+    ticks: Ticks,
     _pinned: Option<Pinned>,
 }
 
@@ -124,6 +125,7 @@ impl Connection {
             routes: routes.clone(),
             first_location,
             unsolicited,
+            ticks,
             _pinned: is_direct.then(|| routes.pin(remote)),
         };
         Some(Self { inner: Arc::new(inner) })
@@ -203,6 +205,18 @@ impl Connection {
     #[must_use]
     pub fn is_low_power(&self) -> bool {
         self.inner.watchdog.is_low_power()
+    }
+
+    /// Returns whether the peer asked for the low-power keep-alive interval.
+    #[must_use]
+    pub fn is_peer_low_power(&self) -> bool {
+        self.inner.watchdog.is_peer_low_power()
+    }
+
+    /// Returns the [ticks](crate::Endpoint::ticks) of the connection's endpoint.
+    #[must_use]
+    pub fn ticks(&self) -> Ticks {
+        self.inner.ticks
     }
 
     /// Returns the smoothed round-trip time.

@@ -46,18 +46,26 @@ impl Future for ConnectionTask {
         if !task.gate.pass(now, task.connection, cx.waker()) {
             return Poll::Pending;
         }
+        let load = if task.repoll.is_idle(now) { Load::Idle } else { Load::Busy };
         task.repoll.run(now, cx, |cx| {
             if task.driver.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(());
             }
             if let Some(deadline) = task.watchdog.as_ref().and_then(|watchdog| watchdog.poll(now, cx.waker()))
             {
-                ready!(task.timer.poll_by(deadline, cx));
+                ready!(task.timer.poll_by(deadline, load, cx));
                 cx.waker().wake_by_ref();
             }
             Poll::Pending
         })
     }
+}
+
+/// Whether a connection's task has run recently.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Idle,
+    Busy,
 }
 
 /// A timer that causes no wakeup at its old deadline after it was postponed by [`REPLACE_FROM`] or more.
@@ -78,8 +86,11 @@ impl Timer {
         }
     }
 
-    fn poll_by(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
-        if deadline != self.0.deadline() {
+    /// Completes at `deadline` or earlier. A busy connection postpones its deadline with every packet, so its
+    /// timer is left to fire early.
+    fn poll_by(&mut self, deadline: Instant, load: Load, cx: &mut Context<'_>) -> Poll<()> {
+        let armed = self.0.deadline();
+        if deadline < armed || (deadline > armed && (load == Load::Idle || self.0.is_elapsed())) {
             self.set(deadline);
         }
         Future::poll(self.0.as_mut(), cx)
@@ -93,5 +104,28 @@ impl AsyncTimer for Timer {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         Future::poll(self.get_mut().0.as_mut(), cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_connection_rearms_its_timer_only_for_an_earlier_deadline_or_after_it_fired() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut timer = Timer::new(at(3));
+        let mut armed = |seconds, load| {
+            assert!(timer.poll_by(at(seconds), load, &mut Context::from_waker(Waker::noop())).is_pending());
+            (timer.0.deadline() - start).as_secs()
+        };
+        assert_eq!(armed(5, Load::Busy), 3);
+        assert_eq!(armed(2, Load::Busy), 2);
+        assert_eq!(armed(4, Load::Idle), 4);
+        sleep_until(at(5)).await;
+        assert_eq!(armed(9, Load::Busy), 9);
     }
 }

@@ -71,6 +71,10 @@ pub(crate) struct Activity {
 /// What the connection must do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
+    /// Poll again at `until`, or when something is sent or received.
+    Wait {
+        until: Instant,
+    },
     Send(Signal),
     /// Close the connection: the peer is dead or unreachable.
     TimeOut,
@@ -123,7 +127,7 @@ impl Liveness {
     }
 
     /// Records the connection's activity since the last call, and returns the action that is due.
-    pub(crate) fn poll(&mut self, now: Instant, activity: Activity) -> Option<Action> {
+    pub(crate) fn poll(&mut self, now: Instant, activity: Activity) -> Action {
         let before = std::mem::replace(&mut self.activity, activity);
         if activity.received != before.received {
             (self.received_at, self.unanswered_since, self.signaled_at) = (now, None, None);
@@ -131,18 +135,19 @@ impl Liveness {
         if activity.sent != before.sent {
             self.unanswered_since.get_or_insert(now);
         }
-        if now >= self.timeout_at() {
-            return Some(Action::TimeOut);
+        let (timeout_at, signal_at) = (self.timeout_at(), self.signal_at());
+        if now >= timeout_at {
+            return Action::TimeOut;
         }
-        if now < self.signal_at() {
-            return None;
+        if now < signal_at {
+            return Action::Wait { until: signal_at.min(timeout_at) };
         }
         self.signaled_at = Some(now);
         if let Request::Repeating { left, .. } = self.request {
             let repeat = |left| Request::Repeating { next: now + self.ticks.period(), left };
             self.request = left.checked_sub(1).map_or(Request::Ignored, repeat);
         }
-        Some(Action::Send(if self.awaits_grant() { Signal::Request } else { Signal::KeepAlive }))
+        Action::Send(if self.awaits_grant() { Signal::Request } else { Signal::KeepAlive })
     }
 
     /// Handles a signal from the peer, and returns the answer.
@@ -165,6 +170,10 @@ impl Liveness {
 
     pub(crate) fn is_low_power(&self) -> bool {
         self.peer_requested || self.request == Request::Granted
+    }
+
+    pub(crate) const fn peer_requested(&self) -> bool {
+        self.peer_requested
     }
 
     /// Returns by how much the keep-alive interval exceeds the normal one.
@@ -246,10 +255,11 @@ mod tests {
         let start = Instant::now();
         let mut liveness = liveness(start, true);
         let actions: Vec<_> = (0..60)
-            .filter_map(|second| {
+            .map(|second| {
                 let activity = Activity { received: second + 1, ..Activity::default() };
-                Some((second, liveness.poll(start + Duration::from_secs(second), activity)?))
+                (second, liveness.poll(start + Duration::from_secs(second), activity))
             })
+            .filter(|(_, action)| !matches!(action, Action::Wait { .. }))
             .collect();
         assert_eq!(actions, [0, 3, 6, 9, 12].map(|second| (second, Action::Send(Signal::Request))));
     }

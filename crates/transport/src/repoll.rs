@@ -28,6 +28,11 @@ pub(crate) struct Repoll {
 }
 
 impl Repoll {
+    /// Returns whether the task has not run for [`IDLE_AFTER`].
+    pub(crate) fn is_idle(&self, now: Instant) -> bool {
+        self.last_run.is_some_and(|last| now - last >= IDLE_AFTER)
+    }
+
     /// Calls `poll`, and repeats that a few times if the task was idle and is woken meanwhile.
     pub(crate) fn run(
         &mut self,
@@ -35,7 +40,8 @@ impl Repoll {
         cx: &Context<'_>,
         mut poll: impl FnMut(&mut Context<'_>) -> Poll<()>,
     ) -> Poll<()> {
-        let was_idle = self.last_run.replace(now).is_some_and(|last| now - last >= IDLE_AFTER);
+        let was_idle = self.is_idle(now);
+        self.last_run = Some(now);
         self.wakes.take_if(|(wakes, _)| !wakes.task.will_wake(cx.waker()));
         let (wakes, waker) = self.wakes.get_or_insert_with(|| {
             let wakes = Arc::new(Wakes { state: AtomicU8::new(WAITING), task: cx.waker().clone() });

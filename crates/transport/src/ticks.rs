@@ -21,10 +21,9 @@ impl Ticks {
 
     /// Returns ticks with the same origin and another period, of at least a millisecond. If one period
     /// divides the other, each tick of the longer one is also a tick of the shorter one.
-    /// Default: the keep-alive interval.
     #[must_use]
-    pub fn every(self, period: Duration) -> Self {
-        Self { period: period.max(Duration::from_millis(1)), ..self }
+    pub fn every(&self, period: Duration) -> Self {
+        Self { period: period.max(Duration::from_millis(1)), ..*self }
     }
 
     /// Returns the time between two ticks.

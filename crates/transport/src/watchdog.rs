@@ -75,17 +75,19 @@ impl Watchdog {
         let received = eliciting(&stats.frame_rx) + stats.frame_rx.acks;
         let activity = Activity { received, sent: eliciting(&stats.frame_tx), rtt: stats.path.rtt };
         match watched.liveness.poll(now, activity) {
-            Some(Action::Send(signal)) => watched.send(signal),
-            Some(Action::TimeOut) => {
+            Action::Wait { until } => Some(until),
+            Action::Send(signal) => {
+                watched.send(signal);
+                Some(watched.liveness.deadline())
+            }
+            Action::TimeOut => {
                 if watched.quic.close_reason().is_none() {
                     let reason = watched.closed_locally.get_or_init(|| CloseReason::IdleTimeout);
                     watched.quic.close(reason.varint(), b"");
                 }
-                return None;
+                None
             }
-            None => {}
         }
-        Some(watched.liveness.deadline())
     }
 
     /// Handles a signal from the peer.
@@ -101,6 +103,10 @@ impl Watchdog {
 
     pub(crate) fn is_low_power(&self) -> bool {
         self.lock().watched.as_ref().is_some_and(|watched| watched.liveness.is_low_power())
+    }
+
+    pub(crate) fn is_peer_low_power(&self) -> bool {
+        self.lock().watched.as_ref().is_some_and(|watched| watched.liveness.peer_requested())
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
