@@ -82,6 +82,8 @@ pub(crate) struct Context {
     pub(crate) rng: Rng,
     pub(crate) timers: Timers,
     pub(crate) ticks: Ticks,
+    /// Whether the links are confirmed even after a pause that seems short.
+    pub(crate) confirms_every_pause: bool,
     pub(crate) jobs: Jobs,
     pub(crate) dials: BTreeMap<DialId, Dial>,
     next_dial: u64,
@@ -106,6 +108,7 @@ impl Context {
             rng,
             timers: Timers::default(),
             ticks: Ticks::default(),
+            confirms_every_pause: false,
             jobs: Jobs::new((config.retention_bytes / 2).max(limits::BULK_FRAME_MAX)),
             dials: BTreeMap::default(),
             next_dial: 0,

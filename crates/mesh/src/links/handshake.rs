@@ -78,6 +78,7 @@ impl Links {
             number: opened.number,
             features: opened.features,
             low_power: false,
+            peer_low_power: false,
             verdict: None,
             status: NeighborStatus::default(),
             ping: None,

@@ -105,6 +105,8 @@ pub(crate) struct Link {
     pub(crate) features: Features,
     /// Whether the connection uses the low-power keep-alive interval (docs/protocol.md section 1.4).
     pub(crate) low_power: bool,
+    /// Whether the peer asked for that interval.
+    pub(crate) peer_low_power: bool,
     /// The reason that `Event::NeighborDown` will report, if it was determined before the link closed.
     pub(crate) verdict: Option<NeighborLoss>,
     pub(crate) status: NeighborStatus,

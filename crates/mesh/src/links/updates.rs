@@ -40,6 +40,12 @@ impl Links {
         }
     }
 
+    pub(crate) fn set_peer_low_power(&mut self, id: LinkId) {
+        if let Some(link) = self.get_mut(id) {
+            (link.low_power, link.peer_low_power) = (true, true);
+        }
+    }
+
     pub(crate) fn on_moved(&mut self, id: LinkId, address: SocketAddr) {
         if let Some(link) = self.get_mut(id) {
             link.address = address;

@@ -567,8 +567,8 @@ impl Membership {
         nonce: u64,
         spread: bool,
     ) {
-        // A low-power link outlives its peer by half a minute, so the probe is forwarded to the peer instead.
-        let is_proof = |link: &Link| !(spread && link.low_power && link.compares());
+        // A link that only this node slowed down must not delay the report, so the peer gets the probe.
+        let is_proof = |link: &Link| !(spread && link.low_power && !link.peer_low_power && link.compares());
         let answers = node == env.cx.me.node || env.links.up_to(node).is_some_and(is_proof);
         if answers {
             return self.answer_probe(env, from, nonce, true);

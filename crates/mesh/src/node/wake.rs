@@ -60,6 +60,14 @@ impl Node {
         self.broadcast.age_timelines(lasted);
     }
 
+    /// Makes the node check its links after every pause that it detects, instead of only after one of 6 s.
+    ///
+    /// A low-power driver needs this. It wakes rarely, so it underestimates a pause, and its keep-alives are
+    /// too rare to reveal that the neighbors have closed their links.
+    pub fn confirm_links_after_every_pause(&mut self) {
+        self.cx.confirms_every_pause = true;
+    }
+
     /// Handles the driver's report that the process was paused.
     pub(super) fn on_resumed(&mut self, now: Time, paused: Duration) {
         self.broadcast.note_resumed(now, paused);
@@ -80,7 +88,8 @@ impl Node {
         self.cx.woke = now;
         // A stopped clock makes a long pause look short until the driver reports it. The links must still be
         // confirmed then.
-        let confirm = paused >= CONFIRM_AFTER && !self.cx.timers.is_set(&Timer::ConfirmLinks);
+        let may_have_lost_links = paused >= CONFIRM_AFTER || self.cx.confirms_every_pause;
+        let confirm = may_have_lost_links && !self.cx.timers.is_set(&Timer::ConfirmLinks);
         if now < self.cx.suspicion_paused_until && !confirm {
             return; // awake already
         }

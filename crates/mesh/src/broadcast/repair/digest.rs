@@ -36,7 +36,7 @@ const DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Maximum interval between two digests on a low-power link. The first digests after a message still follow
 /// within seconds, so a lost message is found as soon as on other links.
-const LOW_POWER_DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(600);
+const LOW_POWER_DIGEST_INTERVAL_MAX: Duration = Duration::from_mins(30);
 
 /// Time for which the mesh counts as active after any stream's position has changed. Digests are sent more
 /// often in an active mesh.
@@ -180,7 +180,9 @@ impl LossRecovery {
         neighbor.digest_interval = interval;
         let since = link.since;
         let pause = env.cx.rng.jitter(interval);
-        env.cx.timers.set(Timer::Digest(id), env.cx.ticks.after(now, pause));
+        // In an active mesh, waiting for a tick would delay the repair of a lost last message.
+        let due = if active { now + pause } else { env.cx.ticks.after(now, pause) };
+        env.cx.timers.set(Timer::Digest(id), due);
         parts.events.push_back(BroadcastEvent::DigestSent(id));
         if !parts.baseline.is_known() {
             if parts.baseline.has_timed_out(now, since) {

@@ -45,6 +45,25 @@ fn node_does_not_probe_the_neighbors_that_it_lost_while_asleep() {
 }
 
 #[test]
+fn low_power_member_that_loses_a_link_and_pauses_for_five_seconds_is_not_reported() {
+    let mut world = grown(5, &Config::default());
+    for other in 0..4 {
+        let (own, theirs) = (world.link_to(4, other).unwrap(), world.link_to(other, 4).unwrap());
+        world.node(4).set_low_power(own);
+        world.node(other).set_peer_low_power(theirs);
+    }
+    world.node(4).confirm_links_after_every_pause();
+    world.stop(4);
+    world.break_link(0, 4);
+    world.run_for(5 * SECOND);
+    assert!(world.node(0).stats().suspects_vouched > 0);
+    world.cont(4);
+    world.input(4, Input::Resumed { paused: 5 * SECOND });
+    world.run_for(30 * SECOND);
+    assert_eq!(failures(&world, |_| true), 0);
+}
+
+#[test]
 fn crash_of_last_neighbor_is_detected_after_sleep() {
     let mut world = grown(2, &Config::default());
     world.stop(0);

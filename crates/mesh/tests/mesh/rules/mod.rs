@@ -10,6 +10,7 @@ mod failure;
 mod far;
 mod filters;
 mod history;
+mod idle;
 mod introductions;
 mod large;
 mod links;
