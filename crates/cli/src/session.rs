@@ -256,9 +256,10 @@ async fn prepare(
     if let Some(algorithm) = options.congestion_control {
         join = join.congestion_control(algorithm.into());
     }
-    join = join
-        .port_mapping(options.port_mapping == Some(true))
-        .relay_for_others(options.no_relay != Some(true));
+    if let Some(no_relay) = options.no_relay {
+        join = join.relay_for_others(!no_relay);
+    }
+    join = join.port_mapping(options.port_mapping == Some(true));
     for address in options.advertise {
         join = join.advertise(address);
     }

@@ -18,7 +18,7 @@ use peerchannel_security::{NetworkShares, TokenBucket};
 use peerchannel_transport::{CloseReason, Connection, ControlStream};
 use peerchannel_wire::{MeshKey, NodeId, PathOffer, RelayFrame, SessionId};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::framed::{self, QUEUED_MAX, Reader};
 use crate::lock;
@@ -286,10 +286,10 @@ impl<'a> Client<'a> {
     /// reachability changes.
     async fn observe(&self) -> io::Result<()> {
         let mut advertised = Some(self.welcome_contents());
-        let mut ticks = interval(OBSERVE_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // The checks of all clients share the wakeups at which the endpoint sends its keep-alives.
+        let ticks = self.connection.ticks().every(OBSERVE_INTERVAL);
         while !self.connection.is_closed() {
-            ticks.tick().await;
+            sleep_until(ticks.after(Instant::now())).await;
             if advertised != Some(self.welcome_contents()) {
                 advertised = self.welcome();
             }

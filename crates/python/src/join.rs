@@ -115,6 +115,7 @@ fn config(settings: &Bound<'_, PyDict>) -> PyResult<Config> {
         let flag = || named(&key, &value);
         match key.as_str() {
             "low_power" => {}
+            "low_power_connections" => config.low_power_connections = flag()?,
             "subscription_bytes" => config.subscription_bytes = count()?,
             "subscription_items" => config.subscription_items = count()?,
             "diagnostics" => config.diagnostics = flag()?,

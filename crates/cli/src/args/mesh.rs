@@ -364,7 +364,7 @@ impl MeshOptions {
         let defaults = Self {
             resolver: vec!["lan".to_owned()],
             port_mapping: Some(false),
-            no_relay: Some(false),
+            no_relay: Some(config.low_power_connections),
             no_diagnostics: Some(!config.diagnostics),
             no_cache: Some(false),
             literal_name: Some(false),

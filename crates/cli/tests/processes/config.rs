@@ -47,7 +47,8 @@ fn flags_override_env_and_env_overrides_the_file_for_every_type_of_setting() {
         (VARIABLES, OPTIONS, "slow_after", "\"5s\" # file"),
         (VARIABLES, OPTIONS, "members_max", "10000 # default"),
         (&[][..], &["--preset=peer-channel"][..], "full_mesh_members_max", "3 # derived from other values"),
-        (&[][..], &["--preset=low-power"][..], "low_power", "true # derived from other values"),
+        (&[][..], &["--preset=low-power"][..], "low_power_connections", "true # derived from other values"),
+        (&[][..], &["--preset=low-power"][..], "no-relay", "true # default"),
         (&[][..], &["--max-neighbors=20"][..], "max-neighbors", "20 # command line"),
         (&[][..], &[][..], "min-neighbors", "6 # default"),
     ] {

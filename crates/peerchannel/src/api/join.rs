@@ -360,7 +360,7 @@ impl Join {
     }
 
     /// Sets whether this node relays for members behind NATs; see [`NodeOptions::relay_for_others`]. Default:
-    /// yes.
+    /// yes, unless the node uses low-power connections.
     pub fn relay_for_others(mut self, relays: bool) -> Self {
         self.options = self.options.relay_for_others(relays);
         self.mark_node_option("relay_for_others")
@@ -520,11 +520,15 @@ impl Join {
         let private = self.node.is_none();
         let node = match (self.node, self.first_node_option) {
             (Some(_), Some(option)) => return Err(JoinError::OptionOfNode { option }),
-            (Some(node), None) if self.config.low_power && !node.state().endpoint.is_low_power() => {
-                return Err(JoinError::OptionOfNode { option: "low_power" });
+            (Some(node), None)
+                if self.config.low_power_connections && !node.state().endpoint.is_low_power() =>
+            {
+                return Err(JoinError::OptionOfNode { option: "low_power_connections" });
             }
             (Some(node), None) => node,
-            (None, _) => self.options.low_power(self.config.low_power).start().await?.local,
+            (None, _) => {
+                self.options.low_power_connections(self.config.low_power_connections).start().await?.local
+            }
         };
         let (filter, config, certificate, rule) =
             (self.filter, self.config, self.credential.certificate, self.rule);

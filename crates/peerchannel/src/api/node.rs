@@ -30,7 +30,7 @@ pub struct NodeOptions {
     state_folder: Option<PathBuf>,
     withheld: Features,
     congestion_control: CongestionControl,
-    refuses_to_relay: bool,
+    relays: Option<bool>,
     low_power: bool,
     clock: WallClock,
     #[cfg(feature = "port-mapping")]
@@ -128,9 +128,10 @@ impl NodeOptions {
 
     /// Sets whether this node acts as a relay when other nodes can dial it. A relay helps members behind NATs
     /// with hole punching, and forwards their encrypted packets if that fails. This node relays for up to 256
-    /// members, at 20 Mbit/s each. Default: yes.
+    /// members, at 20 Mbit/s each. Default: yes, unless the node uses
+    /// [low-power connections](Self::low_power_connections).
     pub fn relay_for_others(mut self, relays: bool) -> Self {
-        self.refuses_to_relay = !relays;
+        self.relays = Some(relays);
         self
     }
 
@@ -138,8 +139,9 @@ impl NodeOptions {
     /// meshes. Both ends then detect a dead idle link within 33.5 s instead of 9.5 s. Connections to nodes of
     /// release 0.2.0 and earlier keep the normal rate. Default: no.
     ///
-    /// [`Config::low_power`](crate::Config::low_power) sets this option for a node that its join creates.
-    pub fn low_power(mut self, low_power: bool) -> Self {
+    /// [`Config::low_power`](crate::Config::low_power) sets this option for a node that its join creates. By
+    /// default, such a node does not [relay for others](Self::relay_for_others).
+    pub fn low_power_connections(mut self, low_power: bool) -> Self {
         self.low_power = low_power;
         self
     }
@@ -159,6 +161,7 @@ impl NodeOptions {
     /// # Errors
     /// [`StartError`].
     pub async fn start(self) -> Result<Node, StartError> {
+        let relays = self.is_relay();
         if let Some(address) = self.advertise.iter().find(|address| !is_dialable(address)) {
             return Err(StartError::Advertise(*address));
         }
@@ -189,7 +192,7 @@ impl NodeOptions {
         config.low_power = self.low_power;
         let owns_port = self.socket.is_none();
         config.congestion_control = self.congestion_control;
-        if owns_port && !self.refuses_to_relay {
+        if owns_port && relays {
             config.other_protocols = vec![MEMBER_RELAY_ALPN.to_vec()];
         }
         let endpoint = match self.socket {
@@ -206,6 +209,10 @@ impl NodeOptions {
             local.map_port();
         }
         Ok(Node { local })
+    }
+
+    fn is_relay(&self) -> bool {
+        self.relays.unwrap_or(!self.low_power)
     }
 }
 
@@ -262,5 +269,17 @@ impl Node {
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Node({} at {})", self.node_id().short(), self.local_address())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn low_power_node_relays_only_if_told_to() {
+        assert!(NodeOptions::new().is_relay());
+        assert!(!NodeOptions::new().low_power_connections(true).is_relay());
+        assert!(NodeOptions::new().relay_for_others(true).low_power_connections(true).is_relay());
     }
 }

@@ -10,9 +10,10 @@ use peerchannel_security::{
     Authorities, CertificateError, CertificateHolder, Certification, HistoryTrust, Revocations, TrustStore,
     X509File,
 };
+use peerchannel_transport::Ticks;
 use peerchannel_wire::{Epoch, MemberName, MeshId, NodeId};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 use zeroize::Zeroizing;
 
 use crate::dispatch::Registry;
@@ -324,11 +325,11 @@ impl Reloader {
     }
 
     /// Reloads the certificate files whenever they change. Never completes.
-    pub(crate) async fn watch(self: Arc<Self>) {
+    pub(crate) async fn watch(self: Arc<Self>, ticks: Ticks) {
         // Unreadable files are retried, because a read error can clear without a change to the file.
         let mut unread: Vec<PathBuf> = Vec::new();
         loop {
-            sleep(POLL_INTERVAL).await;
+            sleep_until(ticks.every(POLL_INTERVAL).after(Instant::now())).await;
             let (files, retried) = (self.files.clone(), unread.clone());
             let poll = move || (files.stamps(), retried.iter().any(|path| bytes_of(path).is_ok()));
             let Ok((stamps, recovered)) = blocking(poll).await else { continue };

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel_mesh::{Input, JobId};
 use peerchannel_security::{Applicant, CLOCK_SKEW, CertificateError, CertificateFault};
+use peerchannel_transport::Ticks;
 use peerchannel_wire::{Epoch, MemberCertificate, MemberRecord, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -86,9 +87,9 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
-    pub(super) fn new(reloader: Arc<Reloader>) -> Self {
+    pub(super) fn new(reloader: Arc<Reloader>, ticks: Ticks) -> Self {
         let mut watcher = JoinSet::new();
-        watcher.spawn(reloader.clone().watch());
+        watcher.spawn(reloader.clone().watch(ticks));
         Self {
             changes: reloader.changes(),
             own: reloader.certification().own(),

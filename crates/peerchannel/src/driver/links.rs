@@ -234,9 +234,10 @@ impl Links {
         self.inputs.pop_front()
     }
 
-    /// Returns the links whose connections use the low-power keep-alive interval.
-    pub(super) fn low_power(&self) -> impl Iterator<Item = LinkId> {
-        self.entries.iter().filter(|(_, entry)| entry.link.connection().is_low_power()).map(|(id, _)| *id)
+    /// Returns the links whose connections use the low-power keep-alive interval, with those connections.
+    pub(super) fn low_power(&self) -> impl Iterator<Item = (LinkId, &Connection)> {
+        let connections = self.entries.iter().map(|(id, entry)| (*id, entry.link.connection()));
+        connections.filter(|(_, connection)| connection.is_low_power())
     }
 
     pub(super) fn has_inputs(&self) -> bool {

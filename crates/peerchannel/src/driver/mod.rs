@@ -102,7 +102,7 @@ use self::subscriptions::Subscriptions;
 use self::tasks::{Done, Tasks};
 use self::view::View;
 use crate::net::{Arrival, LinkEvent, Opened};
-use crate::platform::{PauseWatch, SleepClock};
+use crate::platform::{Alarm, PauseWatch, SleepClock};
 use crate::types::MeshEvent;
 
 pub use self::certificate_files::CertificateFiles;
@@ -168,14 +168,18 @@ impl Driver {
         self.execute_jobs().await;
         self.recording.record(&self.view().stats());
         let mut sleep = SleepClock::new();
-        let mut pause = PauseWatch::new(self.cx.registry.clock().clone(), &self.cx.node.state().endpoint);
-        let mut timer = pin!(sleep_until(self.deadline(&pause)));
+        let state = self.cx.node.state();
+        let alarm = state.owns_port.then(Alarm::new).flatten();
+        let mut pause = PauseWatch::new(self.cx.registry.clock().clone(), &state.endpoint, alarm);
+        let mut timer = pin!(sleep_until(pause.timer_due()));
         while !self.shutdown.is_complete(self.inbox.is_abandoned(), self.discovery.has_registrars()) {
-            let deadline = self.deadline(&pause);
-            if deadline != timer.deadline() || timer.is_elapsed() {
-                timer.as_mut().reset(deadline);
+            let (work_due, watch) = self.deadline(&pause);
+            let deadline = watch.map_or(work_due, |watch| work_due.min(watch.due()));
+            let timer_due = watch.map_or(work_due, |watch| work_due.min(watch.timer_due()));
+            if timer_due != timer.deadline() || timer.is_elapsed() {
+                timer.as_mut().reset(timer_due);
             }
-            let (tick, wake) = (pause.due(), self.wait(timer.as_mut()).await);
+            let (tick, wake) = (pause.due(), self.wait(timer.as_mut(), watch).await);
             let now = self.cx.core.wake();
             // The core must learn of a pause before its consequences, such as lost links and timeouts.
             if let Some(paused) = pause.wake(deadline) {
@@ -202,23 +206,24 @@ impl Driver {
         self.shut_down(writer).await;
     }
 
-    /// Returns the earliest deadline of the core and of the driver's components.
-    fn deadline(&self, pause: &PauseWatch) -> Instant {
+    /// Returns the earliest deadline of the core and of the driver's components, and `pause` if the driver
+    /// must also wake at its ticks. A suspended node skips pause detection to save power.
+    fn deadline<'a>(&self, pause: &'a PauseWatch) -> (Instant, Option<&'a PauseWatch>) {
         let (core, suspended) = self.cx.core.with(|core, _| (core.poll_timeout(), core.is_suspended()));
         let deadlines = [
             core.map(|at| self.cx.core.clock().instant(at)),
-            // A suspended node skips pause detection to save power.
-            (!suspended).then(|| pause.due()),
             self.shutdown.due(),
             self.anchors.as_ref().map(Anchors::due),
             self.credentials.due(),
-            self.recording.due(),
+            // Otherwise the metrics are recorded at a tick.
+            self.recording.due().filter(|_| suspended),
         ];
-        deadlines.into_iter().flatten().min().unwrap_or_else(|| Instant::now() + IDLE_SLEEP)
+        let due = deadlines.into_iter().flatten().min().unwrap_or_else(|| Instant::now() + IDLE_SLEEP);
+        (due, (!suspended).then_some(pause))
     }
 
     /// Waits until there is work. Cancel safe, because every branch is.
-    async fn wait(&mut self, timer: Pin<&mut Sleep>) -> Wake {
+    async fn wait(&mut self, timer: Pin<&mut Sleep>, pause: Option<&PauseWatch>) -> Wake {
         let (command, arrival) = self.inbox.recv();
         tokio::select! {
             Some(wake) = command => wake,
@@ -230,6 +235,7 @@ impl Driver {
             // Yielding lets other ready work go first. A timer would add a millisecond.
             () = yield_now(), if self.queues.has_jobs() || self.links.has_acks() => Wake::Jobs,
             () = timer => Wake::Deadline,
+            Some(()) = async { pause?.alarm().await } => Wake::Deadline,
         }
     }
 
@@ -277,8 +283,12 @@ impl Driver {
 
     /// Tells the core which links have low-power connections. A connection can become one at any time.
     fn report_low_power_links(&self) {
-        for link in self.links.low_power() {
-            self.cx.core.with(|core, _| core.set_low_power(link));
+        for (link, connection) in self.links.low_power() {
+            if connection.is_peer_low_power() {
+                self.cx.core.with(|core, _| core.set_peer_low_power(link));
+            } else {
+                self.cx.core.with(|core, _| core.set_low_power(link));
+            }
         }
     }
 

@@ -179,7 +179,10 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     core.set_role(now, plan.role);
     let ticks = state.endpoint.ticks();
     core.align_timers(clock.time(ticks.after(clock.instant(now))), ticks.period());
-    let certificates = reloader.map(Certificates::new);
+    if state.endpoint.is_low_power() {
+        core.confirm_links_after_every_pause();
+    }
+    let certificates = reloader.map(|reloader| Certificates::new(reloader, ticks));
     if let Some(certificates) = &certificates {
         core.set_certificate(now, certificates.own());
     }

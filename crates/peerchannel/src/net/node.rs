@@ -40,7 +40,7 @@ impl LocalNode {
         state.spawn(admit::accept_connections(state.clone()));
         // A socket supplied by the application need not use the host's network, so do not watch that.
         if state.owns_port && network::matters(state.local_address) {
-            state.spawn(network::watch(state.network.clone()));
+            state.spawn(network::watch(state.network.clone(), state.endpoint.ticks()));
         }
         let has_file = epochs.file().is_some();
         Self { owner: Arc::new(Owner { state, has_file, epochs: Arc::new(Mutex::new(epochs)) }) }

@@ -5,6 +5,7 @@
 //! File access blocks, so async code runs it through [`blocking()`].
 
 pub(crate) mod addresses;
+mod alarm;
 pub(crate) mod anchors;
 mod blocking;
 mod cache;
@@ -19,6 +20,7 @@ pub use self::cache::Cache;
 pub use self::contacts::{Contacts, ContactsError};
 pub use self::host::{ParseAddressError, parse_address};
 
+pub(crate) use self::alarm::Alarm;
 pub(crate) use self::blocking::{blocking, blocking_if};
 pub(crate) use self::cache::{KeyCache, PeerCache, PeerScope};
 pub(crate) use self::clock::{Clock, WallClock, millis, unix_time, wall_ms};

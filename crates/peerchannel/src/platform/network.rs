@@ -10,8 +10,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use peerchannel_transport::Ticks;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::addresses;
 use crate::types::log_target;
@@ -41,7 +42,7 @@ pub(crate) fn matters(listening: SocketAddr) -> bool {
 }
 
 /// Increments `changes` on each network change, for as long as the node lives.
-pub(crate) async fn watch(changes: watch::Sender<u64>) {
+pub(crate) async fn watch(changes: watch::Sender<u64>, ticks: Ticks) {
     let mut interfaces = Interfaces::new(present, changes);
     let mut reported = false;
     loop {
@@ -56,7 +57,8 @@ pub(crate) async fn watch(changes: watch::Sender<u64>) {
                 %error, "network change notifications are unavailable: polling every {every} s"
             );
         }
-        sleep(POLL_INTERVAL).await;
+        let now = Instant::now();
+        sleep_until(ticks.between(now, now + POLL_INTERVAL)).await;
         interfaces.poll();
     }
 }

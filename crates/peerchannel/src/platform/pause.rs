@@ -17,6 +17,7 @@ use peerchannel_transport::{Endpoint, Ticks};
 use tokio::time::Instant;
 
 use super::WallClock;
+use super::alarm::Alarm;
 
 /// Maximum interval between wakeups of the driver. It bounds the error with which the driver measures how
 /// long the process was stopped.
@@ -27,6 +28,11 @@ const TICK: Duration = Duration::from_secs(1);
 pub(crate) struct PauseWatch {
     ticks: Ticks,
     tick: Instant,
+    endpoint_ticks: Ticks,
+    /// Wakes the driver between the endpoint's ticks, at which tokio's timer fires anyway.
+    alarm: Option<Alarm>,
+    // Invariant: `tick`, unless the alarm is set for `tick`.
+    timer_due: Instant,
     clock: WallClock,
     monotonic: std::time::Instant,
     wall: SystemTime,
@@ -34,15 +40,37 @@ pub(crate) struct PauseWatch {
 
 impl PauseWatch {
     /// Creates a watch that wakes at the endpoint's ticks, and in between unless the node saves power.
-    pub(crate) fn new(clock: WallClock, endpoint: &Endpoint) -> Self {
-        let ticks = if endpoint.is_low_power() { endpoint.ticks() } else { endpoint.ticks().every(TICK) };
-        let tick = ticks.after(Instant::now());
-        Self { ticks, tick, monotonic: clock.monotonic(), wall: clock.now(), clock }
+    pub(crate) fn new(clock: WallClock, endpoint: &Endpoint, alarm: Option<Alarm>) -> Self {
+        let (endpoint_ticks, now) = (endpoint.ticks(), Instant::now());
+        let ticks = if endpoint.is_low_power() { endpoint_ticks } else { endpoint_ticks.every(TICK) };
+        let (monotonic, wall) = (clock.monotonic(), clock.now());
+        let mut watch =
+            Self { ticks, tick: now, endpoint_ticks, alarm, timer_due: now, clock, monotonic, wall };
+        watch.schedule(now);
+        watch
     }
 
     /// Returns the latest time at which the driver must wake.
     pub(crate) const fn due(&self) -> Instant {
         self.tick
+    }
+
+    /// Returns the latest deadline for the timer of a driver that also waits for [`alarm`](Self::alarm).
+    pub(crate) const fn timer_due(&self) -> Instant {
+        self.timer_due
+    }
+
+    /// Waits for the alarm. Returns `None` at once if it is not set. Cancel safe.
+    pub(crate) async fn alarm(&self) -> Option<()> {
+        self.alarm.as_ref().filter(|_| self.timer_due != self.tick)?.rung().await;
+        Some(())
+    }
+
+    fn schedule(&mut self, now: Instant) {
+        self.tick = self.ticks.after(now);
+        let shared = self.endpoint_ticks.after(now);
+        let is_set = self.tick < shared && self.alarm.as_ref().is_some_and(|alarm| alarm.set(self.tick));
+        self.timer_due = if is_set { shared } else { self.tick };
     }
 
     /// Records a wakeup from a wait that was due to end at `deadline`. Returns how long the driver was
@@ -55,7 +83,7 @@ impl PauseWatch {
             wall.duration_since(self.wall).unwrap_or_default().saturating_sub(monotonic - self.monotonic);
         (self.monotonic, self.wall) = (monotonic, wall);
         if now >= self.tick {
-            self.tick = self.ticks.after(now);
+            self.schedule(now);
         }
         let paused = late.max(ahead);
         (paused >= STOPPED).then_some(paused)
@@ -76,7 +104,7 @@ mod tests {
         let network = Network::new(1, Conditions::default(), |_, _| Duration::ZERO);
         let socket = Arc::new(network.socket(([10, 0, 0, 1], 4000).into()));
         let endpoint = Endpoint::with_socket(&Identity::generate(), EndpointConfig::default(), socket);
-        PauseWatch::new(WallClock::default(), &endpoint.unwrap())
+        PauseWatch::new(WallClock::default(), &endpoint.unwrap(), Alarm::new())
     }
 
     fn check(late: Duration, ahead: Duration, expected: Option<u128>) {
@@ -99,6 +127,30 @@ mod tests {
         check(s(0), above, Some(2));
         check(s(60), s(0), Some(60));
         check(s(0), s(28_800), Some(28_800));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn alarm_wakes_the_driver_at_each_tick_between_those_of_the_endpoint() {
+        let mut watch = watch();
+        for _ in 0..3 {
+            let due = watch.due();
+            if due == watch.endpoint_ticks.after(due - TICK) {
+                assert_eq!((watch.timer_due(), watch.alarm().await), (due, None));
+                tokio::time::sleep_until(due).await;
+            } else {
+                assert!(watch.timer_due() > due);
+                assert_eq!(tokio::time::timeout(TICK * 30, watch.alarm()).await, Ok(Some(())));
+            }
+            assert!(Instant::now() >= due);
+            watch.wake(due);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn alarm_is_not_used_in_virtual_time() {
+        let watch = watch();
+        assert_eq!((watch.timer_due(), watch.alarm().await), (watch.due(), None));
     }
 
     #[tokio::test]

@@ -21,9 +21,10 @@ pub struct Config {
     /// Whether this node answers other members' requests for [diagnostics](crate::Mesh::inspect): its links,
     /// counters and version, but no channel names or messages. Default `true`.
     pub diagnostics: bool,
-    /// Whether the node uses [low-power connections](crate::NodeOptions::low_power). A join on an existing
-    /// [`Node`](crate::Node) fails if this is set and the node does not use them. Default `false`.
-    pub low_power: bool,
+    /// Whether the node uses [low-power connections](crate::NodeOptions::low_power_connections), which
+    /// are one part of the [low-power preset](Self::low_power). A join on an existing [`Node`](crate::Node)
+    /// fails if this is set and the node does not use them. Default `false`.
+    pub low_power_connections: bool,
 }
 
 impl Default for Config {
@@ -33,7 +34,7 @@ impl Default for Config {
             subscription_bytes: 16 << 20,
             subscription_items: 65_536,
             diagnostics: true,
-            low_power: false,
+            low_power_connections: false,
         }
     }
 }
@@ -47,13 +48,14 @@ impl Config {
     }
 
     /// Returns settings for a device on a battery or a metered connection: [low-power
-    /// connections](crate::NodeOptions::low_power), and resolver queries and liveness checks every 30 min.
+    /// connections](crate::NodeOptions::low_power_connections), no relaying for others by default, and
+    /// resolver queries and liveness checks every 30 min.
     ///
     /// An idle member of a small mesh then uses about a tenth of the traffic. Messages are not delayed, but
     /// it takes up to 33.5 s instead of 9.5 s to detect that an idle link is dead.
     #[must_use]
     pub fn low_power() -> Self {
-        let mut config = Self { low_power: true, ..Self::default() };
+        let mut config = Self { low_power_connections: true, ..Self::default() };
         config.mesh.resolve_interval = Duration::from_mins(30);
         config.mesh.audit_interval = Duration::from_mins(30);
         config

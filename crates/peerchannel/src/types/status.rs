@@ -135,7 +135,8 @@ pub struct MeshStats {
     /// Volatile messages that were not sent, because they did not fit into a datagram or the link could not
     /// send a datagram at that moment.
     pub datagrams_dropped: u64,
-    /// Current links whose connections use the [low-power](crate::NodeOptions::low_power) keep-alive interval.
+    /// Current links whose connections use the [low-power](crate::NodeOptions::low_power_connections)
+    /// keep-alive interval.
     pub low_power_links: u64,
     /// Panics of the propagation filter.
     pub filter_panics: u64,

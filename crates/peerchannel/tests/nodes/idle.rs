@@ -128,9 +128,9 @@ async fn preset_needs_a_low_power_node_if_the_node_is_shared() {
     let world = World::new();
     for (host, low_power) in [(1, false), (2, true)] {
         let socket = world.network.socket(([10, 0, 0, host], 4000).into());
-        let node = Node::options().socket(socket).low_power(low_power).start().await.unwrap();
+        let node = Node::options().socket(socket).low_power_connections(low_power).start().await.unwrap();
         let joined = node.join("m").open().resolver("none").config(Config::low_power()).await;
-        let expected = "low_power is a node option: set it on `NodeOptions`, not on `join`";
+        let expected = "low_power_connections is a node option: set it on `NodeOptions`, not on `join`";
         assert_eq!(joined.err().map(|error| error.to_string()).as_deref(), (!low_power).then_some(expected));
     }
 }

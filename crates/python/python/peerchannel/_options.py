@@ -68,6 +68,8 @@ class Config(TypedDict, total=False):
 
     low_power: bool
     """The low-power preset: less idle traffic, slower failure detection. Default false."""
+    low_power_connections: bool
+    """Keep-alives every 27 s instead of 3 s, which is one part of that preset. Default false."""
     subscription_bytes: int
     """Bytes that may wait in one subscription. Default 16 MiB."""
     subscription_items: int

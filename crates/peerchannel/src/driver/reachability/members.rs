@@ -60,10 +60,14 @@ impl Known {
         if homes == 0 || self.was_home { self.due } else { self.due.max(self.spare_due) }
     }
 
-    fn note_dial(&mut self, now: Instant) {
-        (self.due, self.spare_due) = (now + self.backoff, now + self.spare_backoff);
+    /// Records a dial that was made while this node had `homes` home relays.
+    fn note_dial(&mut self, now: Instant, homes: usize) {
+        self.due = now + self.backoff;
         self.backoff = (self.backoff * 2).min(BACKOFF.1);
-        self.spare_backoff = (self.spare_backoff * SPARE_BACKOFF_FACTOR).min(SPARE_BACKOFF.1);
+        if homes > 0 {
+            self.spare_due = now + self.spare_backoff;
+            self.spare_backoff = (self.spare_backoff * SPARE_BACKOFF_FACTOR).min(SPARE_BACKOFF.1);
+        }
     }
 }
 
@@ -114,7 +118,7 @@ pub(super) async fn maintain(
             Ok(()) = homes.changed() => {}
             Some(index) = when_due(next) => {
                 let relay = &mut known[index];
-                relay.note_dial(Instant::now());
+                relay.note_dial(Instant::now(), homes_now);
                 used.push(relay.address);
                 sessions.spawn(use_as_home(node.clone(), mesh.clone(), relay.address, relay.was_home));
             }
@@ -170,11 +174,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn dials_without_a_home_relay_do_not_delay_the_search_for_a_spare_one() {
+        let now = Instant::now();
+        let mut known = Known::new(RelayAddress::new(([192, 0, 2, 1], 4000).into()).unwrap(), now);
+        for _ in 0..3 {
+            known.note_dial(now, 0);
+        }
+        assert_eq!(known.next_dial(1) - now, Duration::from_secs(8));
+        known.note_dial(now, 1);
+        assert_eq!(known.next_dial(1) - now, Duration::from_secs(16));
+    }
+
+    #[test]
     fn candidate_that_never_relayed_is_rarely_dialed_while_there_is_a_home_relay() {
         let now = Instant::now();
         let mut known = Known::new(RelayAddress::new(([192, 0, 2, 1], 4000).into()).unwrap(), now);
         let delays = [(); 4].map(|()| {
-            known.note_dial(now);
+            known.note_dial(now, 1);
             [0, 1].map(|homes| (known.next_dial(homes) - now).as_secs())
         });
         assert_eq!(delays, [[2, 4], [4, 256], [8, 16_384], [16, 21_600]]);
