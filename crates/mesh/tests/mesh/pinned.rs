@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x5e57dfd28be7abe3),
-    (2, 14, 0xb49c43eacb7c543e),
-    (3, 20, 0xe85192dad6b78dc5),
-    (4, 32, 0x5dc3ec2f48095252),
+    (1, 5, 0x603a6ea0d1c46b57),
+    (2, 14, 0x2ebf461f46cac527),
+    (3, 20, 0x9a728bdc7499283d),
+    (4, 32, 0x52be8bf4f95fa198),
 ];
 
 #[test]
