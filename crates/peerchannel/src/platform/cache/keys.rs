@@ -81,7 +81,8 @@ fn is_stored_in(path: &Path, password: &str) -> io::Result<bool> {
     Ok(lines.eq([password.strip_prefix(BYTE_ORDER_MARK).unwrap_or(password)]))
 }
 
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use peerchannel_wire::MeshName;
     use tempfile::TempDir;
@@ -116,12 +117,18 @@ mod tests {
             KeyCache::open(&self.cache, password)
         }
 
+        fn opened(&self, password: &str) -> (KeyCache, Password) {
+            (self.open(password).unwrap(), Password::new(password).unwrap())
+        }
+
         fn store(&self) {
-            self.open("one").unwrap().store(&self.key, &Password::new("one").unwrap());
+            let (cache, password) = self.opened("one");
+            cache.store(&self.key, &password);
         }
 
         fn load(&self, password: &str) -> Option<StretchedPassword> {
-            self.open(password).unwrap().load(self.key.mesh(), &Password::new(password).unwrap())
+            let (cache, password) = self.opened(password);
+            cache.load(self.key.mesh(), &password)
         }
 
         fn entries(&self) -> Vec<PathBuf> {
