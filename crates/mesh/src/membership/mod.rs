@@ -26,6 +26,7 @@ mod rumor;
 mod snapshot;
 mod suspicion;
 mod table;
+mod vouches;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;

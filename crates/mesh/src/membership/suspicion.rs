@@ -28,9 +28,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerchannel_wire::{ControlFrame, Epoch, Member, MemberMark, MemberStatus, NodeId};
+use peerchannel_wire::{ControlFrame, Member, MemberMark, MemberStatus, NodeId};
 
 use super::members::is_present;
+use super::vouches::VouchCounts;
 use super::{Env, Membership, MembershipEvent};
 use crate::config::NEIGHBORS_MAX;
 use crate::context::{Context, LATE, Leaving, Timer};
@@ -65,14 +66,6 @@ const VOUCHED_AGAIN: Duration = Duration::from_secs(12);
 /// Delay before the third and last probe of a suspect. It applies when other members answered both earlier
 /// probes by reporting a link to the suspect.
 const VOUCHED_LAST: Duration = Duration::from_secs(300);
-
-/// Number of vouches after which a suspected member must itself prove that it is alive. A vouch is another
-/// member's report of a link to the suspect. Vouches are unsigned, and may be mistaken or malicious.
-const VOUCHES_MAX: u8 = 3;
-
-/// Maximum number of members for which this node counts vouches (reports of a link to a suspect). At the
-/// limit, one member's count is dropped.
-const VOUCHES_KEPT_MAX: usize = 1024;
 
 /// Time within which a suspected member must itself prove that it is alive. This node demands that proof once
 /// it has stopped trusting other members' reports of a link to the suspect.
@@ -159,9 +152,7 @@ struct PendingProbe {
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
     table: BTreeMap<NodeId, Suspect>,
-    /// For each member, how often other members have reported a link to it while it was suspected. Each count
-    /// is stored with the member's epoch and incarnation. The map has at most `VOUCHES_KEPT_MAX` entries.
-    vouches: BTreeMap<NodeId, ((Epoch, u32), u8)>,
+    vouches: VouchCounts,
     probes: BTreeMap<ProbeKey, PendingProbe>,
     // Invariant: the number of probes that first arrived on each link; no entry is zero.
     shares: BTreeMap<LinkId, usize>,
@@ -199,20 +190,6 @@ impl Suspects {
         let of_loudest = self.probes.iter().filter(|(_, probe)| probe.first == Some(*loudest));
         let oldest = of_loudest.min_by_key(|(key, probe)| (probe.since, **key));
         (oldest.is_some(), oldest.map(|(key, _)| *key))
-    }
-
-    /// Counts a report that another member has a link to the suspect `node`, whose epoch and incarnation are
-    /// `statement`. Returns whether the count has reached `VOUCHES_MAX`.
-    fn count_vouch(&mut self, node: NodeId, statement: (Epoch, u32)) -> bool {
-        if self.vouches.len() >= VOUCHES_KEPT_MAX && !self.vouches.contains_key(&node) {
-            self.vouches.pop_first();
-        }
-        let (of, count) = self.vouches.entry(node).or_insert((statement, 0));
-        if *of != statement {
-            (*of, *count) = (statement, 0);
-        }
-        *count += 1;
-        *count >= VOUCHES_MAX
     }
 
     /// Returns the number of suspects.
@@ -497,9 +474,11 @@ impl Membership {
         }
         env.cx.stats.suspects_vouched += 1;
         let asked = suspect.asked;
-        let enough = self.members.get(node).map(MemberMark::of).is_some_and(|mark| {
-            self.suspects.count_vouch(node, (mark.epoch, mark.incarnation)) && self.summon(env, now, mark)
-        });
+        let enough = self
+            .members
+            .get(node)
+            .map(MemberMark::of)
+            .is_some_and(|mark| self.suspects.vouches.count(mark) && self.summon(env, now, mark));
         match asked {
             _ if enough => {}
             Asked::First => {
@@ -567,10 +546,15 @@ impl Membership {
         nonce: u64,
         spread: bool,
     ) {
-        // A link that only this node slowed down must not delay the report, so the peer gets the probe.
-        let is_proof = |link: &Link| !(spread && link.low_power && !link.peer_low_power && link.compares());
-        let answers = node == env.cx.me.node || env.links.up_to(node).is_some_and(is_proof);
-        if answers {
+        let to_suspect = env.links.up_to(node);
+        if node == env.cx.me.node || to_suspect.is_some() {
+            // A low-power link that carries a frame times out as fast as any other.
+            let slowed = to_suspect.filter(|link| link.low_power && !link.peer_low_power);
+            if let Some(slowed) = slowed.map(|link| link.id)
+                && self.admit_probe(env, now, from)
+            {
+                env.cx.send_control(slowed, ControlFrame::Probe { node, nonce, spread: false });
+            }
             return self.answer_probe(env, from, nonce, true);
         }
         if !spread {
@@ -579,13 +563,18 @@ impl Membership {
         if self.suspects.asks(nonce, node) {
             return self.on_duplicate_probe(env, node, nonce, from);
         }
-        let link = env.links.get(from);
-        if !link.is_some_and(|link| self.peers.of_mut(link).asks.take(now, PROBES_MAX, PROBES_WINDOW)) {
+        if !self.admit_probe(env, now, from) {
             return env.cx.overloaded("questions about suspects");
         }
         let others: Vec<LinkId> =
             env.links.iter().filter(|link| link.compares() && link.id != from).map(|link| link.id).collect();
         self.ask(env, now, node, Some((from, nonce)), others);
+    }
+
+    /// Takes a token from the probe budget of the link `from`. Returns whether there was one.
+    fn admit_probe(&mut self, env: &Env<'_>, now: Time, from: LinkId) -> bool {
+        let link = env.links.get(from);
+        link.is_some_and(|link| self.peers.of_mut(link).asks.take(now, PROBES_MAX, PROBES_WINDOW))
     }
 
     fn answer_probe(&mut self, env: &mut Env<'_>, to: LinkId, nonce: u64, answers: bool) {

@@ -83,13 +83,13 @@ async fn low_power_member_publishes_and_receives_without_delay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn low_power_neighbor_does_not_delay_the_detection_of_another_members_crash() {
+async fn low_power_neighbor_delays_the_detection_of_another_members_crash_by_one_idle_timeout() {
     for phase in 0..4 {
         let (world, members) = five(Config::low_power(), Duration::from_secs(60 + phase * 7)).await;
         world.network.silence(members[4].local_address());
         let times = detection_times(&[&members[0], &members[1], &members[3]], &members[4]).await;
-        // 9.5 s for the links, and 300 ms for the probe.
-        assert!(times.iter().all(|time| *time < Duration::from_millis(9900)), "{phase}: {times:?}");
+        // 9.5 s for the default links, 6.3 s to rule out a pause on the low-power one, 300 ms for the probe.
+        assert!(times.iter().all(|time| *time < Duration::from_millis(16_200)), "{phase}: {times:?}");
     }
 }
 

@@ -57,14 +57,14 @@ impl Node {
     }
 
     /// Reports that a link's connection now uses the low-power keep-alive interval at this node's request
-    /// (docs/protocol.md section 1.4). The node then sends less periodic traffic on the link, and no longer
-    /// takes it for proof that the peer is alive. An unknown link is ignored.
+    /// (docs/protocol.md section 1.4). The node then sends less periodic traffic on the link, and tests the
+    /// link when another member suspects the peer. An unknown link is ignored.
     pub fn set_low_power(&mut self, link: LinkId) {
         self.links.set_low_power(link);
     }
 
     /// Reports that a link's peer asked for the low-power keep-alive interval. The node then sends less
-    /// periodic traffic on the link, but still vouches for the peer. An unknown link is ignored.
+    /// periodic traffic on the link, even if the peer is suspected. An unknown link is ignored.
     pub fn set_peer_low_power(&mut self, link: LinkId) {
         self.links.set_peer_low_power(link);
     }

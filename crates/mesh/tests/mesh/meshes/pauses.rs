@@ -64,6 +64,23 @@ fn low_power_member_that_loses_a_link_and_pauses_for_five_seconds_is_not_reporte
 }
 
 #[test]
+fn paused_member_with_only_low_power_neighbors_left_is_not_reported() {
+    let mut world = grown(5, &Config::default());
+    for other in 1..4 {
+        let (own, theirs) = (world.link_to(other, 4).unwrap(), world.link_to(4, other).unwrap());
+        world.node(other).set_low_power(own);
+        world.node(4).set_peer_low_power(theirs);
+    }
+    world.stop(4);
+    world.break_link(0, 4);
+    world.run_for(5 * SECOND);
+    world.cont(4);
+    world.input(4, Input::Resumed { paused: 5 * SECOND });
+    world.run_for(30 * SECOND);
+    assert_eq!(failures(&world, |_| true), 0);
+}
+
+#[test]
 fn crash_of_last_neighbor_is_detected_after_sleep() {
     let mut world = grown(2, &Config::default());
     world.stop(0);

@@ -9,7 +9,7 @@ use crate::stage::forty::{linked, no_audits};
 use crate::stage::{SECOND, id};
 
 #[test]
-fn node_vouches_over_a_low_power_link_only_if_the_suspect_asked_for_it() {
+fn node_vouches_over_a_low_power_link_and_tests_it_unless_the_suspect_asked_for_it() {
     for (node_asked, suspect_asked) in [(true, false), (false, true), (true, true)] {
         let mut stage = linked(&no_audits(), 4, |stage| stage.vouch = false);
         let (suspect, asker) = (stage.link(1), stage.link(2));
@@ -21,7 +21,7 @@ fn node_vouches_over_a_low_power_link_only_if_the_suspect_asked_for_it() {
         }
         stage.control(asker, ControlFrame::Probe { node: id(1), nonce: 7, spread: true });
         let vouches = stage.sent(2, |frame| *frame == ControlFrame::ProbeResult { nonce: 7, answers: true });
-        let expected = if suspect_asked { (1, 0) } else { (0, 1) };
+        let expected = if suspect_asked { (1, 0) } else { (1, 1) };
         assert_eq!((vouches.len(), stage.probes_sent(1, 1).len()), expected, "{node_asked} {suspect_asked}");
     }
 }
