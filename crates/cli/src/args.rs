@@ -24,6 +24,7 @@ mod requests;
 mod since;
 mod store;
 mod store_tools;
+mod web;
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -47,6 +48,7 @@ pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::parse_since;
 pub(crate) use store::{ArchiveArgs, Keep};
 pub(crate) use store_tools::{ChannelFilter, StoreCommand, StoreTarget};
+pub(crate) use web::WebArgs;
 
 /// Maximum number of nodes in the `demo` command. Each node has its own port and keys, and briefly uses 64
 /// MiB while it joins.
@@ -130,6 +132,8 @@ pub(crate) enum Command {
     Topology(TopologyArgs),
     /// Serve a live web page of a mesh
     Dashboard(DashboardArgs),
+    /// Serve a page with which browsers join a mesh, and print its link
+    Web(WebArgs),
     /// Create or revoke a ticket that locates the mesh or admits newcomers
     Invite(InviteArgs),
     /// Run the directory service
@@ -181,6 +185,7 @@ impl Command {
             | Self::Status(StatusArgs { look: LookArgs { mesh, options, .. }, .. })
             | Self::Topology(TopologyArgs { mesh, options, .. })
             | Self::Dashboard(DashboardArgs { mesh, options, .. })
+            | Self::Web(WebArgs { mesh, options, .. })
             | Self::Invite(InviteArgs { mesh, options, .. })
             | Self::Doctor(DoctorArgs { mesh, options, .. }) => Some((mesh.as_deref(), options)),
             Self::Demo(_)

@@ -24,6 +24,7 @@ mod status;
 mod store;
 mod subscribe;
 mod topology;
+mod web;
 
 use std::time::Duration;
 
@@ -64,6 +65,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Status(args) => status::status(args, settings, stop).await,
         Command::Topology(args) => topology::run(args, settings, stop).await,
         Command::Dashboard(args) => dashboard::run(args, settings, stop).await,
+        Command::Web(args) => web::run(args, settings, stop).await,
         Command::Invite(args) => invite::run(args, settings, stop).await,
         Command::Resolver(ResolverCommand::Serve(args)) => resolver::serve(args, settings, stop).await,
         Command::Key(KeyCommand::New { file }) => key::new(&file),

@@ -330,6 +330,10 @@ pub(crate) struct MemberLine {
     own: bool,
     #[serde(skip_serializing_if = "is_false")]
     archive: bool,
+    #[serde(skip_serializing_if = "is_false")]
+    intermittent: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    websocket_url: Option<String>,
 }
 
 /// One banned node in the list of a `bans` event.
@@ -550,6 +554,8 @@ impl Line {
                 metadata: Metadata::new(&member.metadata),
                 own: member.own,
                 archive: member.archive,
+                intermittent: member.intermittent,
+                websocket_url: member.websocket_url.as_ref().map(ToString::to_string),
             })
             .collect();
         Self::Members { reference, members, size: size.members, complete: size.complete }

@@ -2,14 +2,15 @@
 
 pub(crate) mod hint;
 
+use std::convert::identity;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use peerchannel::channel::PatternHint;
-use peerchannel::options::Cache;
+use peerchannel::options::{Cache, WebSocketOptions};
 use peerchannel::{
     ChannelName, ChannelPattern, Channels, Config, ConfigError, Join, JoinError, MemberStatus, Mesh,
-    MeshEvent, MeshName, Role, StoreOptions, Ticket,
+    MeshEvent, MeshName, Role, StartError, StoreOptions, Ticket,
 };
 use tokio::time::sleep;
 
@@ -105,9 +106,9 @@ pub(crate) async fn visit(
         outbox: None,
         keep: Vec::new(),
         forget_archive: Vec::new(),
-        ..settings.complete(options)
+        ..settings.complete_transient(options)
     };
-    join_with(Role::Transient, mesh, options, settings, stop).await
+    join_with(Role::Transient, mesh, options, settings, stop, identity).await
 }
 
 /// Joins a mesh. Returns `Ok(None)` if a signal interrupts.
@@ -120,7 +121,22 @@ pub(crate) async fn join_as(
     settings: &Settings,
     stop: &mut Stop,
 ) -> Result<Option<Mesh>, Failure> {
-    join_with(role, mesh, settings.complete(options), settings, stop).await
+    let options = match role {
+        Role::Transient => settings.complete_transient(options),
+        _ => settings.complete(options),
+    };
+    join_with(role, mesh, options, settings, stop, identity).await
+}
+
+/// Joins as a long-running member, with complete `options`. `serve` amends the WebSocket listener.
+pub(crate) async fn join_serving(
+    mesh: Option<&str>,
+    options: MeshOptions,
+    settings: &Settings,
+    stop: &mut Stop,
+    serve: impl FnOnce(WebSocketOptions) -> WebSocketOptions,
+) -> Result<Option<Mesh>, Failure> {
+    join_with(Role::Custodian, mesh, options, settings, stop, serve).await
 }
 
 /// Joins a mesh with `options` that have already been merged with the environment variables and the
@@ -131,6 +147,7 @@ async fn join_with(
     mut options: MeshOptions,
     settings: &Settings,
     stop: &mut Stop,
+    serve: impl FnOnce(WebSocketOptions) -> WebSocketOptions,
 ) -> Result<Option<Mesh>, Failure> {
     // Install the recorder first: the mesh registers its metrics when it is joined.
     metrics::begin(settings)?;
@@ -150,7 +167,9 @@ async fn join_with(
     let password_file = PasswordFile::of(&options);
     let slow_note = slow_join_note(mesh, options.has_store(), std::io::stderr().is_terminal());
     let has_outbox = options.outbox.is_some();
+    let listener = std::mem::take(&mut options.listener).build()?.map(serve);
     let join = prepare(mesh, options, settings, stop).await?.role(role);
+    let join = listener.into_iter().fold(join, Join::websocket);
     let slow = async {
         sleep(SLOW_JOIN_NOTICE_DELAY).await;
         if let Some(note) = slow_note {
@@ -161,6 +180,9 @@ async fn join_with(
     let mesh = tokio::select! {
         joined = join.into_future() => joined.map_err(|error| match error {
             JoinError::Store(_) if has_outbox => Failure::runtime(format!("--outbox: {}", with_causes(&error))),
+            JoinError::Start(StartError::WebSocket { .. }) => {
+                Failure::runtime(format!("{}; check --ws-listen, --ws-cert and --ws-key", with_causes(&error)))
+            }
             error => error.into(),
         })?,
         () = stop.requested() => return Ok(None),

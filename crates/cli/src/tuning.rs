@@ -61,6 +61,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Use referrals from other members to find neighbors; if false, the resolvers determine the topology"),
     key("low_power_connections", Switch(|c| &mut c.low_power_connections), "true or false",
         "Send keep-alives every 27s instead of every 3s, which is one part of the low-power preset"),
+    key("intermittent", Switch(|c| &mut c.mesh.intermittent), "true or false",
+        "This node may stop at any time, like a browser tab: publishers never wait for it, and it takes no custody"),
     key("full_mesh_members_max", Size(|c| &mut c.mesh.full_mesh_members_max), "1 to 65",
         "Largest mesh in which every member links to every other"),
     key("members_max", Size(|c| &mut c.mesh.members_max), "2 to 1048576",

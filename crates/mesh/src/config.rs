@@ -53,6 +53,11 @@ pub struct Config {
     /// resolvers then determine the topology and must repair it. Referrals are also turned off when a
     /// resolver controls the topology.
     pub referrals: bool,
+    /// Whether this node may stop at any time without notice, like a browser tab. Default off.
+    ///
+    /// Such a node is always [transient](crate::Role::Transient), and publishers never wait for it. If it falls
+    /// further behind than retention and archives reach, it gets a gap.
+    pub intermittent: bool,
     /// Bytes of messages retained to serve other members, shared fairly among the origins. Default 64 MiB.
     pub retention_bytes: usize,
     /// Maximum bytes of out-of-order messages that the node buffers. Default 16 MiB. The value must be at
@@ -131,6 +136,7 @@ impl Default for Config {
             trees: true,
             echo: false,
             referrals: true,
+            intermittent: false,
             retention_bytes: 64 << 20,
             hold_back_bytes: 16 << 20,
             publish_window_bytes: 8 << 20,

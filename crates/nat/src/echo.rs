@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use peerchannel_runtime::time::timeout;
 use peerchannel_transport::Endpoint;
 use peerchannel_wire::Echo;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use crate::lock;
 use crate::punch::QUIC_DATAGRAM;

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use peerchannel_runtime::time::timeout;
 
 /// Delay between the start of a UDP dial and the start of the fallback WebSocket dial. The delay is longer
 /// than a round trip around the world.

@@ -10,7 +10,7 @@
 //! | [`Relay`] | forwards between its clients, within per-client limits |
 //! | [`Traversal`] | one per endpoint: opens sessions, punches holes, chooses paths |
 //! | [`EchoService`] | reports and discovers public addresses |
-//! | [`WebSocketLink`], [`WebSocketListener`] | carry datagrams over TLS where UDP is blocked |
+//! | [`WebSocketLink`], [`WebSocketListener`] | carry datagrams over TCP, for browsers and where UDP is blocked |
 //! | [`Proxy`], [`TrustedProxy`] | the forward proxy of a WebSocket's client, and the reverse proxies of its listener |
 //! | `PortMapper` (feature `port-mapping`) | requests a NAT port mapping by PCP, NAT-PMP or UPnP |
 //!
@@ -61,7 +61,10 @@
 //! # Ok(())
 //! # }
 //! ```
-#![cfg_attr(peerchannel_omit = "websocket", allow(dead_code, reason = "only WebSockets use some items"))]
+#![cfg_attr(
+    any(peerchannel_omit = "websocket", target_family = "wasm"),
+    allow(dead_code, reason = "only native WebSockets use some items")
+)]
 
 mod echo;
 mod fallback;
@@ -74,11 +77,14 @@ mod punch;
 mod relay;
 mod route;
 mod session;
+#[cfg_attr(target_family = "wasm", path = "tls_identity/browser.rs")]
 mod tls_identity;
 mod traversal;
-#[cfg_attr(peerchannel_omit = "websocket", path = "websocket/omitted.rs")]
+#[cfg_attr(target_family = "wasm", path = "websocket/browser.rs")]
+#[cfg_attr(all(peerchannel_omit = "websocket", not(target_family = "wasm")), path = "websocket/omitted.rs")]
 mod websocket;
 mod websocket_config;
+mod websocket_link;
 
 pub use echo::{EchoService, NatKind, UdpReach};
 pub use fallback::{WebSocketError, prefer_udp};
@@ -90,8 +96,11 @@ pub use relay::{Relay, RelayLimits, RelayMetrics};
 pub use session::{RelaySession, SessionError, WeakRelaySession};
 pub use tls_identity::TlsIdentity;
 pub use traversal::{PeerPath, ReachError, Traversal};
-pub use websocket::{WebSocketLink, WebSocketListener};
-pub use websocket_config::{WebSocketConfig, WebSocketMetrics};
+pub use websocket::WebSocketListener;
+pub use websocket_config::{
+    HttpConnection, HttpHandler, WebSocketConfig, WebSocketMetrics, WebSocketProtocols,
+};
+pub use websocket_link::WebSocketLink;
 
 /// Locks a mutex and ignores poisoning. Use it only for data that a panic cannot leave inconsistent.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

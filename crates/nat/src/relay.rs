@@ -14,11 +14,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, sleep_until, timeout};
 use peerchannel_security::{NetworkShares, TokenBucket};
 use peerchannel_transport::{CloseReason, Connection, ControlStream};
 use peerchannel_wire::{MeshKey, NodeId, PathOffer, RelayFrame, SessionId};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::framed::{self, QUEUED_MAX, Reader};
 use crate::lock;

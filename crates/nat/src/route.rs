@@ -7,11 +7,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, sleep_until};
 use peerchannel_security::TokenBucket;
 use peerchannel_transport::{Endpoint, Ticks, Tunnel};
 use peerchannel_wire::{NodeId, PathOffer, PathProbe, RelayFrame, SessionId, is_dialable};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
 
 use crate::lock;
 use crate::punch::Punch;

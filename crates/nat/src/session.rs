@@ -7,14 +7,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::timeout;
 use peerchannel_transport::{CloseReason, Connection, ControlStream, Path, StreamError};
 use peerchannel_wire::{MEMBER_RELAY_ALPN, MeshKey, NodeId, RelayFrame};
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
 
 use crate::framed::{self, QUEUED_MAX, Reader, Writer};
-use crate::websocket::WebSocketLink;
+use crate::websocket_link::WebSocketLink;
 
 /// Timeout for receiving the relay's `Welcome` frame on a new session. It equals the QUIC handshake timeout.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_security::{NetworkRates, NetworkShares};
 use peerchannel_transport::{ConnectError, Connection, ControlStream, Dial, Endpoint};
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
@@ -18,12 +19,11 @@ use peerchannel_wire::{MeshKey, NodeId, PathOffer, PathProbe, RelayFrame};
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
 
 use crate::lock;
 use crate::route::{Leg, LegId, Route};
 use crate::session::{RelaySession, SessionError, WeakRelaySession};
-use crate::websocket::WebSocketLink;
+use crate::websocket_link::WebSocketLink;
 
 /// Maximum number of routes (NAT traversal states, one per peer) that peers can make this node create. It
 /// equals a node's connection limit.

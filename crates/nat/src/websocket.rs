@@ -1,9 +1,9 @@
-//! A WebSocket transport over TLS for an endpoint's datagrams, for use on networks that block UDP.
+//! A WebSocket transport for an endpoint's datagrams, for browsers and for networks that block UDP.
 //!
 //! Each binary WebSocket message is one datagram. Both ends attach the socket to a [`Tunnel`]. The directory
 //! and relay protocols therefore run over the socket unchanged, and the two ends authenticate each other
-//! inside QUIC. The outer TLS layer serves only to pass firewalls and proxies, so its certificate is not
-//! verified.
+//! inside QUIC. The outer TLS layer is optional and serves only browsers, firewalls and proxies, so this
+//! client does not verify its certificate.
 
 mod client;
 mod handshake;
@@ -17,13 +17,12 @@ use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
 use peerchannel_transport::Tunnel;
 use peerchannel_wire::limits::RELAYED_DATAGRAM_MAX;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_websockets::{Limits, Message, WebSocketStream};
 
-pub use self::client::WebSocketLink;
 pub use self::listener::WebSocketListener;
 use crate::framed::QUEUED_MAX;
 
@@ -40,6 +39,13 @@ const IDLE_MAX: Duration = Duration::from_secs(12);
 /// memory for these pongs. As a side effect, a client behind a proxy that pings every 30 s has to reconnect
 /// every eight hours.
 const PINGS_MAX: usize = 1024;
+
+/// A TCP connection with or without TLS.
+type Socket = Box<dyn BufferedSocket>;
+
+trait BufferedSocket: AsyncBufRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncBufRead + AsyncWrite + Send + Unpin> BufferedSocket for S {}
 
 fn limits() -> Limits {
     Limits::default().max_payload_len(Some(RELAYED_DATAGRAM_MAX))

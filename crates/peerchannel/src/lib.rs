@@ -195,9 +195,13 @@ pub mod security {
 /// Protocol and transport settings, for [`Config`] and [`NodeOptions`], and parsers for settings in text form.
 pub mod options {
     pub use peerchannel_mesh::Config as MeshConfig;
-    pub use peerchannel_transport::{CongestionControl, DatagramSocket, bind_tcp};
-    pub use peerchannel_wire::Features;
+    pub use peerchannel_nat::{HttpConnection, TrustedProxy};
+    #[cfg(not(target_family = "wasm"))]
+    pub use peerchannel_transport::bind_tcp;
+    pub use peerchannel_transport::{CongestionControl, DatagramSocket};
+    pub use peerchannel_wire::{Features, WebSocketUrl};
 
+    pub use crate::net::WebSocketOptions;
     pub use crate::platform::{Cache, parse_address};
     pub use crate::types::{parse_duration, parse_size};
 }
@@ -228,14 +232,15 @@ pub mod error {
         BanError as BanRejectReason, ConfigError, DirectError as DirectFailureReason, MetadataTooLong,
         PublishError as PublishRejectReason, TooManyCounts,
     };
+    pub use peerchannel_nat::TrustedProxyError;
     pub use peerchannel_security::{
         CertificateError, GrantError, IdentityError, PasswordError, StretchError, TextError,
     };
     pub use peerchannel_store::StoreError;
     pub use peerchannel_transport::BindError;
     pub use peerchannel_wire::{
-        HeaderError, NameError, ParseCursorError, ParseNodeIdError, ParseTicketError, PatternError,
-        TicketError,
+        HeaderError, NameError, ParseCursorError, ParseNodeIdError, ParseTicketError, ParseWebSocketUrlError,
+        PatternError, TicketError,
     };
 
     pub use crate::platform::{ContactsError, ParseAddressError};

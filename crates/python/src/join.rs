@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use peerchannel::error::ParseAddressError;
-use peerchannel::options::{Cache, parse_address};
+use peerchannel::options::{Cache, TrustedProxy, WebSocketOptions, WebSocketUrl, parse_address};
 use peerchannel::{CertificateFiles, ChannelPattern, Config, Join, Limits, Role, StoreOptions};
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -31,11 +31,13 @@ pub(crate) fn join(py: Python<'_>, options: Bound<'_, PyDict>) -> PyResult<Pendi
     // Checks every argument before a file is read or a task starts.
     let mut configure = configuration(&options)?;
     let (listen, advertise) = (options.get::<Address>("listen")?, options.list::<Address>("advertise")?);
+    let listener = options.fields("websocket", "WebSocket")?.as_ref().map(Listener::new).transpose()?;
     options.get::<Seconds>("leave_timeout")?;
     let has_store =
         options.fields("store", "Store")?.is_some() || options.get::<PathBuf>("outbox")?.is_some();
     let start = move || {
         configure.add(Join::listen, listen.map(|address| address.resolve("listen")).transpose()?);
+        configure.add(Join::websocket, listener.map(Listener::resolve).transpose()?);
         for address in advertise {
             configure.add(Join::advertise, [address.resolve("advertise")?]);
         }
@@ -116,6 +118,7 @@ fn config(settings: &Bound<'_, PyDict>) -> PyResult<Config> {
         match key.as_str() {
             "low_power" => {}
             "low_power_connections" => config.low_power_connections = flag()?,
+            "intermittent" => config.mesh.intermittent = flag()?,
             "subscription_bytes" => config.subscription_bytes = count()?,
             "subscription_items" => config.subscription_items = count()?,
             "diagnostics" => config.diagnostics = flag()?,
@@ -165,6 +168,40 @@ fn certificate(fields: &Options<'_>) -> PyResult<CertificateFiles> {
     let files =
         fields.list::<PathBuf>("trust_history")?.into_iter().fold(files, CertificateFiles::trust_history);
     Ok(fields.list::<PathBuf>("crl")?.into_iter().fold(files, CertificateFiles::revocations))
+}
+
+/// The checked fields of a `WebSocket`.
+struct Listener {
+    listen: Address,
+    url: Option<WebSocketUrl>,
+    certificate: Option<(PathBuf, PathBuf)>,
+    proxies: Vec<TrustedProxy>,
+}
+
+impl Listener {
+    fn new(fields: &Options<'_>) -> PyResult<Self> {
+        let certificate = match (fields.get::<PathBuf>("cert")?, fields.get("key")?) {
+            (Some(certificate), key) => Some((certificate.clone(), key.unwrap_or(certificate))),
+            (None, Some(_)) => return Err(PyValueError::new_err("websocket: key needs cert")),
+            (None, None) => None,
+        };
+        let url =
+            fields.get::<String>("url")?.map(|url| url.parse()).transpose().map_err(Failure::invalid)?;
+        let proxy = |text: &String| text.parse().map_err(|why| Failure::invalid(format!("{text:?}: {why}")));
+        let proxies = fields.list::<String>("trusted_proxy")?.iter().map(proxy).collect::<Result<_, _>>()?;
+        Ok(Self { listen: fields.required("listen")?, url, certificate, proxies })
+    }
+
+    /// Looks up the listen address, which blocks.
+    fn resolve(self) -> Result<WebSocketOptions, Failure> {
+        let options = WebSocketOptions::new(self.listen.resolve("websocket")?);
+        let options = self.url.into_iter().fold(options, WebSocketOptions::url);
+        let options = self.proxies.into_iter().fold(options, WebSocketOptions::trusted_proxy);
+        Ok(self
+            .certificate
+            .into_iter()
+            .fold(options, |options, (chain, key)| options.certificate(chain, key)))
+    }
 }
 
 fn store(fields: &Options<'_>) -> PyResult<StoreOptions> {

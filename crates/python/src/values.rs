@@ -237,6 +237,8 @@ impl ToPython for MemberInfo {
                 suspended: self.suspended,
                 own: self.own,
                 archive: self.archive,
+                intermittent: self.intermittent,
+                websocket_url: self.websocket_url.as_ref().map(ToString::to_string),
             }
         )
     }

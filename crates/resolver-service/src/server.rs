@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use peerchannel_nat::{
     Relay, RelayLimits, TlsIdentity, TrustedProxy, WebSocketConfig, WebSocketListener, WebSocketMetrics,
+    WebSocketProtocols,
 };
 use peerchannel_security::{CertificateError, CertificateFault, CertificateHolder, Identity, TokenBucket};
 use peerchannel_transport::{BindError, CloseReason, Connection, Endpoint, EndpointConfig};
@@ -224,12 +225,13 @@ impl Server {
         Self { endpoint, node, shared, stop, accepting, workers, relay, websockets: Vec::new() }
     }
 
-    /// Listens for TLS WebSockets on a TCP address, for clients whose network blocks UDP. Returns the bound
-    /// address. Clients try TCP port 443 and the TCP port with the same number as the server's UDP port.
-    /// Cancel safe.
+    /// Listens for WebSockets with and without TLS on a TCP address, for browsers and for clients whose network
+    /// blocks UDP. Returns the bound address. Clients try TCP port 443 and the TCP port with the same number as
+    /// the server's UDP port. Cancel safe.
     ///
     /// # Errors
     /// Fails if the address cannot be bound.
+    #[allow(clippy::unused_async, reason = "the signature is public")]
     pub async fn listen_websocket(
         &mut self,
         address: SocketAddr,
@@ -239,7 +241,9 @@ impl Server {
         // A node has one socket for the directory and one for the relay.
         config.clients_max = self.shared.config.clients_max.saturating_mul(2);
         config.trusted_proxies.clone_from(&self.shared.config.trusted_proxies);
-        let listener = WebSocketListener::bind_with(address, tls, &self.endpoint, config).await?;
+        let mut protocols = WebSocketProtocols::default();
+        (protocols.tls, protocols.plain) = (Some(tls), true);
+        let listener = WebSocketListener::serve(address, protocols, &self.endpoint, config)?;
         let address = listener.local_address();
         self.websockets.push(listener);
         Ok(address)

@@ -5,9 +5,9 @@ mod late;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, sleep, timeout, timeout_at};
 use peerchannel_wire::MeshKey;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::composite::late::Late;
 use crate::ended::without_result;

@@ -82,7 +82,7 @@ impl HostPort {
             Host::Address(address) => return Ok(vec![*address]),
             Host::Name(name, port) => (name.as_str(), *port),
         };
-        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, system::lookup(name, port));
+        let lookup = peerchannel_runtime::time::timeout(LOOKUP_TIMEOUT, system::lookup(name, port));
         let addresses = match lookup.await {
             Ok(Ok(addresses)) => addresses,
             Ok(Err(error)) => return Err(format!("the name {name} does not resolve: {error}")),

@@ -1,7 +1,8 @@
 //! The ticket resolver, which returns the nodes listed in a ticket (an invitation to a mesh).
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
+use peerchannel_runtime::time::system_now;
 use peerchannel_wire::{MeshKey, Ticket};
 
 use crate::resolver::{BoxFuture, Found, Resolver, ResolverError, sample};
@@ -41,7 +42,7 @@ impl TicketResolver {
 
 impl Resolver for TicketResolver {
     fn resolve(&self, _mesh: MeshKey, max: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>> {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_1970 = system_now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_ms = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
         Box::pin(std::future::ready(self.nodes(max, now_ms)))
     }

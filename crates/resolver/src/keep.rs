@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, StdInstant, from_std, into_std, sleep_until, timeout};
 use tokio::sync::watch;
-use tokio::time::{sleep_until, timeout};
 
 use crate::registrar::{Registrar, RegistrarStep};
 use crate::resolver::{BoxFuture, Lease, Registration, Resolver, ResolverError};
@@ -75,7 +75,7 @@ pub async fn keep_registered(
                 registrar.completed(now(), &result);
                 report(step, &result);
             },
-            () = sleep_until(due.unwrap_or_else(now_plus_a_day).into()), if due.is_some() => {},
+            () = sleep_until(from_std(due.unwrap_or_else(now_plus_a_day))), if due.is_some() => {},
         }
     }
     drop(running);
@@ -118,11 +118,11 @@ fn call(
 }
 
 /// Returns the time from tokio's clock, which tests can pause.
-fn now() -> std::time::Instant {
-    tokio::time::Instant::now().into_std()
+fn now() -> StdInstant {
+    into_std(Instant::now())
 }
 
-fn now_plus_a_day() -> std::time::Instant {
+fn now_plus_a_day() -> StdInstant {
     now() + Duration::from_secs(86_400)
 }
 

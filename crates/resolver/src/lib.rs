@@ -53,6 +53,7 @@ mod fixed;
 mod host;
 mod invited;
 mod keep;
+#[cfg(not(target_family = "wasm"))]
 mod lan;
 mod registrar;
 mod resolver;
@@ -69,6 +70,7 @@ pub use fixed::StaticResolver;
 pub use host::{HostPort, ParseHostPortError};
 pub use invited::TicketResolver;
 pub use keep::{Announcement, keep_registered};
+#[cfg(not(target_family = "wasm"))]
 pub use lan::{LanOptions, LanResolver};
 pub use peerchannel_wire::{MeshKey, NodeId};
 pub use registrar::{Registrar, RegistrarStep};

@@ -15,12 +15,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, timeout_at};
 use peerchannel_security::{Certification, Identity};
 use peerchannel_wire::{
     MeshKey, NodeId, RegistrationId, ResolverRefusal, ResolverRefusalKind, ResolverReply, ResolverRequest,
 };
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout_at};
 
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
 use crate::service::client::Job;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use peerchannel_wire::{MemberName, NodeId, ParseTicketError, Ticket};
+use peerchannel_wire::{MemberName, NodeId, ParseTicketError, ParseWebSocketUrlError, Ticket, WebSocketUrl};
 use thiserror::Error;
 
 use crate::dns_name::{DnsName, ParseDnsNameError};
@@ -15,7 +15,8 @@ use crate::host::{HostPort, ParseHostPortError};
 const ADDRESSES_MAX: usize = 64;
 
 const FORMS: &str = "lan | static:HOST:PORT[,HOST:PORT...] | ticket:TICKET | dns:NAME[:PORT][@SERVER] | \
-                     dht[:HOST:PORT,...] | service:[NODEKEY@]HOST:PORT[,...] | none | HOST:PORT[,...]";
+                     dht[:HOST:PORT,...] | service:[NODEKEY@]HOST:PORT[,...] | ws[s]://HOST[:PORT][/PATH] | \
+                     none | HOST:PORT[,...]";
 
 /// Minimum length of a mistyped node key in a `service:` URI. The text before the `@` may be either a node
 /// key or a certificate name. If that text is at least this long and mostly hexadecimal, but is not a valid
@@ -57,6 +58,8 @@ pub enum ResolverUri {
     /// No discovery and no announcements. This suits the first node of a mesh, if the other nodes are
     /// configured with its address.
     None,
+    /// The member that accepts WebSockets at this URL.
+    WebSocket(WebSocketUrl),
 }
 
 /// A directory's address, and how to authenticate it.
@@ -131,11 +134,14 @@ pub enum ParseResolverUriError {
     /// The ticket is invalid.
     #[error("bad ticket: {0}")]
     Ticket(#[from] ParseTicketError),
+    /// The WebSocket URL is invalid.
+    #[error(transparent)]
+    WebSocket(#[from] ParseWebSocketUrlError),
 }
 
 /// Parses `lan`, `static:ADDR[,ADDR]`, `ticket:T`, `dns:NAME[:PORT][@SERVER]`, `dht[:ADDR,…]`,
-/// `service:[NODEKEY@]ADDR[,…]` or `none`. The prefixes `static:` and `ticket:` are optional, except before a
-/// host that is named like a scheme. An address is `HOST:PORT`, or `:PORT` for 127.0.0.1.
+/// `service:[NODEKEY@]ADDR[,…]`, a `ws://` or `wss://` URL, or `none`. The prefixes `static:` and `ticket:` are
+/// optional, except before a host that is named like a scheme. An address is `HOST:PORT`, or `:PORT` for 127.0.0.1.
 ///
 /// In `service:`, a node key applies to its address and all following ones, up to the next key. The name in
 /// the directory's [certificate](DirectoryProof::Name) may be given instead of a key.
@@ -151,6 +157,8 @@ pub fn parse_resolver_uri(text: &str) -> Result<ResolverUri, ParseResolverUriErr
         "static" => parse_hosts("static", rest).map(ResolverUri::Static),
         "ticket" => Ok(ResolverUri::Ticket(Box::new(rest.parse()?))),
         "service" => parse_service(rest).map(ResolverUri::Service),
+        // Without the slashes, `ws` is a host name.
+        "ws" | "wss" if rest.starts_with("//") => Ok(ResolverUri::WebSocket(text.parse()?)),
         "dns" => Ok(ResolverUri::Dns(rest.parse()?)),
         "dht" if text.len() == scheme.len() => Ok(ResolverUri::Dht(Vec::new())),
         "dht" => parse_hosts("dht", rest).map(ResolverUri::Dht),
@@ -252,6 +260,7 @@ impl fmt::Display for ResolverUri {
         match self {
             Self::Lan => f.write_str("lan"),
             Self::None => f.write_str("none"),
+            Self::WebSocket(url) => url.fmt(f),
             Self::Static(hosts) => {
                 f.write_str("static:")?;
                 separated(f, hosts, |f, host| host.fmt(f))

@@ -100,6 +100,8 @@ mod certificate;
 mod durable;
 mod epoch;
 mod exposure;
+#[cfg(target_family = "wasm")]
+mod hybrid;
 mod identity;
 mod identity_file;
 mod mesh_id;
@@ -108,6 +110,7 @@ mod network_rates;
 mod pake;
 mod password;
 mod recent;
+mod strength;
 mod text;
 mod tls;
 mod token_bucket;

@@ -130,14 +130,12 @@ impl Password {
 
     /// Estimates the strength in bits: log2 of the guesses that zxcvbn estimates for the first 100
     /// characters, at most 64. The estimate covers common English words, names, keyboard patterns and dates,
-    /// but not personal information.
+    /// but not personal information. A build for wasm32 has no dictionaries, and counts only the length.
     #[must_use]
     pub fn strength_bits(&self) -> f64 {
         let cut: Zeroizing<String> =
             Zeroizing::new(self.normalized().chars().take(ESTIMATED_CHARS_MAX).collect());
-        #[allow(clippy::cast_precision_loss)] // An estimate of an exponent.
-        let guesses = zxcvbn::zxcvbn(&cut, &[]).guesses().max(1) as f64;
-        guesses.log2()
+        crate::strength::bits(&cut)
     }
 
     /// Rejects a guessable password, by the 40-bit rule of protocol.md section 2.

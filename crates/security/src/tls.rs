@@ -157,9 +157,24 @@ pub(crate) fn provider() -> CryptoProvider {
     {
         rustls::crypto::aws_lc_rs::default_provider()
     }
-    #[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
+    #[cfg(all(feature = "ring", not(feature = "aws-lc-rs"), not(target_family = "wasm")))]
     {
         rustls::crypto::ring::default_provider()
+    }
+    #[cfg(target_family = "wasm")]
+    {
+        use rustls::crypto::ring::{cipher_suite, default_provider, kx_group};
+        static HYBRID: crate::hybrid::Hybrid = crate::hybrid::Hybrid(kx_group::X25519);
+        CryptoProvider {
+            // The only group, so that no connection of a page can lack the post-quantum part.
+            kx_groups: vec![&HYBRID],
+            // WebAssembly has no AES instructions. QUIC needs AES-128 for its initial packets.
+            cipher_suites: vec![
+                cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+                cipher_suite::TLS13_AES_128_GCM_SHA256,
+            ],
+            ..default_provider()
+        }
     }
 }
 

@@ -3,12 +3,13 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use peerchannel_runtime::time::StdInstant as Instant;
+use peerchannel_runtime::time::timeout;
 use peerchannel_security::{NetworkRates, NetworkShare, NetworkShares};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use crate::connection::Connection;
 use crate::endpoint::EndpointShared;

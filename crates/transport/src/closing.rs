@@ -5,13 +5,14 @@
 //! shows that no repetition is needed. An endpoint that closes its socket may then stop (RFC 9000 section
 //! 10.2).
 
+use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerchannel_runtime::time::sleep;
 use quinn::ConnectionError;
-use tokio::time::sleep;
 
-use crate::connection::WeakConnection;
+use crate::connection::{Connection, WeakConnection};
 
 /// Interval between checks for the peers' answers, which quinn reports only in its statistics. It is the
 /// resolution of tokio's timers.
@@ -48,9 +49,20 @@ impl Established {
         }
     }
 
+    /// Returns the connections whose peer has the address `remote`, as QUIC sees it.
+    pub(crate) fn to(&self, remote: SocketAddr) -> Vec<Connection> {
+        let is_to =
+            |it: &&WeakConnection| it.quic().is_some_and(|quic| canonical(quic.remote_address()) == remote);
+        self.lock().iter().filter(is_to).filter_map(WeakConnection::upgrade).collect()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<WeakConnection>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 /// Returns whether the peer has sent a close frame or a reset, or has timed out.

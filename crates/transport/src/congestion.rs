@@ -10,8 +10,8 @@ mod model;
 
 use std::any::Any;
 use std::sync::Arc;
-use std::time::Instant;
 
+use peerchannel_runtime::time::StdInstant as Instant;
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use peerchannel_runtime::time::Instant;
 use peerchannel_security::node_id_from_spki;
 use peerchannel_wire::NodeId;
 use quinn::crypto::rustls::HandshakeData;
 use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
 
 use crate::config::EndpointConfig;
 use crate::control::ControlStream;
@@ -65,6 +65,10 @@ pub(crate) struct WeakConnection(Weak<Inner>);
 impl WeakConnection {
     pub(crate) fn new(connection: &Connection) -> Self {
         Self(Arc::downgrade(&connection.inner))
+    }
+
+    pub(crate) fn upgrade(&self) -> Option<Connection> {
+        self.0.upgrade().map(|inner| Connection { inner })
     }
 
     pub(crate) fn has_handle(&self) -> bool {

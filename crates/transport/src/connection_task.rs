@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, Sleep, sleep_until};
+use peerchannel_runtime::time::{StdInstant, from_std};
 use quinn::AsyncTimer;
-use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::gate::Gate;
 use crate::repoll::Repoll;
@@ -98,8 +99,8 @@ impl Timer {
 }
 
 impl AsyncTimer for Timer {
-    fn reset(self: Pin<&mut Self>, deadline: std::time::Instant) {
-        self.get_mut().set(deadline.into());
+    fn reset(self: Pin<&mut Self>, deadline: StdInstant) {
+        self.get_mut().set(from_std(deadline));
     }
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {

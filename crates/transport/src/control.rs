@@ -160,7 +160,8 @@ impl ControlStream {
             let _ = send.finish();
             let acknowledged = send.stopped();
             let within = self.connection.config().finish_timeout;
-            let done: Result<Result<_, StoppedError>, _> = tokio::time::timeout(within, acknowledged).await;
+            let done: Result<Result<_, StoppedError>, _> =
+                peerchannel_runtime::time::timeout(within, acknowledged).await;
             if matches!(done, Ok(Ok(_))) {
                 // All data was acknowledged, so only the receive side is left to stop.
                 if let Some((_, mut recv)) = self.halves.take() {

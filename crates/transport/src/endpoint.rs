@@ -7,15 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use peerchannel_runtime::time::timeout;
 use peerchannel_security::{Identity, Tls};
 use peerchannel_wire::NodeId;
 use quinn::udp::Transmit;
-use quinn::{AsyncUdpSocket, ConnectionError, Runtime as _, TokioRuntime, TransportErrorCode};
+use quinn::{AsyncUdpSocket, ConnectionError, TransportErrorCode};
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
 
 use crate::accept;
 use crate::closing::Established;
@@ -42,7 +42,7 @@ const SERVER_NAME: &str = "node.peerchannel.invalid";
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// A socket for quinn and, if it is an OS socket, a duplicate handle for peeking.
-type Opened = (Arc<dyn AsyncUdpSocket>, Option<UdpSocket>);
+pub(crate) type Opened = (Arc<dyn AsyncUdpSocket>, Option<UdpSocket>);
 
 /// A node's QUIC endpoint: one UDP port, one identity, any number of connections.
 ///
@@ -172,7 +172,7 @@ pub enum ConnectError {
         /// The address dialed.
         address: SocketAddr,
     },
-    /// The address cannot be dialed: port 0, or IPv6 from an IPv4 socket.
+    /// The address cannot be dialed: port 0, IPv6 from an IPv4 socket, or any from a browser.
     #[error("{address} cannot be dialed from here")]
     InvalidAddress {
         /// The address.
@@ -192,7 +192,7 @@ pub enum ConnectError {
 }
 
 impl Endpoint {
-    /// Binds a UDP port for a node.
+    /// Binds a UDP port for a node. In a browser, the endpoint has no port and uses only tunnels.
     ///
     /// Must be called within a tokio runtime, which runs the endpoint's tasks.
     ///
@@ -201,11 +201,7 @@ impl Endpoint {
     pub fn bind(identity: &Identity, config: EndpointConfig) -> Result<Self, BindError> {
         let (address, buffer) = (config.listen, config.socket_buffer);
         Self::over(identity, config, || {
-            let opened = socket::bind(address, buffer).and_then(|socket| {
-                let probe = socket.try_clone()?;
-                Ok((TokioRuntime.wrap_udp_socket(socket)?, Some(probe)))
-            });
-            opened.map_err(|source| match source.kind() {
+            socket::open(address, buffer).map_err(|source| match source.kind() {
                 io::ErrorKind::AddrInUse => BindError::InUse { address },
                 io::ErrorKind::AddrNotAvailable => BindError::NotLocal { address },
                 _ => BindError::Socket { address, source },
@@ -320,7 +316,7 @@ impl Endpoint {
     pub async fn dial(&self, dial: Dial<'_>) -> Result<Connection, ConnectError> {
         let (shared, Dial { target, expected, protocols }) = (&self.inner.shared, dial);
         let (remote, _pinned) = match target {
-            Target::Address(address) if is_virtual(address) => {
+            Target::Address(address) if is_virtual(address) || !peerchannel_runtime::HAS_UDP => {
                 return Err(ConnectError::InvalidAddress { address });
             }
             Target::Address(address) => shared.routes.begin_dial(address),
@@ -409,6 +405,13 @@ impl Endpoint {
     #[must_use]
     pub fn open_tunnel(&self, peer: SocketAddr) -> Tunnel {
         self.inner.shared.routes.open_tunnel(peer)
+    }
+
+    /// Closes a tunnel whose path is gone for good. Its connections end now, instead of at their idle timeout.
+    pub fn close_tunnel(&self, tunnel: Tunnel) {
+        let connections = self.inner.shared.established.to(tunnel.address());
+        drop(tunnel);
+        connections.iter().for_each(|connection| connection.close(CloseReason::Abandoned));
     }
 
     /// Accepts the next authenticated incoming connection, or returns `None` once the endpoint is closed.

@@ -21,9 +21,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, StdInstant, from_std, into_std};
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
-use tokio::time::Instant;
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
 
 use crate::connection_task::{ConnectionTask, Timer};
 use crate::repoll::Repoll;
@@ -187,30 +187,31 @@ impl GatedRuntime {
 }
 
 impl Runtime for GatedRuntime {
-    fn new_timer(&self, at: std::time::Instant) -> Pin<Box<dyn AsyncTimer>> {
-        Box::pin(Timer::new(at.into()))
+    fn new_timer(&self, at: StdInstant) -> Pin<Box<dyn AsyncTimer>> {
+        Box::pin(Timer::new(from_std(at)))
     }
 
     fn spawn(&self, mut future: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let gate = self.gate.clone();
         match self.started.fetch_add(1, Ordering::Relaxed) {
-            0 => TokioRuntime.spawn(Box::pin(async move {
+            0 => tokio::spawn(async move {
                 // Open the gate when the endpoint task ends, so that connections can observe its end.
                 let _ends = EndsGate(gate);
                 let mut repoll = Repoll::default();
                 std::future::poll_fn(|cx| repoll.run(Instant::now(), cx, |cx| future.as_mut().poll(cx)))
                     .await;
-            })),
-            connection => TokioRuntime.spawn(Box::pin(ConnectionTask::new(connection, gate, future))),
-        }
+            }),
+            connection => tokio::spawn(ConnectionTask::new(connection, gate, future)),
+        };
     }
 
+    #[cfg(not(target_family = "wasm"))]
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        TokioRuntime.wrap_udp_socket(socket)
+        quinn::TokioRuntime.wrap_udp_socket(socket)
     }
 
-    fn now(&self) -> std::time::Instant {
-        TokioRuntime.now()
+    fn now(&self) -> StdInstant {
+        into_std(Instant::now())
     }
 }
 

@@ -89,6 +89,7 @@ mod registry;
 mod repoll;
 mod routed_socket;
 mod routes;
+#[cfg_attr(target_family = "wasm", path = "socket/browser.rs")]
 mod socket;
 mod stats;
 mod ticks;
@@ -112,6 +113,7 @@ pub use path::Path;
 pub use queue::{PushError, QueueLevel};
 pub use reader::{LinkEvent, LinkReader};
 pub use reason::{CloseReason, ConnectionLost, LinkLost, Violation};
+#[cfg(not(target_family = "wasm"))]
 pub use socket::bind_tcp;
 pub use stats::{ConnectionStats, EndpointStats, Traffic};
 pub use ticks::Ticks;

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use peerchannel_runtime::time::Instant;
 
 use crate::config::EndpointConfig;
 use crate::ticks::Ticks;

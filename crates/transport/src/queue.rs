@@ -11,10 +11,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::EncodedFrame;
 use thiserror::Error;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use crate::lane::Lane;
 

@@ -12,10 +12,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, sleep_until, timeout_at};
 use peerchannel_wire::{ControlFrame, FrameDecoder};
 use quinn::RecvStream;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::config::LaneLimits;
 use crate::connection::Connection;

@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, timeout, timeout_at};
 use peerchannel_wire::{FrameDecoder, LaneHeader, LinkNumber, split_datagram};
 use quinn::{RecvStream, VarInt};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::EndpointConfig;
 use crate::lane::Lane;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use peerchannel_runtime::time::Instant;
 
 /// Time since its last run after which a task counts as idle. It is below QUIC's acknowledgement delay of
 /// 25 ms. A busy task yields as it asks to.

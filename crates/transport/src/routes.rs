@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lru::LruCache;
+use peerchannel_runtime::time::Instant;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 
 use crate::path::Path;
 use crate::tunnel::{Tunnel, TunnelState};

@@ -4,16 +4,21 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use quinn::{Runtime as _, TokioRuntime};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
+
+use crate::endpoint::Opened;
 
 /// Maximum number of TCP connections that wait to be accepted. The system may lower it.
 const BACKLOG: i32 = 1024;
 
 /// Binds `address`. `[::]` means both families; where the machine has no IPv6 it becomes
 /// `0.0.0.0` with the same port.
-pub(crate) fn bind(address: SocketAddr, buffer: usize) -> io::Result<UdpSocket> {
-    with_ipv4_fallback(address, |address| bind_one(address, buffer))
+pub(crate) fn open(address: SocketAddr, buffer: usize) -> io::Result<Opened> {
+    let socket = with_ipv4_fallback(address, |address| bind_one(address, buffer))?;
+    let probe = socket.try_clone()?;
+    Ok((TokioRuntime.wrap_udp_socket(socket)?, Some(probe)))
 }
 
 /// Listens on a TCP address. `[::]` means IPv6 and IPv4 whatever the system's default is, and `0.0.0.0` on a

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use peerchannel_runtime::time::Instant;
 
 /// Evenly spaced instants for periodic work. Timers that expire at the same tick share one wakeup.
 ///

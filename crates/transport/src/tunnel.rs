@@ -19,8 +19,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::Instant;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use crate::path::Path;
 use crate::routes::Routes;

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Waker;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::Instant;
 use quinn::FrameStats;
-use tokio::time::Instant;
 
 use crate::liveness::{Action, Activity, Liveness, Signal};
 use crate::reason::CloseReason;

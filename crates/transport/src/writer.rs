@@ -79,7 +79,7 @@ async fn unexpected_close(
 
 async fn finish_deadline(link: &LinkShared, finish_timeout: Duration) {
     let _ = link.finish_progress.subscribe().wait_for(|finish_progress| finish_progress.begun).await;
-    tokio::time::sleep(finish_timeout).await;
+    peerchannel_runtime::time::sleep(finish_timeout).await;
 }
 
 /// Opens and writes one data lane until the link is over.

@@ -96,6 +96,7 @@ mod stream;
 mod ticket;
 mod transcript;
 mod tree;
+mod websocket_url;
 
 pub use address::{NodeAddress, is_dialable};
 pub use admission::{
@@ -156,3 +157,4 @@ pub use stream::{Position, StreamId, StreamRange};
 pub use ticket::{ParseTicketError, Ticket, TicketError, TicketFacts, UnsignedTicket};
 pub use transcript::Transcript;
 pub use tree::{Route, Tree, TreeProbe};
+pub use websocket_url::{ParseWebSocketUrlError, WebSocketUrl};

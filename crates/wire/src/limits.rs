@@ -222,6 +222,9 @@ pub const TICKET_DIRECTORIES_MAX: usize = 2;
 /// Longest URI of a directory service in a ticket, in bytes: a key and four IPv6 addresses fit.
 pub const TICKET_DIRECTORY_MAX: usize = 512;
 
+/// Maximum number of WebSocket URLs in a ticket: as many as the nodes that an inviter lists, which fits a QR code.
+pub const TICKET_WEBSOCKETS_MAX: usize = 4;
+
 /// Maximum number of message ranges in one `Read` request of a replay session. With this limit, the longest
 /// request fits in [`REPLAY_REQUEST_MAX`].
 pub const REPLAY_RANGES_MAX: usize = 4096;

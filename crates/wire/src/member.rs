@@ -16,6 +16,7 @@ use crate::id::{Epoch, MeshId, NodeId, Signature};
 use crate::limits::{MEMBER_FACTS_MAX, MEMBER_METADATA_MAX, NODE_ADDRESSES_MAX};
 use crate::name::MemberName;
 use crate::transcript::Transcript;
+use crate::websocket_url::WebSocketUrl;
 
 const CONTEXT: &str = "peerchannel/1 member";
 
@@ -99,16 +100,26 @@ impl MemberFacts {
             certificate: self.certificate.as_ref().map(|certificate| certificate.to_proto()),
             instance: instance.map_or(0, NonZeroU32::get),
             archive,
-            scope: None,
+            ..Default::default()
         }
         .encode_to_vec();
-        UnsignedMember { facts: self, instance, archive, scope: None, encoded: encoded.into() }
+        UnsignedMember {
+            facts: self,
+            instance,
+            archive,
+            scope: None,
+            websocket_url: None,
+            intermittent: false,
+            encoded: encoded.into(),
+        }
     }
 }
 
 /// The encoded content of a member record that is not signed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsignedMember {
+    websocket_url: Option<Box<WebSocketUrl>>,
+    intermittent: bool,
     archive: bool,
     scope: Option<Box<ArchiveScope>>,
     instance: Option<NonZeroU32>,
@@ -122,16 +133,40 @@ impl UnsignedMember {
     #[must_use]
     pub fn with_scope(self, scope: &ArchiveScope) -> Self {
         for scope in [scope.clone(), ArchiveScope::new(scope.store, Vec::new())] {
-            // Concatenated protobuf messages merge.
             let field = proto::MemberFacts { scope: Some(scope.to_proto()), ..Default::default() };
-            let encoded = [&self.encoded[..], &field.encode_to_vec()].concat();
-            let fits =
-                encoded.len() <= MEMBER_FACTS_MAX && scope.channels.len() <= ArchiveScope::ADVERTISED_MAX;
-            if fits && self.scope.is_none() {
-                return Self { scope: Some(Box::new(scope)), encoded: encoded.into(), ..self };
+            if let Some(encoded) = self.encode_with(&field)
+                && scope.channels.len() <= ArchiveScope::ADVERTISED_MAX
+                && self.scope.is_none()
+            {
+                return Self { scope: Some(Box::new(scope)), encoded, ..self };
             }
         }
         self
+    }
+
+    /// Adds the URL at which the node accepts WebSockets, unless the record would become too large.
+    #[must_use]
+    pub fn with_websocket_url(self, url: &WebSocketUrl) -> Self {
+        match self.encode_with(&proto::MemberFacts { websocket_url: url.to_string(), ..Default::default() }) {
+            Some(encoded) => Self { websocket_url: Some(Box::new(url.clone())), encoded, ..self },
+            None => self,
+        }
+    }
+
+    /// Marks the node as [intermittent](MemberRecord::is_intermittent), unless the record would become too
+    /// large.
+    #[must_use]
+    pub fn intermittent(self) -> Self {
+        match self.encode_with(&proto::MemberFacts { intermittent: true, ..Default::default() }) {
+            Some(encoded) => Self { intermittent: true, encoded, ..self },
+            None => self,
+        }
+    }
+
+    /// Returns the encoded facts with more fields, if they fit. Concatenated protobuf messages merge.
+    fn encode_with(&self, fields: &proto::MemberFacts) -> Option<Bytes> {
+        let encoded = [&self.encoded[..], &fields.encode_to_vec()].concat();
+        (encoded.len() <= MEMBER_FACTS_MAX).then(|| encoded.into())
     }
 
     /// Returns the bytes that the node must sign.
@@ -148,6 +183,8 @@ impl UnsignedMember {
             instance: self.instance,
             archive: self.archive,
             scope: self.scope,
+            websocket_url: self.websocket_url,
+            intermittent: self.intermittent,
             encoded: self.encoded,
             signature,
         }))
@@ -171,6 +208,8 @@ impl Eq for MemberRecord {}
 
 #[derive(Debug)]
 struct Signed {
+    websocket_url: Option<Box<WebSocketUrl>>,
+    intermittent: bool,
     archive: bool,
     scope: Option<Box<ArchiveScope>>,
     instance: Option<NonZeroU32>,
@@ -203,6 +242,19 @@ impl MemberRecord {
     #[must_use]
     pub fn archive_scope(&self) -> Option<&ArchiveScope> {
         self.0.scope.as_deref()
+    }
+
+    /// Returns the URL at which the node accepts WebSockets, if it does.
+    #[must_use]
+    pub fn websocket_url(&self) -> Option<&WebSocketUrl> {
+        self.0.websocket_url.as_deref()
+    }
+
+    /// Returns whether the node may stop at any time, like a browser tab, so that publishers must not wait
+    /// for it.
+    #[must_use]
+    pub fn is_intermittent(&self) -> bool {
+        self.0.intermittent
     }
 
     /// Encodes the record for storage in a file.
@@ -265,7 +317,13 @@ impl MemberRecord {
         let (instance, archive) = (NonZeroU32::new(facts.instance), facts.archive);
         let scope = facts.scope.as_ref().filter(|scope| scope.channels.len() <= ArchiveScope::ADVERTISED_MAX);
         let scope = scope.and_then(ArchiveScope::from_proto).map(Box::new);
-        Ok(Self(Arc::new(Signed { facts: facts_from(facts)?, instance, archive, scope, encoded, signature })))
+        // An invalid URL is no error, because earlier releases forward records without checking it.
+        let websocket_url = Some(&facts.websocket_url).filter(|url| !url.is_empty());
+        let websocket_url = websocket_url.and_then(|url| url.parse().ok()).map(Box::new);
+        let (intermittent, facts) = (facts.intermittent, facts_from(facts)?);
+        let signed =
+            Signed { websocket_url, intermittent, archive, scope, instance, facts, encoded, signature };
+        Ok(Self(Arc::new(signed)))
     }
 }
 
@@ -350,6 +408,23 @@ fn transcript(mesh: &MeshId, encoded: &[u8]) -> Transcript {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn record_carries_the_websocket_url_and_ignores_an_invalid_one() {
+        let url: WebSocketUrl = "wss://a.example".parse().unwrap();
+        let facts =
+            MemberFacts::new(NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap(), 0, MemberName::default());
+        let mut unsigned = facts.unsigned().intermittent().with_websocket_url(&url);
+        let decode = |unsigned: &UnsignedMember| {
+            let bytes = unsigned.clone().sign(Signature::from_bytes([0; 64])).to_bytes();
+            let record = MemberRecord::from_bytes(&bytes).unwrap();
+            (record.websocket_url().cloned(), record.is_intermittent())
+        };
+        assert_eq!(decode(&unsigned), (Some(url), true));
+        let invalid = proto::MemberFacts { websocket_url: "file:///a".to_owned(), ..Default::default() };
+        unsigned.encoded = unsigned.encode_with(&invalid).unwrap();
+        assert_eq!(decode(&unsigned), (None, true));
+    }
 
     fn statement(facts: &[u8]) -> proto::Member {
         let signature = Bytes::from_static(&[7; 64]);

@@ -37,6 +37,17 @@ const IPV6_FLIP: u128 = 0x60 << 120;
 pub struct RelayAddress(SocketAddr);
 
 impl RelayAddress {
+    /// Stands for a relay whose UDP address the node does not know, so that a node without a port of its own
+    /// has an address to advertise. It is the dummy address of RFC 7600, which is never routed.
+    pub const UNKNOWN: Self = Self(SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)), 9));
+
+    /// Returns whether an entry of an address list has the IP address of [`UNKNOWN`](Self::UNKNOWN), as a relay
+    /// or directly, and so tells another node nothing.
+    #[must_use]
+    pub fn is_placeholder(entry: SocketAddr) -> bool {
+        Self::from_entry(entry).map_or(entry, Self::get).ip() == Self::UNKNOWN.0.ip()
+    }
+
     /// Creates a relay address. Returns `None` if `address` is not routable, such as a loopback or link-local
     /// one.
     #[must_use]
@@ -82,11 +93,12 @@ impl RelayAddress {
     }
 
     /// Separates an address list into its direct addresses and those of its relays.
+    /// [`UNKNOWN`](Self::UNKNOWN) is in neither.
     #[must_use]
     pub fn split(entries: &[SocketAddr]) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
         let direct = entries.iter().copied().filter(|entry| Self::from_entry(*entry).is_none());
-        let relays = entries.iter().filter_map(|entry| Self::from_entry(*entry)).map(Self::get);
-        (direct.collect(), relays.collect())
+        let relays = entries.iter().filter_map(|entry| Self::from_entry(*entry));
+        (direct.collect(), relays.filter(|relay| *relay != Self::UNKNOWN).map(Self::get).collect())
     }
 }
 

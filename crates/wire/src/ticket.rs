@@ -19,9 +19,12 @@ use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::grant::{Grant, GrantTerms};
 use crate::id::{NodeId, Signature};
-use crate::limits::{TICKET_DIRECTORIES_MAX, TICKET_DIRECTORY_MAX, TICKET_NODES_MAX, TICKET_TEXT_MAX};
+use crate::limits::{
+    TICKET_DIRECTORIES_MAX, TICKET_DIRECTORY_MAX, TICKET_NODES_MAX, TICKET_TEXT_MAX, TICKET_WEBSOCKETS_MAX,
+};
 use crate::name::MeshName;
 use crate::transcript::Transcript;
+use crate::websocket_url::WebSocketUrl;
 
 const CONTEXT: &str = "peerchannel/1 ticket";
 
@@ -32,6 +35,10 @@ const VERSION: u32 = 1;
 /// Size in bytes of the BLAKE3 checksum in a ticket's text. One mistyped ticket in four billion passes the
 /// checksum by chance. Such a ticket still fails signature verification.
 const CHECKSUM_LEN: usize = 4;
+
+/// Maximum size in bytes of a ticket's encoded content. Base32 makes 8 characters of 5 bytes, and the prefix,
+/// signature and checksum take less than 80 bytes.
+const CONTENT_MAX: usize = TICKET_TEXT_MAX / 8 * 5 - 80;
 
 /// The signed content of a ticket.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,9 +92,10 @@ impl TicketFacts {
             expires_ms: self.expires_ms.unwrap_or(0),
             grant: self.grant.map(Grant::to_proto),
             directories: directories.clone(),
+            websocket_urls: Vec::new(),
         }
         .encode_to_vec();
-        Ok(UnsignedTicket { facts: self, directories, encoded: encoded.into() })
+        Ok(UnsignedTicket { facts: self, directories, websocket_urls: Vec::new(), encoded: encoded.into() })
     }
 }
 
@@ -111,10 +119,28 @@ pub enum TicketError {
 pub struct UnsignedTicket {
     facts: TicketFacts,
     directories: Vec<String>,
+    websocket_urls: Vec<WebSocketUrl>,
     encoded: Bytes,
 }
 
 impl UnsignedTicket {
+    /// Adds the URLs of members that accept WebSockets, best first. Only the first four distinct ones are
+    /// included, and only as many as the ticket's text has room for.
+    #[must_use]
+    pub fn with_websocket_urls(mut self, urls: impl IntoIterator<Item = WebSocketUrl>) -> Self {
+        for url in urls {
+            // Concatenated protobuf messages merge.
+            let field = proto::TicketContent { websocket_urls: vec![url.to_string()], ..Default::default() };
+            let encoded = [&self.encoded[..], &field.encode_to_vec()].concat();
+            let fits = self.websocket_urls.len() < TICKET_WEBSOCKETS_MAX && encoded.len() <= CONTENT_MAX;
+            if fits && !self.websocket_urls.contains(&url) {
+                self.websocket_urls.push(url);
+                self.encoded = encoded.into();
+            }
+        }
+        self
+    }
+
     /// Returns the bytes that the ticket's inviter must sign.
     #[must_use]
     pub fn transcript(&self) -> Transcript {
@@ -124,7 +150,8 @@ impl UnsignedTicket {
     /// Attaches the signature.
     #[must_use]
     pub fn sign(self, signature: Signature) -> Ticket {
-        Ticket { facts: self.facts, directories: self.directories, encoded: self.encoded, signature }
+        let Self { facts, directories, websocket_urls, encoded } = self;
+        Ticket { facts, directories, websocket_urls, encoded, signature }
     }
 }
 
@@ -134,6 +161,7 @@ impl UnsignedTicket {
 pub struct Ticket {
     facts: TicketFacts,
     directories: Vec<String>,
+    websocket_urls: Vec<WebSocketUrl>,
     encoded: Bytes,
     signature: Signature,
 }
@@ -149,6 +177,12 @@ impl Ticket {
     #[must_use]
     pub fn directories(&self) -> &[String] {
         &self.directories
+    }
+
+    /// Returns the URLs of members that accept WebSockets, through which a browser can join.
+    #[must_use]
+    pub fn websocket_urls(&self) -> &[WebSocketUrl] {
+        &self.websocket_urls
     }
 
     /// Returns the inviter's signature.
@@ -185,8 +219,11 @@ impl Ticket {
         }
         limit("directories", content.directories.len(), TICKET_DIRECTORIES_MAX)?;
         content.directories.iter().try_for_each(|uri| limit("directory", uri.len(), TICKET_DIRECTORY_MAX))?;
+        limit("WebSocket URLs", content.websocket_urls.len(), TICKET_WEBSOCKETS_MAX)?;
         Ok(Self {
             facts: facts_from_proto(&content)?,
+            // A later release may allow more kinds of URL.
+            websocket_urls: content.websocket_urls.iter().filter_map(|url| url.parse().ok()).collect(),
             directories: content.directories,
             encoded: message.content,
             signature: Signature::decode(&message.signature)?,
@@ -440,6 +477,15 @@ mod tests {
         let content = proto::TicketContent { version: 2, ..Default::default() }.encode_to_vec();
         let body = proto::Ticket { content: content.into(), signature: Bytes::new() }.encode_to_vec();
         assert_eq!(Ticket::decode(body.into()), Err(ParseTicketError::Version("2".into())));
+    }
+
+    #[test]
+    fn ticket_carries_the_first_four_distinct_websocket_urls() {
+        let url = |port| WebSocketUrl::at(([192, 0, 2, 1], port).into());
+        let unsigned = facts().unsigned().unwrap().with_websocket_urls([1, 2, 1, 3, 4, 5].map(url));
+        let ticket = unsigned.sign(Signature::from_bytes([0; 64]));
+        assert_eq!(ticket.websocket_urls(), [1, 2, 3, 4].map(url));
+        assert_eq!(ticket.to_string().parse(), Ok(ticket));
     }
 
     #[test]

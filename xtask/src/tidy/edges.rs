@@ -22,6 +22,7 @@ const EFFECTS: &[&str] =
 const TABLE: &[Allowed] = &[
     Allowed { package: "peerchannel-wire", normal: &[], dev: &[], never: EFFECTS },
     Allowed { package: "peerchannel-mesh", normal: &["peerchannel-wire"], dev: &[], never: EFFECTS },
+    Allowed { package: "peerchannel-runtime", normal: &[], dev: &[], never: &["quinn", "rustls"] },
     Allowed {
         package: "peerchannel-security",
         normal: &["peerchannel-wire"],
@@ -36,7 +37,7 @@ const TABLE: &[Allowed] = &[
     },
     Allowed {
         package: "peerchannel-transport",
-        normal: &["peerchannel-security", "peerchannel-wire"],
+        normal: &["peerchannel-runtime", "peerchannel-security", "peerchannel-wire"],
         dev: &["peerchannel-simnet"],
         never: &[],
     },
@@ -48,7 +49,7 @@ const TABLE: &[Allowed] = &[
     },
     Allowed {
         package: "peerchannel-nat",
-        normal: &["peerchannel-transport", "peerchannel-security", "peerchannel-wire"],
+        normal: &["peerchannel-runtime", "peerchannel-transport", "peerchannel-security", "peerchannel-wire"],
         dev: &["peerchannel-simnet"],
         never: &[],
     },
@@ -61,7 +62,13 @@ const TABLE: &[Allowed] = &[
     Allowed {
         package: "peerchannel-resolver",
         // The service client uses QUIC.
-        normal: &["peerchannel-nat", "peerchannel-transport", "peerchannel-security", "peerchannel-wire"],
+        normal: &[
+            "peerchannel-nat",
+            "peerchannel-runtime",
+            "peerchannel-transport",
+            "peerchannel-security",
+            "peerchannel-wire",
+        ],
         dev: &[],
         never: &[],
     },
@@ -77,6 +84,7 @@ const TABLE: &[Allowed] = &[
             "peerchannel-mesh",
             "peerchannel-nat",
             "peerchannel-resolver",
+            "peerchannel-runtime",
             "peerchannel-security",
             "peerchannel-store",
             "peerchannel-transport",

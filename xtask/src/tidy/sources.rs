@@ -18,6 +18,10 @@ struct Words {
     words: &'static [&'static str],
 }
 
+/// Parts of the paths of library modules that never run in a browser.
+const NATIVE_ONLY: [&str; 7] =
+    ["/lan/", "/dht", "/dns", "/port_mapping", "/cache/", "/alarm.rs", "/reload.rs"];
+
 const WORDS: &[Words] = &[
     Words {
         rule: "unfinished work",
@@ -58,6 +62,16 @@ const WORDS: &[Words] = &[
             "Mutex",
             "RwLock",
         ],
+    },
+    Words {
+        rule: "clock of the system",
+        advice: "it panics in a browser: use `peerchannel_runtime::time`",
+        applies: |name| {
+            let in_crate = |folder| name.starts_with(&format!("crates/{folder}/src/"));
+            ["transport", "nat", "resolver", "peerchannel", "js"].into_iter().any(in_crate)
+                && !NATIVE_ONLY.iter().any(|part| name.contains(part))
+        },
+        words: &["SystemTime::now", "std::time::Instant"],
     },
     Words {
         rule: "path of one machine",

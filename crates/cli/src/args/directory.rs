@@ -84,11 +84,12 @@ pub(crate) struct ServeArgs {
     /// Read the passphrase of encrypted keys and PKCS#12 files from the first line of this file
     #[arg(long, value_name = "FILE")]
     pub(crate) key_password_file: Option<PathBuf>,
-    /// Also serve nodes whose network blocks UDP, by TLS and WebSocket on this TCP address (repeatable).
+    /// Also serve browsers and nodes whose network blocks UDP, by WebSocket on this TCP address (repeatable).
     /// They try port 443 and the port of --listen
     #[arg(long, value_name = "ADDR:PORT", value_parser = parse_address)]
     pub(crate) relay_listen: Vec<SocketAddr>,
-    /// The TLS certificate for --relay-listen, for proxies that check it; default: a self-signed one
+    /// The TLS certificate for --relay-listen, which is read again when it changes; default: a self-signed
+    /// one, which browsers refuse
     #[arg(long, value_name = "FILE", requires = "relay_listen")]
     pub(crate) relay_cert: Option<PathBuf>,
     /// Private key for --relay-cert, unless that file contains it

@@ -62,6 +62,12 @@ impl Settings {
         options.over(self.variables.mesh.clone().over(self.file.mesh.clone()))
     }
 
+    /// Like [`complete`](Self::complete), for a short-lived command. A configured WebSocket listener belongs to
+    /// a member that stays, which may hold its port.
+    pub(crate) fn complete_transient(&self, options: MeshOptions) -> MeshOptions {
+        MeshOptions { listener: options.listener.clone(), ..self.complete(options) }
+    }
+
     /// Returns the name and options of each configuration source (command line, environment and file),
     /// highest precedence first.
     pub(crate) fn sources(&self, options: MeshOptions) -> [(&'static str, Layer); 3] {

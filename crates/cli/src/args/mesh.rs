@@ -14,6 +14,7 @@ use serde::{Serialize, Serializer};
 use super::mesh_choice::with_ticket;
 use super::paths::path;
 use super::store::{ArchiveId, Keep};
+use super::web::ListenerOptions;
 use super::{duration_value, parse_bool};
 use crate::failure::with_causes;
 use crate::tuning::Tuned;
@@ -41,8 +42,8 @@ pub(crate) struct MeshOptions {
     #[arg(long, value_name = "ADDR:PORT", help_heading = MESH, value_parser = parse_advertised)]
     pub(crate) advertise: Vec<SocketAddr>,
     /// How to discover the mesh (repeatable): lan (default), [static:]HOST:PORT[,...], ticket:TICKET,
-    /// dns:NAME[:PORT][@SERVER], dht (the BitTorrent DHT), service:[NODEKEY@|NAME@]ADDR[,...], none (no
-    /// discovery: other nodes must dial this one)
+    /// dns:NAME[:PORT][@SERVER], dht (the BitTorrent DHT), service:[NODEKEY@|NAME@]ADDR[,...], a member's
+    /// ws:// or wss:// URL, none (no discovery: other nodes must dial this one)
     #[arg(long, value_name = "URI", help_heading = MESH)]
     pub(crate) resolver: Vec<String>,
     /// Request a port mapping from the NAT gateway (PCP, NAT-PMP or UPnP)
@@ -161,6 +162,9 @@ pub(crate) struct MeshOptions {
     #[arg(long, value_name = "KEY=VALUE", help_heading = MESH)]
     #[serde(skip)] // Printed separately as `[tuning]`.
     pub(crate) tuning: Vec<Tuned>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) listener: ListenerOptions,
 }
 
 /// A set of defaults.
@@ -333,6 +337,7 @@ impl MeshOptions {
             listen: self.listen.or(lower.listen),
             advertise: list(self.advertise, lower.advertise),
             resolver: list(self.resolver, lower.resolver),
+            listener: self.listener.over(lower.listener),
             port_mapping: self.port_mapping.or(lower.port_mapping),
             no_relay: self.no_relay.or(lower.no_relay),
             no_diagnostics: self.no_diagnostics.or(lower.no_diagnostics),
@@ -389,14 +394,19 @@ impl MeshOptions {
     }
 
     /// Returns every path option that is set.
-    pub(super) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+    pub(crate) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         let credentials =
             [&mut self.ticket_file, &mut self.password_file, &mut self.ca, &mut self.cert, &mut self.key];
         let others = [&mut self.key_password_file, &mut self.identity, &mut self.state_dir, &mut self.store];
         credentials
             .into_iter()
             .chain(others)
-            .chain([&mut self.outbox, &mut self.cache_dir])
+            .chain([
+                &mut self.outbox,
+                &mut self.cache_dir,
+                &mut self.listener.ws_cert,
+                &mut self.listener.ws_key,
+            ])
             .flatten()
             .chain(&mut self.crl)
             .chain(&mut self.trust_history)

@@ -20,7 +20,7 @@ use crate::signals::Stop;
 const ADMIT_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Maximum lifetime of an admitting ticket, as in the protocol.
-const ADMIT_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
+pub(super) const ADMIT_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
 
 /// How long `invite --uses` waits for the last admitted newcomer to become its neighbor before it exits. The
 /// newcomer needs that link to learn of the other members.

@@ -203,6 +203,9 @@ pub(super) fn status_table(status: &Status, stats: &MeshStats) -> String {
     if let Some(mapped) = status.mapped {
         text += &format!("\nmapped to   {mapped}");
     }
+    if let Some(url) = &status.websocket_url {
+        text += &format!("\nwebsocket   {url}");
+    }
     for relay in &status.relays {
         text += &format!(
             "\nrelay       {} over {}",
@@ -274,6 +277,7 @@ fn status_json(status: &Status, stats: &MeshStats) -> String {
         "addr": status.local_address,
         "advertised": status.advertised,
         "mapped": status.mapped,
+        "websocket_url": status.websocket_url.as_ref().map(ToString::to_string),
         "relays": relays,
         "neighbors": neighbors,
         "resolvers": resolvers,

@@ -99,6 +99,8 @@ fn lines() -> Vec<Line> {
         metadata: Metadata::new(metadata),
         own: true,
         archive: true,
+        intermittent: true,
+        websocket_url: Some(text()),
     };
     let up = |metadata: &[u8]| Line::MemberUp {
         node: text(),

@@ -38,6 +38,7 @@ pub(crate) struct StatsLine {
     queue_full: u64,
     datagrams_dropped: u64,
     low_power_links: u64,
+    websockets: u64,
     filter_panics: u64,
     admissions_refused: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,6 +102,7 @@ impl Line {
             queue_full: mesh.queue_full,
             datagrams_dropped: stats.datagrams_dropped,
             low_power_links: stats.low_power_links,
+            websockets: stats.websockets,
             filter_panics: stats.filter_panics,
             admissions_refused: stats.admissions_refused,
             certificate_expiry_ms: stats

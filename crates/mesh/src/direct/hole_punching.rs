@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use peerchannel_wire::{ControlFrame, Features, Introduce, Introduced, NodeAddress, NodeId};
+use peerchannel_wire::{ControlFrame, Features, Introduce, Introduced, NodeAddress, NodeId, RelayAddress};
 
 use super::{Direct, Env};
 use crate::context::{Leaving, TokenBucket};
@@ -267,7 +267,14 @@ impl Direct {
         // Dial a dialable caller, because hole punching may never work with this node's NAT. Prefer the
         // observed address, since the caller's record may begin with a private one.
         let own = env.membership.members().get(caller).and_then(|member| member.record.address());
-        if request.dialable
+        let is_relay = |entry: &SocketAddr| RelayAddress::from_entry(*entry).is_some();
+        if let Some(own) = own.as_ref().filter(|own| own.addresses().iter().all(is_relay)) {
+            // A caller without UDP cannot dial this node, but can be dialed through its relays.
+            if self.introductions.may_dial(caller, now) {
+                let candidate = Candidate { node: Some(caller), addresses: own.addresses().to_vec() };
+                self.dial_for_direct(env, caller, candidate);
+            }
+        } else if request.dialable
             && let Some(told) = seen.or(own)
             && self.introductions.may_dial(caller, now)
         {

@@ -177,7 +177,8 @@ impl Histories {
         } else {
             looks || fetch.needs_a_list() || (!fetch.enough && !fetch.coverage.has_custodian_answer())
         };
-        if history && wanted {
+        let is_needless = is_intermittent(env, id) && fetch.coverage.has_custodian_answer();
+        if history && wanted && !is_needless {
             let wait = if fetch.is_exhaustive() { LIST_WAIT_EXHAUSTIVE } else { LIST_WAIT };
             fetch.asked.insert(id, now + wait);
             fetch.listing = fetch.listing.max(Listing::Asked);
@@ -199,6 +200,7 @@ impl Histories {
             };
             if env.links.get(from).is_some_and(informed) {
                 fetch.coverage.note_custodian_answer();
+                fetch.asked.retain(|id, _| !is_intermittent(env, *id));
             }
             if env.links.get(from).is_some_and(|link| link.status.is_custodian()) {
                 fetch.coverage.note_any_custodian_answer();
@@ -271,11 +273,11 @@ impl Histories {
         if now < fetch.backoff_until {
             return Some(fetch.backoff_until);
         }
-        let mut neighbors: Vec<(Duration, LinkId)> = env
+        let mut neighbors: Vec<((bool, Duration), LinkId)> = env
             .links
             .flooding()
             .filter(|l| l.features.contains(Features::HISTORY))
-            .map(|l| (l.rtt, l.id))
+            .map(|l| ((l.intermittent, l.rtt), l.id))
             .collect();
         neighbors.sort_unstable();
         for (_, link) in &neighbors {
@@ -562,4 +564,9 @@ fn part_of(fetch: &Fetch) -> HistoryPart {
         Wanted::Since(ms) => HistoryPart::Since { ms: *ms, ends: false },
         Wanted::From(_) => HistoryPart::Since { ms: fetch.since_ms().unwrap_or_default(), ends: true },
     }
+}
+
+/// Returns whether a neighbor may be asleep. Its list is not awaited once a custodian has answered.
+fn is_intermittent(env: &Env<'_>, id: LinkId) -> bool {
+    env.links.get(id).is_some_and(|link| link.intermittent)
 }

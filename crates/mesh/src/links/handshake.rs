@@ -79,6 +79,7 @@ impl Links {
             features: opened.features,
             low_power: false,
             peer_low_power: false,
+            intermittent: false,
             verdict: None,
             status: NeighborStatus::default(),
             ping: None,

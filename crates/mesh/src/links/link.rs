@@ -107,6 +107,8 @@ pub(crate) struct Link {
     pub(crate) low_power: bool,
     /// Whether the peer asked for that interval.
     pub(crate) peer_low_power: bool,
+    /// Whether the peer may stop at any time, so that nothing should wait for it.
+    pub(crate) intermittent: bool,
     /// The reason that `Event::NeighborDown` will report, if it was determined before the link closed.
     pub(crate) verdict: Option<NeighborLoss>,
     pub(crate) status: NeighborStatus,

@@ -40,6 +40,12 @@ impl Links {
         }
     }
 
+    pub(crate) fn set_intermittent(&mut self, id: LinkId) {
+        if let Some(link) = self.get_mut(id) {
+            link.intermittent = true;
+        }
+    }
+
     pub(crate) fn set_peer_low_power(&mut self, id: LinkId) {
         if let Some(link) = self.get_mut(id) {
             (link.low_power, link.peer_low_power) = (true, true);

@@ -32,7 +32,7 @@ use std::collections::VecDeque;
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use peerchannel_wire::{ArchiveScope, Epoch, Member, MemberRecord, NodeId};
+use peerchannel_wire::{ArchiveScope, Epoch, Member, MemberRecord, NodeId, WebSocketUrl};
 
 use self::certificates::Certificates;
 pub(crate) use self::certificates::Certification;
@@ -66,6 +66,7 @@ pub(crate) struct Membership {
     /// Whether this node stores messages on disk and serves them.
     archive: bool,
     scope: Option<ArchiveScope>,
+    websocket_url: Option<Box<WebSocketUrl>>,
     /// Whether another node has dialed this one.
     dialable: bool,
     /// When this node's record last changed.
@@ -118,6 +119,7 @@ impl Membership {
             metadata: Bytes::default(),
             archive: false,
             scope: None,
+            websocket_url: None,
             dialable: false,
             own_changed: cx.started,
             refuting: Refuting::default(),

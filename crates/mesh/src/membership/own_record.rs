@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::limits::MEMBER_METADATA_MAX;
 use peerchannel_wire::{
-    ArchiveScope, MemberCertificate, MemberFacts, MemberName, MemberRecord, MemberStatus,
+    ArchiveScope, MemberCertificate, MemberFacts, MemberName, MemberRecord, MemberStatus, WebSocketUrl,
 };
 use thiserror::Error;
 
@@ -100,6 +100,14 @@ impl Membership {
         self.amend_own_record(cx, now);
     }
 
+    /// Implements `Node::set_websocket_url`.
+    pub(crate) fn set_websocket_url(&mut self, cx: &mut Context, now: Time, url: WebSocketUrl) {
+        if self.websocket_url.as_deref() != Some(&url) {
+            self.websocket_url = Some(Box::new(url));
+            self.amend_own_record(cx, now);
+        }
+    }
+
     /// Publishes a change to this node's record. If the first record is still being signed, signs a
     /// replacement that includes the change.
     pub(super) fn amend_own_record(&mut self, cx: &mut Context, now: Time) {
@@ -124,13 +132,21 @@ impl Membership {
 
     pub(crate) fn sign_own_record(&mut self, cx: &mut Context) {
         let (facts, instance) = (self.own_facts(cx), Some(self.instance));
-        let unsigned = if let Some(scope) = &self.scope {
-            facts.unsigned_archive(instance).with_scope(scope)
-        } else if self.archive {
+        let mut unsigned = if self.archive {
             facts.unsigned_archive(instance)
         } else {
             facts.unsigned_with_instance(instance)
         };
+        if cx.config.intermittent {
+            unsigned = unsigned.intermittent();
+        }
+        if let Some(url) = &self.websocket_url {
+            unsigned = unsigned.with_websocket_url(url);
+        }
+        // Last, because it takes whatever room is left.
+        if let Some(scope) = &self.scope {
+            unsigned = unsigned.with_scope(scope);
+        }
         let transcript = unsigned.transcript(&cx.me.mesh);
         let job = cx.jobs.add(Job::SignMember(unsigned));
         cx.push_output(Output::Sign { job, transcript });

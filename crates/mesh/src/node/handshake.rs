@@ -274,6 +274,9 @@ impl Node {
         let status =
             self.broadcast.status_on_arrival(&self.membership, now, member.facts().node, joining, apart);
         self.membership.note_newcomer(&self.links, id, joining);
+        if member.is_intermittent() {
+            self.links.set_intermittent(id);
+        }
         self.membership.on_member_statement(&mut membership_env!(self), now, id, member, MemberStatus::Alive);
         self.link_up(now, id, status);
         if apart && self.links.get(id).is_some_and(Link::carries_floods) {

@@ -49,7 +49,7 @@ use crate::membership::{Membership, instance_of};
 use crate::output::Output;
 use crate::overlay::Overlay;
 use crate::policy::Policy;
-use crate::publish::Publisher;
+use crate::publish::{Publisher, Role};
 use crate::store::Store;
 use crate::time::Time;
 
@@ -112,6 +112,9 @@ impl Node {
             cx,
         };
         node.allow_referrals(true);
+        if node.cx.config.intermittent {
+            node.set_role(now, Role::Transient);
+        }
         node.membership.sign_own_record(&mut node.cx);
         node.overlay.start_maintaining(&mut node.cx, now);
         node.overlay.start_healing(&mut node.cx, now);

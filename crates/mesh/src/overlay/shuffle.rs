@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{ControlFrame, Features, LinkKind, NodeAddress, Shuffle, ShuffledNode};
+use peerchannel_wire::{ControlFrame, Features, LinkKind, NodeAddress, RelayAddress, Shuffle, ShuffledNode};
 
 use super::candidate::Source;
 use super::{Env, Overlay};
@@ -77,6 +77,8 @@ impl Overlay {
         if !env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
             nodes.extend(self.passive.sample_to_advertise(PASSIVE, now, &mut env.cx.rng, linked));
         }
+        // A node without UDP knows some members only by their URLs.
+        nodes.retain(|node| !node.address.addresses().iter().copied().all(RelayAddress::is_placeholder));
         if !nodes.is_empty() {
             env.cx.stats.shuffles_sent += 1;
             env.cx.send_control(to, ControlFrame::Shuffle(Shuffle::new(HOPS - 1, nodes)));

@@ -66,8 +66,8 @@ impl Default for Receiver {
 
 impl Receiver {
     /// Returns whether local messages stay in the publish window until this neighbor acknowledges them.
-    pub(super) fn is_waited_for(&self) -> bool {
-        !self.slow && self.keeps_up && !self.lag.is_lagging()
+    pub(super) fn is_waited_for(&self, link: &Link) -> bool {
+        !self.slow && self.keeps_up && !link.intermittent && !self.lag.is_lagging()
     }
 
     pub(super) fn admit_request(&mut self, now: Time) -> bool {
@@ -244,7 +244,7 @@ impl Publisher {
     /// Frees space in the publish window. A message leaves the window once it is committed and all neighbors
     /// have acknowledged it, not counting slow ones.
     pub(crate) fn recompute_confirmed(&mut self, env: &mut Env<'_>) {
-        let waited_for = || env.links.flooding().filter(|link| self.peers.of(link).is_waited_for());
+        let waited_for = || env.links.flooding().filter(|link| self.peers.of(link).is_waited_for(link));
         let mut channels = std::mem::take(&mut self.publishing.acknowledged);
         // Other channels can advance only if the set of awaited neighbors has changed.
         if !waited_for().map(|link| link.id).eq(self.publishing.waited_for.iter().copied()) {

@@ -185,7 +185,7 @@ impl Publisher {
     fn must_wait(&self, env: &Env<'_>, now: Time, Cost { lane, bytes }: Cost) -> bool {
         let budget = self.publishing.budget.of(lane);
         let became_high = |link: &Link| {
-            let waited_for = self.peers.of(link).is_waited_for() && env.cx.leaving == Leaving::No;
+            let waited_for = self.peers.of(link).is_waited_for(link) && env.cx.leaving == Leaving::No;
             waited_for && link.high_since(lane).is_some_and(|since| now.since(since) < HIGH_QUEUE_WAIT_MAX)
         };
         let on_way = budget.emitted + budget.signing;

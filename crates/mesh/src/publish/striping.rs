@@ -320,7 +320,7 @@ impl Publisher {
         let is_able = |link: &&Link| {
             link.features.contains(Features::STRIPES)
                 && link.status.is_custodian()
-                && self.peers.of(link).is_waited_for()
+                && self.peers.of(link).is_waited_for(link)
         };
         let forwarders: Vec<LinkId> = env.links.flooding().filter(is_able).map(|link| link.id).collect();
         let usable = forwarders.len() >= 2

@@ -132,7 +132,7 @@ impl Publisher {
             let bulk = takes_bulk && !in_chunks && link.bulk >= limit;
             bulk || link.level != Level::Low
         };
-        env.links.flooding().any(|link| self.peers.of(link).is_waited_for() && is_high(link))
+        env.links.flooding().any(|link| self.peers.of(link).is_waited_for(link) && is_high(link))
     }
 
     /// Emits `Event::PublishReady` once a rejected publish can succeed.

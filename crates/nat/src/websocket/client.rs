@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, TryFutureExt as _};
-use peerchannel_transport::{Endpoint, Tunnel};
+use peerchannel_transport::Endpoint;
+use peerchannel_wire::WebSocketUrl;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use tokio::io::BufReader;
 use tokio::net::TcpStream;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use tokio_websockets::{ClientBuilder, WebSocketStream};
 
 use super::tcp::{self, BoxError, ProxyFault, authority, printable, with_causes};
-use super::{attach, handshake, limits, pump, tune};
+use super::{PATH, Socket, attach, handshake, limits, pump, tune};
 use crate::proxy::Selection;
 use crate::tls_identity::OUTER_TLS_VERSIONS;
-use crate::{Proxy, WebSocketError};
+use crate::{Proxy, WebSocketError, WebSocketLink};
 
 /// The HTTPS port, which firewalls usually leave open.
 const HTTPS_PORT: u16 = 443;
@@ -36,14 +36,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// earlier, so that the caller can report the proxy or the variable.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A WebSocket connection to a directory service, which a local endpoint uses as a tunnel for QUIC packets.
-/// Dropping the value closes the socket.
-#[derive(Debug)]
-pub struct WebSocketLink {
-    tunnel: Arc<Tunnel>,
-    _pump: JoinSet<()>,
-}
-
 impl WebSocketLink {
     /// Connects to `host` on both TCP port 443 and `port`, and keeps the connection that succeeds first.
     /// `host` is a name or an IP address. Uses the [proxy in the environment](Proxy::from_env), if any. Takes
@@ -52,18 +44,17 @@ impl WebSocketLink {
     /// # Errors
     /// [`WebSocketError`].
     pub async fn connect(endpoint: &Endpoint, host: &str, port: u16) -> Result<Self, WebSocketError> {
-        let Opened { socket, peer } = Server::new(host, port)?.open().await?;
-        let tunnel = Arc::new(endpoint.open_tunnel(peer));
-        let (queued, pumped, mut task) = (attach(&tunnel, peer), tunnel.clone(), JoinSet::new());
-        task.spawn(async move { pump(socket, &pumped, queued).await });
-        Ok(Self { tunnel, _pump: task })
+        Ok(Server::new(host, port)?.open().await?.into_link(endpoint))
     }
 
-    /// Returns the tunnel (a virtual address) through which the local endpoint dials the directory service
-    /// over this WebSocket.
-    #[must_use]
-    pub fn tunnel(&self) -> &Tunnel {
-        &self.tunnel
+    /// Connects to the listener at `url`, like [`connect`](Self::connect). Cancel safe.
+    ///
+    /// # Errors
+    /// [`WebSocketError`].
+    pub async fn connect_to(endpoint: &Endpoint, url: &WebSocketUrl) -> Result<Self, WebSocketError> {
+        let server = Server::new(url.host(), url.port())?;
+        let server = Server { ports: vec![url.port()], is_tls: url.is_tls(), path: url.path(), ..server };
+        Ok(server.open().await?.into_link(endpoint))
     }
 }
 
@@ -81,9 +72,17 @@ impl Proxy {
 
 /// A WebSocket that has completed its handshake.
 struct Opened {
-    socket: WebSocketStream<TlsStream<TcpStream>>,
+    socket: WebSocketStream<Socket>,
     /// The address of the server, or of the proxy.
     peer: SocketAddr,
+}
+
+impl Opened {
+    fn into_link(self, endpoint: &Endpoint) -> WebSocketLink {
+        let tunnel = Arc::new(endpoint.open_tunnel(self.peer));
+        let queued = attach(&tunnel, self.peer);
+        WebSocketLink::new(tunnel.clone(), async move { pump(self.socket, &tunnel, queued).await })
+    }
 }
 
 /// The host to which a WebSocket is being opened.
@@ -91,6 +90,8 @@ struct Server<'a> {
     host: &'a str,
     name: ServerName<'static>,
     ports: Vec<u16>,
+    is_tls: bool,
+    path: &'a str,
 }
 
 impl<'a> Server<'a> {
@@ -99,7 +100,7 @@ impl<'a> Server<'a> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| WebSocketError::new(host, error.to_string()))?;
         let ports = if port == HTTPS_PORT { vec![HTTPS_PORT] } else { vec![port, HTTPS_PORT] };
-        Ok(Self { host, name, ports })
+        Ok(Self { host, name, ports, is_tls: true, path: PATH })
     }
 
     /// Opens a WebSocket by the route that the environment selects.
@@ -153,13 +154,17 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Runs the TLS handshake and the HTTP upgrade.
+    /// Runs any TLS handshake and the HTTP upgrade.
     async fn upgrade(&self, tcp: TcpStream, port: u16) -> Result<Opened, BoxError> {
         tune(&tcp);
         let peer = tcp.peer_addr()?;
-        let mut tls = TlsConnector::from(Arc::new(tls_config()?)).connect(self.name.clone(), tcp).await?;
-        handshake::request(&mut tls, &authority(self.host, port)).await?;
-        Ok(Opened { socket: ClientBuilder::new().limits(limits()).take_over(tls), peer })
+        let mut socket: Socket = if self.is_tls {
+            Box::new(TlsConnector::from(Arc::new(tls_config()?)).connect(self.name.clone(), tcp).await?)
+        } else {
+            Box::new(BufReader::new(tcp))
+        };
+        handshake::request(&mut socket, &authority(self.host, port), self.path).await?;
+        Ok(Opened { socket: ClientBuilder::new().limits(limits()).take_over(socket), peer })
     }
 }
 

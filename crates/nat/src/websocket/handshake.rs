@@ -10,8 +10,6 @@ use data_encoding::BASE64;
 use httparse::{EMPTY_HEADER, Header, Request, Response};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::PATH;
-
 /// Limits on the head of a request or response, in bytes and in header fields, as in common web servers.
 const HEAD_BYTES_MAX: u64 = 16 * 1024;
 const HEADERS_MAX: usize = 100;
@@ -26,22 +24,31 @@ const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\n";
 pub(super) async fn request(
     socket: &mut (impl AsyncBufRead + AsyncWrite + Unpin),
     authority: &str,
+    path: &str,
 ) -> io::Result<()> {
     let key = BASE64.encode(&rand::random::<[u8; 16]>());
     let request = format!(
-        "GET {PATH} HTTP/1.1\r\nHost: {authority}\r\n{UPGRADE}Sec-WebSocket-Key: {key}\r\n\
+        "GET {path} HTTP/1.1\r\nHost: {authority}\r\n{UPGRADE}Sec-WebSocket-Key: {key}\r\n\
          Sec-WebSocket-Version: 13\r\n\r\n"
     );
     send(socket, &request).await?;
     check_response(&read_head(socket).await?, &key)
 }
 
+/// Returns whether the head of a request asks for an upgrade, which may still be invalid.
+pub(super) fn wants_upgrade(head: &[u8]) -> bool {
+    let mut headers = [EMPTY_HEADER; HEADERS_MAX];
+    let mut request = Request::new(&mut headers);
+    request.parse(head).is_ok() && last_field(request.headers, "sec-websocket-version").is_some()
+}
+
 /// Answers an upgrade request for any path. Returns the request's last `X-Forwarded-For` line, which is the
 /// one that the nearest proxy wrote.
-pub(super) async fn accept(
-    socket: &mut (impl AsyncBufRead + AsyncWrite + Unpin),
+pub(super) async fn answer(
+    socket: &mut (impl AsyncWrite + Unpin),
+    head: &[u8],
 ) -> io::Result<Option<Vec<u8>>> {
-    match parse_request(&read_head(socket).await?) {
+    match parse_request(head) {
         Ok(Upgrade { proof, forwarded_for }) => {
             let response =
                 format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}Sec-WebSocket-Accept: {proof}\r\n\r\n");
@@ -106,7 +113,7 @@ fn proof_of(key: &[u8]) -> String {
 }
 
 /// Reads up to the first empty line, and leaves any frames after it in the socket.
-async fn read_head(socket: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u8>> {
+pub(super) async fn read_head(socket: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u8>> {
     let (mut socket, mut head) = (socket.take(HEAD_BYTES_MAX), Vec::new());
     while socket.read_until(b'\n', &mut head).await? > 0 {
         if head.ends_with(b"\n\r\n") || head.ends_with(b"\n\n") {
@@ -132,15 +139,21 @@ mod tests {
     use tokio_websockets::{ClientBuilder, ServerBuilder};
 
     use super::*;
+    use crate::websocket::PATH;
 
     const FIELDS: &str = "Upgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
                           Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: a\r\n";
+
+    async fn accept(socket: &mut (impl AsyncBufRead + AsyncWrite + Unpin)) -> io::Result<Option<Vec<u8>>> {
+        let head = read_head(socket).await?;
+        answer(socket, &head).await
+    }
 
     #[tokio::test]
     async fn each_side_works_with_the_handshake_of_older_releases() {
         let (near, far) = duplex(1024);
         let (mut near, server) = (BufReader::new(near), ServerBuilder::new());
-        let (requested, accepted) = tokio::join!(request(&mut near, "a:443"), server.accept(far));
+        let (requested, accepted) = tokio::join!(request(&mut near, "a:443", PATH), server.accept(far));
         requested.unwrap();
         assert_eq!(accepted.unwrap().0.uri(), PATH);
 
@@ -193,7 +206,7 @@ mod tests {
             ("\r\n\r\n".to_owned(), "incomplete"),
             ("HTTP/1.1 101".to_owned(), "closed"),
         ] {
-            let error = request(&mut join(response.as_bytes(), Vec::new()), "a:443").await.unwrap_err();
+            let error = request(&mut join(response.as_bytes(), Vec::new()), "a:443", PATH).await.unwrap_err();
             assert!(error.to_string().contains(expected), "{expected}: {error}");
         }
     }

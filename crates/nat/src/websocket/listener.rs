@@ -7,19 +7,28 @@ use std::time::Duration;
 
 use peerchannel_security::{NetworkRates, NetworkShare, NetworkShares};
 use peerchannel_transport::Endpoint;
+use tokio::io::{AsyncReadExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
-use tokio_websockets::{ServerBuilder, WebSocketStream};
+use tokio_websockets::ServerBuilder;
 
-use super::{attach, handshake, limits, pump, tune};
+use super::{Socket, attach, handshake, limits, pump, tune};
 use crate::forwarded::{client_ip, is_trusted};
-use crate::{TlsIdentity, WebSocketConfig, WebSocketMetrics, lock};
+use crate::{TlsIdentity, WebSocketConfig, WebSocketMetrics, WebSocketProtocols, lock};
 
 /// Timeout for an inbound WebSocket's TLS handshake and HTTP upgrade.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time limit of an ordinary HTTP connection. It allows for a download of 2 MB at 56 kbit/s.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Time for which QUIC can read a closed socket's last packets, which may say why the client left (a guess).
+const DRAIN_TIME: Duration = Duration::from_millis(250);
+
+/// The first byte of a TLS handshake record (RFC 8446 section 5.1). No HTTP method begins with it.
+const TLS_HANDSHAKE: u8 = 22;
 
 /// Rate limit for the WebSocket handshakes of one subnet: `HANDSHAKES_MAX` is the burst size, and
 /// `HANDSHAKES_WINDOW` is the time to refill it. QUIC handshakes have the same limit.
@@ -67,10 +76,25 @@ impl WebSocketListener {
         endpoint: &Endpoint,
         config: WebSocketConfig,
     ) -> io::Result<Self> {
+        let protocols = WebSocketProtocols { tls: Some(tls), ..WebSocketProtocols::default() };
+        Self::serve(address, protocols, endpoint, config)
+    }
+
+    /// Listens like [`bind_with`](Self::bind_with), for `ws://`, `wss://` or both. Must be called within a
+    /// tokio runtime.
+    ///
+    /// # Errors
+    /// Fails if the address cannot be bound.
+    pub fn serve(
+        address: SocketAddr,
+        protocols: WebSocketProtocols,
+        endpoint: &Endpoint,
+        config: WebSocketConfig,
+    ) -> io::Result<Self> {
         let listener = peerchannel_transport::bind_tcp(address)?;
         let (local_address, mut accepting) = (listener.local_addr()?, JoinSet::new());
         let clients = Arc::new(Clients::new(config));
-        accepting.spawn(accept(listener, TlsAcceptor::from(tls.0), endpoint.clone(), clients.clone()));
+        accepting.spawn(accept(listener, protocols, endpoint.clone(), clients.clone()));
         Ok(Self { local_address, clients, _accepting: accepting })
     }
 
@@ -128,7 +152,12 @@ impl Clients {
     }
 }
 
-async fn accept(listener: TcpListener, tls: TlsAcceptor, endpoint: Endpoint, clients: Arc<Clients>) {
+async fn accept(
+    listener: TcpListener,
+    protocols: WebSocketProtocols,
+    endpoint: Endpoint,
+    clients: Arc<Clients>,
+) {
     let mut sockets = JoinSet::new();
     loop {
         let (socket, peer) = match listener.accept().await {
@@ -150,32 +179,64 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, endpoint: Endpoint, cli
             let Some(share) = clients.admit(peer.ip()) else { continue };
             Some(share)
         };
-        let (tls, endpoint, clients) = (tls.clone(), endpoint.clone(), clients.clone());
+        let (protocols, endpoint, clients) = (protocols.clone(), endpoint.clone(), clients.clone());
         sockets.spawn(async move {
-            let (forwarded_for, socket) = match upgrade(socket, &tls).await {
-                Ok(upgraded) => upgraded,
-                Err(error) => return tracing::debug!(%peer, %error, "no WebSocket"),
-            };
-            let client = clients.locate(peer, forwarded_for.as_deref());
-            let Some(_share) = share.or_else(|| clients.admit(client.ip())) else { return };
-            let tunnel = endpoint.open_tunnel(client);
-            pump(socket, &tunnel, attach(&tunnel, client)).await;
+            let client = Client { peer, share, clients: &clients };
+            if let Err(error) = client.serve(socket, &protocols, &endpoint).await {
+                tracing::debug!(%peer, %error, "no WebSocket");
+            }
         });
     }
 }
 
-/// Runs the TLS handshake and the HTTP upgrade. Also returns the request's `X-Forwarded-For` line.
-async fn upgrade(
-    socket: TcpStream,
-    tls: &TlsAcceptor,
-) -> io::Result<(Option<Vec<u8>>, WebSocketStream<TlsStream<TcpStream>>)> {
+/// An accepted TCP connection.
+struct Client<'a> {
+    peer: SocketAddr,
+    /// `None` for a trusted proxy.
+    share: Option<NetworkShare>,
+    clients: &'a Clients,
+}
+
+impl Client<'_> {
+    async fn serve(
+        self,
+        socket: TcpStream,
+        protocols: &WebSocketProtocols,
+        endpoint: &Endpoint,
+    ) -> io::Result<()> {
+        let (clients, deadline) = (self.clients, Instant::now() + HANDSHAKE_TIMEOUT);
+        let (mut socket, head) = timeout_at(deadline, read_request(socket, protocols)).await??;
+        if let Some(http) = protocols.http.as_ref().filter(|_| !handshake::wants_upgrade(&head)) {
+            let (reader, writer) = tokio::io::split(socket);
+            let connection = tokio::io::join(io::Cursor::new(head).chain(reader), writer);
+            return Ok(timeout(HTTP_TIMEOUT, (http.0)(Box::new(connection))).await?);
+        }
+        let forwarded_for = timeout_at(deadline, handshake::answer(&mut socket, &head)).await??;
+        let client = clients.locate(self.peer, forwarded_for.as_deref());
+        let Some(_share) = self.share.or_else(|| clients.admit(client.ip())) else { return Ok(()) };
+        let tunnel = endpoint.open_tunnel(client);
+        lock(&clients.metrics).open += 1;
+        pump(ServerBuilder::new().limits(limits()).serve(socket), &tunnel, attach(&tunnel, client)).await;
+        lock(&clients.metrics).open -= 1;
+        sleep(DRAIN_TIME).await;
+        endpoint.close_tunnel(tunnel);
+        Ok(())
+    }
+}
+
+/// Runs any TLS handshake, and reads the head of the first request.
+async fn read_request(socket: TcpStream, protocols: &WebSocketProtocols) -> io::Result<(Socket, Vec<u8>)> {
     tune(&socket);
-    let upgraded = timeout(HANDSHAKE_TIMEOUT, async {
-        let mut socket = tls.accept(socket).await?;
-        let forwarded_for = handshake::accept(&mut socket).await?;
-        Ok((forwarded_for, ServerBuilder::new().limits(limits()).serve(socket)))
-    });
-    upgraded.await?
+    let mut first = [0];
+    socket.peek(&mut first).await?;
+    let mut socket: Socket = match (first == [TLS_HANDSHAKE], &protocols.tls) {
+        (true, Some(tls)) => Box::new(TlsAcceptor::from(tls.current().await).accept(socket).await?),
+        (false, _) if protocols.plain => Box::new(BufReader::new(socket)),
+        (true, None) => return Err(io::Error::other("the client uses TLS, but this listener does not")),
+        (false, _) => return Err(io::Error::other("this listener requires TLS")),
+    };
+    let head = handshake::read_head(&mut socket).await?;
+    Ok((socket, head))
 }
 
 #[cfg(test)]
@@ -195,6 +256,6 @@ mod tests {
             let client = clients.locate(peer.parse().unwrap(), header.map(str::as_bytes));
             assert_eq!(client.to_string(), expected);
         }
-        assert_eq!(*lock(&clients.metrics), WebSocketMetrics { forwarded: 1, forwarded_ignored: 2 });
+        assert_eq!(*lock(&clients.metrics), WebSocketMetrics { open: 0, forwarded: 1, forwarded_ignored: 2 });
     }
 }

@@ -1,11 +1,12 @@
-//! Tests of input that the WebSocket listener rejects. Sessions over it are tested in `crates/netlab`.
+//! Tests of the WebSocket listener. Sessions over it are tested in `crates/netlab`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use peerchannel_nat::{TlsIdentity, WebSocketListener};
+use peerchannel_nat::{TlsIdentity, WebSocketConfig, WebSocketLink, WebSocketListener, WebSocketProtocols};
 use peerchannel_security::Identity;
-use peerchannel_transport::{Endpoint, EndpointConfig};
+use peerchannel_transport::{CloseReason, ConnectionLost, Dial, Endpoint, EndpointConfig};
+use peerchannel_wire::WebSocketUrl;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -28,6 +29,49 @@ fn error_for_invalid_certificate_or_key_states_the_cause() {
     assert!(error(&certificate, &certificate).contains("no usable private key"));
     assert!(error(&key, &key).contains("no certificate"));
     assert!(error(&certificate, &other_key).contains("does not match the certificate"));
+}
+
+#[tokio::test]
+async fn one_port_carries_connections_with_and_without_tls() {
+    let mut config = EndpointConfig::default();
+    config.listen = loopback();
+    let [server, client] = [(); 2].map(|()| Endpoint::bind(&Identity::generate(), config.clone()).unwrap());
+    let ((certificate, key), mut protocols) = (certificate(), WebSocketProtocols::default());
+    protocols.tls = Some(TlsIdentity::from_pem(certificate.as_bytes(), key.as_bytes()).unwrap());
+    protocols.plain = true;
+    let listener =
+        WebSocketListener::serve(loopback(), protocols, &server, WebSocketConfig::default()).unwrap();
+    let plain = WebSocketUrl::at(listener.local_address());
+    let mut carried = tokio::task::JoinSet::new();
+    for url in [plain.clone(), plain.with_tls()] {
+        let link = WebSocketLink::connect_to(&client, &url).await.unwrap();
+        let connection = client.dial(Dial::through(link.tunnel())).await.unwrap();
+        let accepted = server.accept().await;
+        carried.spawn(async move {
+            (tokio::join!(link.carry(connection.clone()), connection.closed()).1, accepted)
+        });
+    }
+    assert_eq!(listener.metrics().open, 2);
+    drop(listener);
+    for (lost, _) in carried.join_all().await {
+        assert_eq!(lost, ConnectionLost::ClosedLocally(CloseReason::Abandoned), "it did not time out");
+    }
+}
+
+#[tokio::test]
+async fn listener_closes_the_connection_of_a_closed_socket() {
+    let mut config = EndpointConfig::default();
+    config.listen = loopback();
+    let [server, client] = [(); 2].map(|()| Endpoint::bind(&Identity::generate(), config.clone()).unwrap());
+    let mut protocols = WebSocketProtocols::default();
+    protocols.plain = true;
+    let listener =
+        WebSocketListener::serve(loopback(), protocols, &server, WebSocketConfig::default()).unwrap();
+    let link = WebSocketLink::connect_to(&client, &WebSocketUrl::at(listener.local_address())).await.unwrap();
+    let _dialed = client.dial(Dial::through(link.tunnel())).await.unwrap();
+    let accepted = server.accept().await.unwrap();
+    drop(link);
+    assert_eq!(accepted.closed().await, ConnectionLost::ClosedLocally(CloseReason::Abandoned));
 }
 
 #[tokio::test]

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use peerchannel_runtime::time::timeout;
 use peerchannel_wire::{Diagnostics, NodeId};
-use tokio::time::timeout;
 
 use crate::driver::{Command, DriverHandle, connect_to_member};
 use crate::net::diagnostics::Session;

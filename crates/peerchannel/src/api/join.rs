@@ -19,7 +19,7 @@ use super::mesh::Mesh;
 use super::node::NodeOptions;
 use super::spelling;
 use crate::driver::{self, CertificateFiles, CheckedChoice, ResolverChoice};
-use crate::net::LocalNode;
+use crate::net::{LocalNode, WebSocketOptions};
 use crate::platform::Cache;
 use crate::types::{Config, JoinError, StoreOptions};
 
@@ -285,8 +285,8 @@ impl Join {
     }
 
     /// Adds a source of peer addresses, as a [`ResolverUri`](crate::resolver::ResolverUri) or its text:
-    /// `lan`, `static:ADDR[,ADDR...]`, `ticket:TICKET`, `service:[NODEKEY@|NAME@]ADDR[,...]`, or `none` for a
-    /// first node whose address the others know. The cargo features `dns` and `dht` add
+    /// `lan`, `static:ADDR[,ADDR...]`, `ticket:TICKET`, `service:[NODEKEY@|NAME@]ADDR[,...]`, the `ws://` or
+    /// `wss://` URL of a member, or `none` for a first node whose address the others know. The cargo features `dns` and `dht` add
     /// `dns:NAME[:PORT][@SERVER]` and `dht[:ADDR,...]`, the BitTorrent DHT. May be called repeatedly, and all
     /// resolvers are queried. The default is `lan`, or only the tickets if any were given.
     ///
@@ -364,6 +364,12 @@ impl Join {
     pub fn relay_for_others(mut self, relays: bool) -> Self {
         self.options = self.options.relay_for_others(relays);
         self.mark_node_option("relay_for_others")
+    }
+
+    /// Lets browsers join through this node; see [`NodeOptions::websocket`]. Default: no listener.
+    pub fn websocket(mut self, options: WebSocketOptions) -> Self {
+        self.options = self.options.websocket(options);
+        self.mark_node_option("websocket")
     }
 
     /// Sets whether this node requests a port mapping; see [`NodeOptions::port_mapping`]. Default: no.
@@ -499,6 +505,12 @@ impl Join {
             self.config.mesh.echo = echo;
         }
         self.config.validate()?;
+        if self.config.mesh.intermittent {
+            if self.role != Role::Transient && self.store.as_ref().is_some_and(|store| store.archives) {
+                return Err(JoinError::IntermittentArchive);
+            }
+            self.role = Role::Transient;
+        }
         if self.store.is_some() && self.outbox.is_some() {
             return Err(JoinError::TwoStores);
         }
@@ -513,7 +525,7 @@ impl Join {
         if let Some(ticket) = other_spelling.filter(|_| self.literal_name) {
             return Err(JoinError::TicketOfOtherMesh { ticket: ticket.to_string(), mesh: mesh.to_string() });
         }
-        CheckedChoice::add_directories_of_tickets(&mut resolvers, self.credential.certificate.is_some());
+        CheckedChoice::add_resolvers_of_tickets(&mut resolvers, self.credential.certificate.is_some())?;
         let cache = self.cache.as_ref().filter(|_| self.role == Role::Transient);
         let password = self.credential.secret(&mesh, &resolvers, cache).await?;
         let public = resolvers.iter().any(CheckedChoice::is_public);

@@ -11,7 +11,8 @@ use peerchannel_transport::{CongestionControl, DatagramSocket, Endpoint, Endpoin
 use peerchannel_wire::{Features, MEMBER_RELAY_ALPN, NodeId, is_dialable};
 
 use super::join::Join;
-use crate::net::{LocalNode, NodeSetup};
+use crate::driver::CertificateFiles;
+use crate::net::{LocalNode, NodeSetup, OwnListener, TlsFiles, WebSocketOptions};
 use crate::platform::{WallClock, blocking};
 use crate::types::StartError;
 
@@ -31,6 +32,7 @@ pub struct NodeOptions {
     withheld: Features,
     congestion_control: CongestionControl,
     relays: Option<bool>,
+    websocket: Option<WebSocketOptions>,
     low_power: bool,
     clock: WallClock,
     #[cfg(feature = "port-mapping")]
@@ -135,6 +137,13 @@ impl NodeOptions {
         self
     }
 
+    /// Accepts WebSockets, through which browsers join the node's meshes. The node advertises the listener's
+    /// URL to members and in tickets, and [relays](Self::relay_for_others) for its clients. Default: none.
+    pub fn websocket(mut self, options: WebSocketOptions) -> Self {
+        self.websocket = Some(options);
+        self
+    }
+
     /// Sets whether the node's connections send a keep-alive every 27 s instead of every 3 s, in all its
     /// meshes. Both ends then detect a dead idle link within 33.5 s instead of 9.5 s. Connections to nodes of
     /// release 0.2.0 and earlier keep the normal rate. Default: no.
@@ -201,8 +210,12 @@ impl NodeOptions {
         };
         let mut offer = Offer::default();
         offer.features = offer.features & !self.withheld;
-        let setup =
-            NodeSetup { identity, endpoint, owns_port, offer, advertise: self.advertise, clock: self.clock };
+        let websocket = match self.websocket {
+            Some(options) => Some(listen_for_websockets(options, &endpoint).await?),
+            None => None,
+        };
+        let (advertise, clock) = (self.advertise, self.clock);
+        let setup = NodeSetup { identity, endpoint, owns_port, offer, advertise, clock, websocket };
         let local = LocalNode::start(setup, epochs);
         #[cfg(feature = "port-mapping")]
         if self.maps_port {
@@ -212,8 +225,21 @@ impl NodeOptions {
     }
 
     fn is_relay(&self) -> bool {
-        self.relays.unwrap_or(!self.low_power)
+        self.relays.unwrap_or(!self.low_power || self.websocket.is_some())
     }
+}
+
+async fn listen_for_websockets(
+    options: WebSocketOptions,
+    endpoint: &Endpoint,
+) -> Result<OwnListener, StartError> {
+    let address = options.listen;
+    let read = |files: &TlsFiles| {
+        CertificateFiles::read_chain(&files.certificate, &files.key, None).map_err(std::io::Error::other)
+    };
+    OwnListener::bind(options, endpoint, read)
+        .await
+        .map_err(|source| StartError::WebSocket { address, source })
 }
 
 /// A node: one UDP port and one identity. It can join any number of meshes, and two nodes share one

@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_wire::{Epoch, Sequence};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
 
 use crate::driver::{Accepted, Command, DriverHandle, Durable, KeyedWrite, ask};
 use crate::types::{CommitError, DeliveryError, Left, Reached, StoredError};

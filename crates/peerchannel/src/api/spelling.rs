@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use peerchannel_mesh::Role;
 use peerchannel_resolver::ResolverUri;
+use peerchannel_runtime::time::timeout;
 use peerchannel_security::{AdmissionRule, mesh_id};
 use peerchannel_store::StoreError;
 use peerchannel_wire::MeshId;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use super::mesh::Mesh;
 use crate::driver::{self, CheckedChoice, Plan};

@@ -7,9 +7,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerchannel_mesh::IncompleteReason;
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::{Channels, Position, Sequence, StreamId};
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::checkpoint::Checkpoint;
 use super::gate::{Gate, Standing};

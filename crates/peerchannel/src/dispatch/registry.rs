@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use peerchannel_mesh::Interest;
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::{
     ChannelName, ChannelPattern, Channels, NodeId, Position, Sequence, StreamId, StreamRange,
 };
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::arrivals::Arrivals;
 use super::backlog::Replayed;

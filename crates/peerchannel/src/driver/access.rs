@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{BanError, Input};
+use peerchannel_runtime::time::{Instant, sleep};
 use peerchannel_security::{ADMISSION_DEADLINE, StretchedPassword};
 use peerchannel_transport::{CloseReason, Connection};
 use peerchannel_wire::{NodeId, Revocation};
-use tokio::time::{Instant, sleep};
 
 use super::context::Context;
 use super::discovery::Discovery;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerchannel_mesh::Candidate;
-use tokio::time::Instant;
+use peerchannel_runtime::time::Instant;
 
 use super::context::Context;
 use super::tasks::{Done, Purpose, Tasks};

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use peerchannel_runtime::time::{Instant, sleep_until};
 use peerchannel_security::{
     Authorities, CertificateError, CertificateHolder, Certification, HistoryTrust, Revocations, TrustStore,
     X509File,
@@ -13,7 +14,6 @@ use peerchannel_security::{
 use peerchannel_transport::Ticks;
 use peerchannel_wire::{Epoch, MemberName, MeshId, NodeId};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
 use zeroize::Zeroizing;
 
 use crate::dispatch::Registry;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel_mesh::{Input, JobId};
+use peerchannel_runtime::time::Instant;
 use peerchannel_security::{Applicant, CLOCK_SKEW, CertificateError, CertificateFault};
 use peerchannel_transport::Ticks;
 use peerchannel_wire::{Epoch, MemberCertificate, MemberRecord, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use super::certificate_files::Reloader;
 use super::context::Context;

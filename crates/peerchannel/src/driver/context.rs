@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use peerchannel_mesh::DirectError;
-use peerchannel_wire::{MemberName, NodeId};
+use peerchannel_mesh::{DirectError, Node};
+use peerchannel_wire::{MemberName, MemberStatus, NodeId};
 
 use super::durable::Durable;
 use super::info::MeshInfo;
@@ -30,8 +30,19 @@ impl Context {
         self.core.name_of(node).unwrap_or_default()
     }
 
+    /// Records a member's WebSocket listener, if it has one and this node uses such listeners.
+    pub(super) fn note_websocket_listener(&self, node: NodeId) {
+        let websockets = &self.entry.relays.websockets;
+        if websockets.are_used() && node != self.info.node {
+            let is_alive = |core: &Node| core.member(node).is_some_and(|it| it.status == MemberStatus::Alive);
+            let known = self.core.with(|core, _| Some((core.record_of(node)?.clone(), is_alive(core))));
+            known.iter().for_each(|(record, is_alive)| websockets.note_member(record, *is_alive));
+        }
+    }
+
     /// Returns the route over which the application can open a byte stream to a member.
     pub(super) fn route_to(&self, member: NodeId) -> Result<PeerRoute, DirectError> {
+        self.note_websocket_listener(member);
         let candidate = self.core.with(|core, now| core.way_for_stream(now, member))?;
         Ok(PeerRoute { node: self.node.state().clone(), mesh: self.entry.clone(), candidate })
     }

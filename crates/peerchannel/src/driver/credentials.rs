@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use peerchannel_mesh::{Input, JobId};
+use peerchannel_runtime::time::Instant;
 use peerchannel_security::{CertificateError, verify};
 use peerchannel_wire::{Epoch, MemberCertificate, MemberRecord};
-use tokio::time::Instant;
 
 use super::access::PasswordChange;
 use super::certificates::Certificates;

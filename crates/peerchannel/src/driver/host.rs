@@ -136,7 +136,7 @@ impl Host {
                 break;
             }
             self.readiness.clone().wait_for(|readiness| readiness.online).await.map_err(|_| Left)?;
-            tokio::time::sleep(POLL).await;
+            peerchannel_runtime::time::sleep(POLL).await;
         }
         Ok(())
     }

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use peerchannel_security::{Admission, Identity};
 use peerchannel_wire::limits::{NODE_ADDRESSES_MAX, TICKET_NODES_MAX};
-use peerchannel_wire::{GrantId, GrantTerms, MemberStatus, NodeAddress, NodeId, RelayAddress, TicketFacts};
+use peerchannel_wire::{
+    GrantId, GrantTerms, MemberStatus, NodeAddress, NodeId, RelayAddress, TicketFacts, WebSocketUrl,
+};
 
 use super::info::MeshInfo;
 use crate::platform::{millis, wall_ms};
@@ -34,6 +36,8 @@ pub(crate) struct Contacts<'a> {
     pub(crate) members: &'a [MemberInfo],
     /// The URIs of the mesh's directory services.
     pub(crate) directories: Vec<String>,
+    /// The URLs through which this node has reached members.
+    pub(crate) websocket_urls: Vec<WebSocketUrl>,
 }
 
 /// Creates a ticket that lists some neighbors, other live members and this node. A limited-use ticket lists
@@ -41,7 +45,7 @@ pub(crate) struct Contacts<'a> {
 pub(crate) fn ticket(
     info: &MeshInfo,
     (identity, admission): (&Identity, &Admission),
-    Contacts { status, members, directories }: Contacts<'_>,
+    Contacts { status, members, directories, websocket_urls }: Contacts<'_>,
     invitation: Invitation,
 ) -> Result<String, InviteError> {
     let now_ms = wall_ms();
@@ -60,19 +64,24 @@ pub(crate) fn ticket(
     let is_counted = matches!(invitation, Invitation::Join { uses: Some(_), .. });
     let directories = directories.into_iter().filter(|_| !is_counted);
     let facts = TicketFacts { mesh, nodes, inviter: info.node, expires_ms, grant };
-    let unsigned = facts.unsigned_with_directories(directories)?;
+    let alive = others.iter().filter(|member| member.status == MemberStatus::Alive);
+    let urls = alive.filter_map(|member| member.websocket_url.clone());
+    let urls = status.websocket_url.iter().cloned().chain(urls);
+    let urls = urls.chain(websocket_urls.into_iter().filter(|_| !is_counted));
+    let unsigned = facts.unsigned_with_directories(directories)?.with_websocket_urls(urls);
     let signature = identity.sign(unsigned.transcript().as_bytes());
     Ok(unsigned.sign(signature).to_string())
 }
 
 fn nodes(info: &MeshInfo, status: &Status, members: &[MemberInfo]) -> Vec<NodeAddress> {
     let own = address(info.node, &status.advertised, status.relays.iter().map(|relay| relay.address));
-    let is_neighbor = |member: &&MemberInfo| status.neighbors.iter().any(|n| n.node == member.node);
-    let others = members.iter().filter(|m| !m.own && m.status == MemberStatus::Alive);
-    let (neighbors, rest): (Vec<_>, Vec<_>) = others.partition(is_neighbor);
-    let known = neighbors
+    let is_neighbor = |member: &MemberInfo| status.neighbors.iter().any(|n| n.node == member.node);
+    // A browser tab is soon gone, and can be reached only through another member.
+    let is_lasting = |m: &&MemberInfo| !m.own && m.status == MemberStatus::Alive && !m.intermittent;
+    let mut others: Vec<_> = members.iter().filter(is_lasting).collect();
+    others.sort_by_key(|member| !is_neighbor(member));
+    let known = others
         .into_iter()
-        .chain(rest)
         .filter_map(|member| address(member.node, &member.addresses, member.relays.iter().copied()));
     // Other members come first, because the inviter may exit right after creating the ticket.
     let others = NODES_MAX - usize::from(own.is_some());

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use peerchannel_runtime::time::{Instant, timeout_at};
 
 use crate::net::LocalNode;
 use crate::platform::addresses;

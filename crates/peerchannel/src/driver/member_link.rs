@@ -3,9 +3,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use peerchannel_runtime::time::sleep;
 use peerchannel_wire::NodeId;
 use tokio::sync::mpsc::WeakSender;
-use tokio::time::sleep;
 
 use super::command::{Command, ask};
 use crate::net::{AdmittedStream, PeerRoute};

@@ -7,7 +7,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use metrics::{Counter, Gauge, Unit};
-use tokio::time::Instant;
+use peerchannel_runtime::time::Instant;
 
 use super::info::MeshInfo;
 use crate::types::{MeshStats, log_target};
@@ -72,6 +72,7 @@ const fn optional_gauge(name: &'static str, unit: Unit, read: ReadOptional, abou
 const METRICS: &[Metric] = &[
     gauge("peerchannel_neighbors", |s| s.mesh.neighbors, "Current neighbors; 0 means offline"),
     gauge("peerchannel_low_power_links", |s| s.low_power_links, "Current links with the low-power keep-alive interval"),
+    gauge("peerchannel_websockets", |s| s.websockets, "Current sockets of this node's WebSocket listener"),
     gauge("peerchannel_members", |s| s.mesh.members, "Active members, including this node"),
     total("peerchannel_messages_published_total", |s| s.mesh.published, "Messages published by this node"),
     total("peerchannel_batches_sent_total", |s| s.mesh.batches_sent, "Batches of reliable messages sent by this node"),

@@ -77,10 +77,10 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use peerchannel_mesh::{Input, LinkId};
+use peerchannel_runtime::time::{Instant, Sleep, sleep_until};
 use peerchannel_wire::NodeId;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, yield_now};
-use tokio::time::{Instant, Sleep, sleep_until};
 use tracing::Instrument as _;
 
 use self::anchors::Anchors;

@@ -44,6 +44,9 @@ impl Network {
         if state.owns_port && state.local_address.ip().is_unspecified() {
             links.close_stranded(&addresses::of_machine());
         }
+        if let Some(url) = state.websocket_url() {
+            cx.core.with(|core, now| core.set_websocket_url(now, url));
+        }
         if addresses != self.local {
             tracing::info!(target: LOG_TARGET, ?addresses, "the addresses of this node changed");
             self.local = addresses;

@@ -93,6 +93,13 @@ impl Driver {
 
     fn handle_event(&mut self, event: Event) {
         let Self { cx, tasks, notifier, .. } = self;
+        if let Event::NeighborUp { node, .. }
+        | Event::MemberUp { node, .. }
+        | Event::MemberChanged { node, .. }
+        | Event::MemberDown { node, .. } = event
+        {
+            cx.note_websocket_listener(node);
+        }
         let histories = self.subscriptions.histories();
         if notifier.observe(cx, &event) {
             histories.archives_changed(cx, tasks);
@@ -121,6 +128,8 @@ impl Driver {
 fn dial(cx: &Context, id: DialId, candidate: Candidate) -> impl Future<Output = Done> + Send + use<> {
     let node = candidate.node.map(|node| display(node.short()));
     tracing::debug!(event = "dialing", node, addresses = ?candidate.addresses, "dialing");
+    // A change of the URL alone causes no event.
+    candidate.node.into_iter().for_each(|node| cx.note_websocket_listener(node));
     let (node, entry) = (cx.node.state().clone(), cx.entry.clone());
     async move {
         match net::dial(&node, &entry, id, &candidate).await {

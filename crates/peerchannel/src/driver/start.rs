@@ -137,12 +137,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         None => None,
     };
     let certification = reloader.as_ref().map(|reloader| reloader.certification().clone());
-    let local = Local {
-        identity: &node.state().identity,
-        low_power: node.state().endpoint.is_low_power(),
-        certification: certification.as_ref(),
-        listening: node.state().owns_port.then_some(node.state().local_address),
-    };
+    let local = Local { node: node.state(), certification: certification.as_ref() };
     let (mut discovery, rendezvous) =
         Discovery::open(&mesh, plan.resolvers, &local, password.as_ref(), registry.clone())?;
     let mut admission = match (password, certification.clone()) {
@@ -174,6 +169,9 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let mut core = peerchannel_mesh::Node::new(plan.config.mesh.clone(), me, rand::random(), now)?;
     core.defer_verification(peerchannel_security::verify);
     core.set_role(now, plan.role);
+    if let Some(url) = state.websocket_url() {
+        core.set_websocket_url(now, url);
+    }
     let ticks = state.endpoint.ticks();
     core.align_timers(clock.time(ticks.after(clock.instant(now))), ticks.period());
     if state.endpoint.is_low_power() {
@@ -219,7 +217,8 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         local_address: state.local_address,
     });
     let (inbox, commands, arrivals) = Inbox::new();
-    let (relays, suggested) = Relays::new(rendezvous.mesh, !rendezvous.services.is_empty());
+    let (relays, suggested) =
+        Relays::new(rendezvous.mesh, !rendezvous.services.is_empty(), rendezvous.websockets.clone());
     let entry = Arc::new(MeshEntry {
         admission,
         inbox: arrivals,

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use peerchannel_mesh::{Candidate, DialFailure, DialId};
+use peerchannel_runtime::time::{Instant, timeout_at};
 use peerchannel_wire::{Epoch, NodeId};
 use tokio::task::{Id, JoinError, JoinSet};
-use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
 use super::LOG_TARGET;

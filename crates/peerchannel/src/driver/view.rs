@@ -2,7 +2,7 @@
 
 use peerchannel_mesh::{MemberView, NeighborView, Node, Time};
 use peerchannel_transport::Path;
-use peerchannel_wire::{Channels, Diagnostics, RelayAddress, Sequence, StreamId};
+use peerchannel_wire::{Channels, Diagnostics, MemberRecord, RelayAddress, Sequence, StreamId};
 
 use super::certificates::Certificates;
 use super::context::Context;
@@ -41,6 +41,8 @@ impl View<'_> {
                     archives.contains(&member.node)
                 },
                 store: record.and_then(|record| record.archive_scope()).map(|scope| StoreId(scope.store)),
+                websocket_url: record.and_then(MemberRecord::websocket_url).cloned(),
+                intermittent: record.is_some_and(MemberRecord::is_intermittent),
                 node: member.node,
                 name: member.name,
                 status: member.status,
@@ -102,6 +104,7 @@ impl View<'_> {
                 .collect(),
             relays: self.network.reachability().relays(),
             mapped: self.network.reachability().mapped(),
+            websocket_url: self.cx.node.state().websocket_url(),
         }
     }
 
@@ -136,6 +139,7 @@ impl View<'_> {
             queue_bytes: self.links.queue_bytes(),
             datagrams_dropped: self.links.datagrams_dropped(),
             low_power_links: self.links.low_power().count() as u64,
+            websockets: self.cx.node.state().open_websockets().unwrap_or_default(),
             filter_panics: self.notifier.filter_panics(),
             recovered: self.cx.registry.recovered(),
             deduplicated: self.cx.registry.deduplicated(),
@@ -161,7 +165,8 @@ impl View<'_> {
         let keys = (&self.cx.node.state().identity, &self.cx.entry.admission);
         let (status, members) = (self.status(), self.members());
         let directories = self.network.reachability().directories();
-        let contacts = invite::Contacts { status: &status, members: &members, directories };
+        let websocket_urls = self.cx.entry.relays.websockets.working_urls();
+        let contacts = invite::Contacts { status: &status, members: &members, directories, websocket_urls };
         invite::ticket(&self.cx.info, keys, contacts, invitation)
     }
 }

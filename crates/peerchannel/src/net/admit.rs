@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, sleep_until, timeout, timeout_at};
 use peerchannel_security::{
     ADMISSION_DEADLINE, Admitted, Context, EXPORTER_LABEL, NetworkShares, Output, Reception, Refused,
     Responder,
@@ -16,7 +17,6 @@ use peerchannel_security::{
 use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError, is_public};
 use peerchannel_wire::{AdmissionFrame, Features, MEMBER_RELAY_ALPN, NodeId};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::clones::CloneProbe;
 use super::inbox::{Arrival, Opened};
@@ -208,7 +208,9 @@ async fn hand_over(
 
 /// Runs a relay session for an admitted member, until the member leaves or this node leaves the mesh.
 async fn relay(node: &NodeState, admitted: &Admitted, control: ControlStream) {
-    let Some((entry, nat)) = node.mesh(&admitted.mesh).zip(node.nat.as_ref()) else {
+    // A node on loopback relays only between the clients of its WebSocket listener.
+    let is_relay = node.nat.is_some() || node.open_websockets().is_some();
+    let Some(entry) = node.mesh(&admitted.mesh).filter(|_| is_relay) else {
         return control.reject(CloseReason::Abandoned);
     };
     let (relay, mesh, inbox) = (entry.relays.own.clone(), entry.relays.mesh, entry.inbox.clone());
@@ -216,7 +218,9 @@ async fn relay(node: &NodeState, admitted: &Admitted, control: ControlStream) {
     // Check the local address too: a restarted node dialed its members first, so their connections do not
     // prove reachability.
     let has_public_ipv4 = control.connection().local_ip().is_some_and(|ip| ip.is_ipv4() && is_public(ip));
-    relay.set_reachable(has_public_ipv4 || nat.exposure().borrow().is_reachable());
+    relay.set_reachable(
+        has_public_ipv4 || node.nat.as_ref().is_some_and(|nat| nat.exposure().borrow().is_reachable()),
+    );
     tokio::select! {
         () = relay.serve(control, |named| *named == mesh) => {}
         () = inbox.closed() => {}

@@ -8,9 +8,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_transport::{CloseReason, Connection, ControlStream};
 use peerchannel_wire::MeshId;
-use tokio::time::{Instant, timeout};
 
 use super::state::NodeState;
 use crate::types::MeshEvent;

@@ -14,12 +14,12 @@ use std::collections::HashMap;
 use std::io;
 use std::time::Duration;
 
+use peerchannel_runtime::time::{sleep, timeout};
 use peerchannel_wire::limits::DIAGNOSTICS_REPLY_MAX;
 use peerchannel_wire::{ChannelName, Diagnostics, DiagnosticsReply, FrameDecoder, NodeId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
 
 use super::dial::AdmittedStream;
 use super::listeners::Builtin;

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{Candidate, DialFailure, DialId};
+use peerchannel_nat::prefer_udp;
+use peerchannel_runtime::HAS_UDP;
+use peerchannel_runtime::time::{Instant, sleep, sleep_until, timeout};
 use peerchannel_security::{Admission, Refused, RefusedBy};
 use peerchannel_transport::{CloseReason, ConnectError, Connection, ControlStream, Path};
 use peerchannel_wire::{AdmissionRefusal, CredentialKind, Features, NodeId, RelayAddress};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::admit;
 use super::inbox::Opened;
@@ -19,6 +21,7 @@ use super::opener::{AdmissionError, Purpose, run_admission};
 use super::pool::Use;
 use super::relayed::connect_through_relays;
 use super::state::{MeshEntry, NodeState};
+use super::websocket;
 use crate::platform::addresses;
 use crate::types::{Refusal, log_target};
 
@@ -35,6 +38,10 @@ const RELAY_DELAY: Duration = Duration::from_millis(300);
 /// new connection. The old one may be dead, because the peer may have restarted without this node noticing
 /// yet.
 const REUSE_MIN: Duration = Duration::from_secs(1);
+
+/// Time for which a member with a WebSocket listener lets a node without UDP dial first (a guess). That
+/// connection does not depend on a third node's relay.
+const WEBSOCKET_HEAD_START: Duration = Duration::from_secs(1);
 
 /// Why a dial failed, and the last address tried.
 pub(crate) struct DialError {
@@ -124,6 +131,12 @@ async fn reach(
         let address = candidate.addresses.first().copied();
         return Err(DialError { address, failure: DialFailure::Oneself });
     }
+    if node.open_websockets().is_some()
+        && RelayAddress::split(&candidate.addresses).0.is_empty()
+        && candidate.node.is_some_and(|peer| node.pool.all(peer).is_empty())
+    {
+        sleep(WEBSOCKET_HEAD_START).await;
+    }
     if let Some((connection, usage)) = candidate.node.and_then(|peer| node.pool.get(peer))
         && let Some(ended) = reuse(node, admission, &connection, purpose).await
     {
@@ -192,18 +205,41 @@ fn finish(
     Err(DialError { address: Some(connection.remote_address()), failure })
 }
 
-/// Races direct connections against slightly delayed relayed ones, and returns the first to succeed.
+/// Connects to a candidate. If it has a WebSocket listener, a node without UDP tries that first, and any other
+/// node that uses WebSockets tries it last.
 async fn connect(
     node: &Arc<NodeState>,
     mesh: &Arc<MeshEntry>,
     candidate: &Candidate,
 ) -> Result<Connection, DialError> {
+    let by_address = connect_by_address(node, mesh, candidate);
+    let Some(url) = candidate.node.and_then(|peer| mesh.relays.websockets.url_of(peer)) else {
+        return by_address.await;
+    };
+    let by_url = async {
+        let failed = |why| DialError { address: None, failure: DialFailure::Unreachable(why) };
+        websocket::connect(node, &url, candidate.node, &[]).await.map_err(failed)
+    };
+    if HAS_UDP {
+        prefer_udp(by_address, async { by_url.await.ok() }, DialError::is_silence).await
+    } else {
+        // The roles are swapped: the WebSocket gets the head start.
+        prefer_udp(by_url, async { by_address.await.ok() }, DialError::is_silence).await
+    }
+}
+
+/// Races direct connections against slightly delayed relayed ones, and returns the first to succeed.
+async fn connect_by_address(
+    node: &Arc<NodeState>,
+    mesh: &Arc<MeshEntry>,
+    candidate: &Candidate,
+) -> Result<Connection, DialError> {
     let (addresses, relays) = RelayAddress::split(&candidate.addresses);
-    let has_relays = !relays.is_empty();
+    let has_relays = addresses.len() < candidate.addresses.len() || !HAS_UDP;
     let mut direct = pin!(connect_directly(node, candidate.node, &addresses));
     let mut relayed = pin!(async {
         let peer = candidate.node.filter(|_| node.nat.is_some())?;
-        let delay = if addresses.is_empty() { Duration::ZERO } else { RELAY_DELAY };
+        let delay = if addresses.is_empty() || !HAS_UDP { Duration::ZERO } else { RELAY_DELAY };
         let connecting = async {
             sleep(delay).await;
             connect_through_relays(node.clone(), mesh.clone(), peer, relays).await

@@ -6,9 +6,9 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::ChannelName;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
 
 use super::exchange::{RequestCounters, RequestQueue, SESSION_LIFETIME};
 use super::stream::MemberStream;

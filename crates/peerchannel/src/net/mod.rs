@@ -25,9 +25,12 @@ mod relayed;
 mod relays;
 mod state;
 pub(crate) mod stream;
+mod websocket;
+mod websocket_listener;
 
 pub use self::exchange::REQUEST_MAX;
 pub use self::stream::MemberStream;
+pub use self::websocket_listener::WebSocketOptions;
 
 pub(crate) use self::dial::{AdmittedStream, DialError, PeerRoute, dial};
 pub(crate) use self::inbox::{Arrival, LinkEvent, Opened};
@@ -39,3 +42,5 @@ pub(crate) use self::pool::Use;
 pub(crate) use self::relayed::{RelayTarget, first, relay_session};
 pub(crate) use self::relays::{Home, Relays};
 pub(crate) use self::state::{MeshEntry, NodeSetup, NodeState, Reservation};
+pub(crate) use self::websocket::{WebSocketMember, WebSockets};
+pub(crate) use self::websocket_listener::{OwnListener, TlsFiles};

@@ -52,13 +52,14 @@ impl LocalNode {
         let relayed = state.pool.relayed();
         if !relayed.is_empty() {
             relayed.iter().for_each(|connection| connection.close(CloseReason::Shutdown));
-            tokio::time::sleep(RELAY_FLUSH).await;
+            peerchannel_runtime::time::sleep(RELAY_FLUSH).await;
         }
         state.shut_down_tasks().await;
         tokio::join!(state.endpoint.close(), self.unmap_port());
         if let Some(nat) = &state.nat {
             nat.traversal.close();
         }
+        state.close_websockets();
     }
 
     /// Asks the gateway to map the node's port for as long as the node lives.
@@ -74,10 +75,10 @@ impl LocalNode {
 
     /// Starts releasing the port mapping at `time`, unless the node closes earlier.
     #[cfg(feature = "port-mapping")]
-    pub(crate) fn unmap_port_at(&self, time: tokio::time::Instant) {
+    pub(crate) fn unmap_port_at(&self, time: peerchannel_runtime::time::Instant) {
         let state = self.owner.state.clone();
         self.owner.state.spawn(async move {
-            tokio::time::sleep_until(time).await;
+            peerchannel_runtime::time::sleep_until(time).await;
             if let Some(nat) = &state.nat {
                 nat.start_unmapping();
             }
@@ -149,5 +150,6 @@ impl LocalNode {
 impl Drop for Owner {
     fn drop(&mut self) {
         self.state.abort_tasks();
+        self.state.close_websockets();
     }
 }

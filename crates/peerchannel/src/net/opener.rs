@@ -3,12 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, sleep_until, timeout, timeout_at};
 use peerchannel_security::{
     ADMISSION_DEADLINE, Admission, Context, EXPORTER_LABEL, Offer, Opener, Output, Refused, RefusedBy,
 };
 use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError};
 use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, Features};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::state::NodeState;
 use crate::platform::unix_time;

@@ -126,7 +126,7 @@ impl Uses {
         loop {
             if self.count.load(Ordering::Acquire) > 0 {
                 self.changed.notified().await;
-            } else if tokio::time::timeout(LINGER, self.changed.notified()).await.is_err()
+            } else if peerchannel_runtime::time::timeout(LINGER, self.changed.notified()).await.is_err()
                 && self.count.load(Ordering::Acquire) == 0
             {
                 return;

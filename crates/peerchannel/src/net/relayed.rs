@@ -1,15 +1,16 @@
 //! Relayed dialing: opening sessions with relays, and connecting to a peer through them.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use peerchannel_nat::{PeerPath, RelaySession, WebSocketError, WebSocketLink, prefer_udp};
 use peerchannel_transport::{ConnectError, Connection, Dial};
-use peerchannel_wire::{MEMBER_RELAY_ALPN, NodeId, RELAY_ALPN, RelayAddress};
+use peerchannel_wire::{MEMBER_RELAY_ALPN, NodeId, RELAY_ALPN, RelayAddress, WebSocketUrl};
 use tokio::task::JoinSet;
 
 use super::opener::{Purpose, run_admission};
 use super::state::{MeshEntry, NodeState};
+use super::websocket::{self, WebSocketMember};
 
 /// Maximum number of a peer's relays that one dial tries, equal to the number that a node advertises.
 const RELAYS_MAX: usize = 3;
@@ -24,13 +25,25 @@ pub(crate) struct RelayTarget {
     pub(crate) expected: Option<NodeId>,
     /// Whether to try a WebSocket if UDP gets no answer.
     pub(crate) may_use_tcp: bool,
+    /// The URL of a member's listener. If it is set, only that is dialed.
+    pub(crate) url: Option<WebSocketUrl>,
 }
 
 impl RelayTarget {
-    /// Creates a target for a relay that another node advertised. The relay may be a member, which has no
+    /// Creates a target for a relay that another node advertised. The relay may be a member that has no
     /// WebSocket listener.
     pub(crate) fn named(address: SocketAddr, mesh: &MeshEntry) -> Self {
-        Self { address, host: address.ip().to_string(), expected: None, may_use_tcp: !mesh.relays.has_udp() }
+        if let Some(member) = mesh.relays.websockets.of_relay(address).filter(|_| !mesh.relays.has_udp()) {
+            return Self::of_member(member);
+        }
+        let (host, may_use_tcp) = (address.ip().to_string(), !mesh.relays.has_udp());
+        Self { address, host, expected: None, may_use_tcp, url: None }
+    }
+
+    /// Creates a target for the relay of a member with a WebSocket listener.
+    pub(crate) fn of_member(WebSocketMember { node, url, relay, .. }: WebSocketMember) -> Self {
+        let address = relay.map_or_else(|| (Ipv4Addr::UNSPECIFIED, url.port()).into(), RelayAddress::get);
+        Self { address, host: url.host().to_owned(), expected: Some(node), may_use_tcp: true, url: Some(url) }
     }
 }
 
@@ -48,7 +61,10 @@ pub(crate) async fn relay_session(
         return Ok(session);
     }
     let nat = node.nat.as_ref().ok_or("this node uses no relays")?;
-    let (connection, websocket) = connect(node, mesh, target).await.map_err(|error| error.to_string())?;
+    let (connection, websocket) = match &target.url {
+        Some(url) => (websocket::connect(node, url, target.expected, &[MEMBER_RELAY_ALPN]).await?, None),
+        None => connect(node, mesh, target).await.map_err(|error| error.to_string())?,
+    };
     mesh.relays.set_proxy_failure(None);
     if connection.peer() == node.id {
         return Err("that is this node".to_owned());

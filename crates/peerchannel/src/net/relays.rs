@@ -11,6 +11,8 @@ use peerchannel_nat::{Relay, RelayLimits, RelaySession, WeakRelaySession};
 use peerchannel_wire::{MeshKey, RelayAddress};
 use tokio::sync::{mpsc, watch};
 
+use super::websocket::WebSockets;
+
 /// Limits of the relay that a member runs. `CLIENTS_MAX` is the number of clients, `BYTES_PER_SECOND` the
 /// rate per client (20 Mbit/s), and `TOTAL_BYTES_PER_SECOND` the total rate (50 Mbit/s). They are a guess at
 /// what an ordinary machine, not a dedicated server, can spare.
@@ -30,9 +32,10 @@ pub(crate) struct Relays {
     pub(super) mesh: MeshKey,
     /// The relay that this node runs for other members.
     pub(crate) own: Relay,
-    /// Whether the mesh has a directory service that this node expects to use as a home relay (a relay that
-    /// it advertises).
-    has_service: bool,
+    pub(crate) websockets: Arc<WebSockets>,
+    /// Whether this node expects to get a home relay (a relay that it advertises), from a directory service or
+    /// over a WebSocket.
+    expects_home: bool,
     slots: Mutex<HashMap<SocketAddr, Slot>>,
     homes: watch::Sender<Vec<Home>>,
     suggestions: mpsc::Sender<SocketAddr>,
@@ -50,25 +53,32 @@ pub(crate) struct Home {
 
 impl Relays {
     /// Creates the relay state, and a receiver for the home relay candidates that dials discover.
-    pub(crate) fn new(mesh: MeshKey, has_service: bool) -> (Arc<Self>, mpsc::Receiver<SocketAddr>) {
+    pub(crate) fn new(
+        mesh: MeshKey,
+        has_service: bool,
+        websockets: Arc<WebSockets>,
+    ) -> (Arc<Self>, mpsc::Receiver<SocketAddr>) {
         let mut limits = RelayLimits::default();
         (limits.clients_max, limits.bytes_per_second) = (CLIENTS_MAX, BYTES_PER_SECOND);
         limits.total_bytes_per_second = TOTAL_BYTES_PER_SECOND;
         let (suggestions, suggested) = mpsc::channel(SUGGESTIONS_MAX);
         let (own, homes) = (Relay::new(limits), watch::Sender::default());
         let (slots, proxy_failure) = (Mutex::default(), Mutex::default());
-        (Arc::new(Self { mesh, own, has_service, slots, homes, suggestions, proxy_failure }), suggested)
+        let expects_home = has_service || websockets.are_used();
+        (
+            Arc::new(Self { mesh, own, websockets, expects_home, slots, homes, suggestions, proxy_failure }),
+            suggested,
+        )
     }
 
     pub(crate) fn homes(&self) -> watch::Receiver<Vec<Home>> {
         self.homes.subscribe()
     }
 
-    /// Returns this node's home relays. If there are none yet but a directory service is expected to become
-    /// one, waits until there is a home relay.
+    /// Returns this node's home relays. If there are none yet but one is expected, waits for it.
     pub(super) async fn await_homes(&self) -> Vec<Home> {
         let mut homes = self.homes();
-        let ready = homes.wait_for(|homes| !homes.is_empty() || !self.has_service).await;
+        let ready = homes.wait_for(|homes| !homes.is_empty() || !self.expects_home).await;
         ready.map(|homes| homes.clone()).unwrap_or_default()
     }
 

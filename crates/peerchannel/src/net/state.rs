@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerchannel_runtime::time::Instant;
 use peerchannel_security::{Admission, Gate, Identity, Offer};
 use peerchannel_transport::Endpoint;
-use peerchannel_wire::{MeshId, MeshName, NodeId};
+use peerchannel_wire::{MeshId, MeshName, NodeId, WebSocketUrl};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use super::clones::CloneProbe;
 use super::inbox::Arrival;
@@ -18,6 +18,7 @@ use super::listeners::Listeners;
 use super::nat::Nat;
 use super::pool::Pool;
 use super::relays::Relays;
+use super::websocket_listener::OwnListener;
 use crate::dispatch::Registry;
 use crate::platform::{WallClock, network};
 use crate::types::JoinError;
@@ -31,6 +32,7 @@ pub(crate) struct NodeSetup {
     pub(crate) offer: Offer,
     pub(crate) advertise: Vec<SocketAddr>,
     pub(crate) clock: WallClock,
+    pub(crate) websocket: Option<OwnListener>,
 }
 
 /// The state shared by a node's tasks and drivers.
@@ -51,6 +53,8 @@ pub(crate) struct NodeState {
     started: Instant,
     pub(crate) pool: Pool,
     pub(crate) nat: Option<Nat>,
+    // Taken when the node closes, which frees its port.
+    websocket: Mutex<Option<OwnListener>>,
     pub(super) clones: CloneProbe,
     // Counts the changes of the machine's network.
     pub(crate) network: watch::Sender<u64>,
@@ -69,10 +73,11 @@ pub(crate) struct MeshEntry {
 
 impl NodeState {
     pub(super) fn new(setup: NodeSetup) -> Self {
-        let NodeSetup { identity, endpoint, owns_port, offer, advertise, clock } = setup;
+        let NodeSetup { identity, endpoint, owns_port, offer, advertise, clock, websocket } = setup;
         let has_network = owns_port && network::matters(endpoint.local_address());
         Self {
             nat: has_network.then(|| Nat::new(&endpoint, &advertise)),
+            websocket: Mutex::new(websocket),
             id: identity.node_id(),
             offer,
             identity,
@@ -107,6 +112,20 @@ impl NodeState {
     pub(super) async fn shut_down_tasks(&self) {
         let mut tasks = std::mem::take(&mut *self.lock(&self.tasks));
         tasks.shutdown().await;
+    }
+
+    /// Returns the current URL of this node's WebSocket listener, if it has one.
+    pub(crate) fn websocket_url(&self) -> Option<WebSocketUrl> {
+        self.lock(&self.websocket).as_ref().map(|listener| listener.url(&self.advertise))
+    }
+
+    /// Returns the number of sockets of this node's WebSocket listener, if it has one.
+    pub(crate) fn open_websockets(&self) -> Option<u64> {
+        self.lock(&self.websocket).as_ref().map(OwnListener::open_sockets)
+    }
+
+    pub(super) fn close_websockets(&self) {
+        self.lock(&self.websocket).take();
     }
 
     /// Returns the time since the node started, which admission uses as its clock.

@@ -6,13 +6,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_transport::{
     ByteStream, CloseReason, Connection, ControlStream, StreamError as ControlError,
 };
 use peerchannel_wire::{ChannelName, Features, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
 
 use super::dial::AdmittedStream;
 use super::exchange;

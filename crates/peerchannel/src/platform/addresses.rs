@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
 
-use if_addrs::{IfAddr, Interface};
+use peerchannel_runtime::{HAS_UDP, Interface};
+use peerchannel_wire::RelayAddress;
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 
 use crate::types::log_target;
@@ -36,8 +37,11 @@ const HOST_INTERNAL: [&str; 13] = [
 ///
 /// Link-local addresses are used only if there are no routable ones, as on a direct cable between two
 /// machines. The addresses of container bridges do not count as routable for that. Loopback is the last
-/// resort.
+/// resort. A node without UDP can be reached only through relays.
 pub(crate) fn advertised(given: &[SocketAddr], listening: SocketAddr) -> Vec<SocketAddr> {
+    if !HAS_UDP {
+        return vec![RelayAddress::UNKNOWN.to_entry()];
+    }
     if !given.is_empty() {
         return given.iter().copied().take(NODE_ADDRESSES_MAX).collect();
     }
@@ -46,8 +50,8 @@ pub(crate) fn advertised(given: &[SocketAddr], listening: SocketAddr) -> Vec<Soc
     }
     let default_routes: Vec<IpAddr> = OUTSIDE.iter().filter_map(|outside| source_for(*outside)).collect();
     let ranked = |interface: &Interface| {
-        let is_default = default_routes.contains(&interface.ip());
-        (Rank::of(&interface.name, interface.is_oper_up(), is_default), interface.ip())
+        let is_default = default_routes.contains(&interface.ip);
+        (Rank::of(&interface.name, interface.is_up, is_default), interface.ip)
     };
     of_interfaces(interfaces().iter().map(ranked).collect(), listening)
 }
@@ -90,9 +94,9 @@ fn source_for(destination: IpAddr) -> Option<IpAddr> {
 /// Returns whether an address is in the subnet of a local interface, in which case no NAT or firewall is on
 /// the path.
 pub(crate) fn is_on_link(ip: IpAddr) -> bool {
-    let contains = |interface: &Interface| match (&interface.addr, ip) {
-        (IfAddr::V4(own), IpAddr::V4(ip)) => own.ip & own.netmask == ip & own.netmask,
-        (IfAddr::V6(own), IpAddr::V6(ip)) => own.ip & own.netmask == ip & own.netmask,
+    let contains = |interface: &Interface| match (interface.ip, interface.netmask, ip) {
+        (IpAddr::V4(own), IpAddr::V4(mask), IpAddr::V4(ip)) => own & mask == ip & mask,
+        (IpAddr::V6(own), IpAddr::V6(mask), IpAddr::V6(ip)) => own & mask == ip & mask,
         _ => false,
     };
     Scope::of(ip) != Scope::Wide || interfaces().iter().any(contains)
@@ -133,11 +137,11 @@ impl Scope {
 
 /// Returns the addresses of the machine's interfaces, or none if they cannot be read.
 pub(crate) fn of_machine() -> Vec<IpAddr> {
-    interfaces().iter().map(Interface::ip).collect()
+    interfaces().iter().map(|interface| interface.ip).collect()
 }
 
 fn interfaces() -> Vec<Interface> {
-    if_addrs::get_if_addrs().unwrap_or_else(|error| {
+    peerchannel_runtime::interfaces().unwrap_or_else(|error| {
         tracing::warn!(target: log_target::ADDRESSES, %error, "cannot read the addresses of this machine");
         Vec::new()
     })
@@ -150,11 +154,11 @@ pub(crate) fn with_scope_ids(peer_addresses: &[SocketAddr]) -> Vec<SocketAddr> {
     if !peer_addresses.iter().any(lacks_scope_id) {
         return peer_addresses.to_vec();
     }
-    let links = interfaces().into_iter().filter(|interface| !interface.is_loopback());
+    let links = interfaces().into_iter().filter(|interface| !interface.ip.is_loopback());
     // Container bridges come last, because many of them would fill the list.
     let links: BTreeSet<(Rank, u32)> = links
-        .filter(|link| link.ip().is_ipv6() && Scope::of(link.ip()) == Scope::Link)
-        .filter_map(|link| Some((Rank::of(&link.name, link.is_oper_up(), false), link.index?)))
+        .filter(|link| link.ip.is_ipv6() && Scope::of(link.ip) == Scope::Link)
+        .filter_map(|link| Some((Rank::of(&link.name, link.is_up, false), link.index?)))
         .collect();
     expand_scope_ids(peer_addresses, &links.into_iter().map(|(_, index)| index).collect::<Vec<_>>())
 }
@@ -194,8 +198,8 @@ pub(crate) fn is_usable(ip: IpAddr) -> bool {
 /// last handle is dropped.
 pub(crate) async fn is_free(address: SocketAddr) {
     tokio::task::yield_now().await;
-    while UdpSocket::bind(address).is_err() {
-        tokio::time::sleep(Duration::from_millis(1)).await;
+    while HAS_UDP && UdpSocket::bind(address).is_err() {
+        peerchannel_runtime::time::sleep(Duration::from_millis(1)).await;
     }
 }
 

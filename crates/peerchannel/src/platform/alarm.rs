@@ -13,13 +13,13 @@ mod linux {
     use std::io::ErrorKind;
     use std::time::Duration;
 
+    use peerchannel_runtime::time::Instant;
     use rustix::time::{
         Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
         timerfd_settime,
     };
     use tokio::net::unix::pipe;
     use tokio::sync::{Semaphore, SemaphorePermit};
-    use tokio::time::Instant;
 
     /// Maximum number of alarms in a process, so that many meshes do not use up its file descriptors.
     const ALARMS_MAX: usize = 8;
@@ -77,7 +77,7 @@ mod other {
             None
         }
 
-        pub(crate) const fn set(&self, _: tokio::time::Instant) -> bool {
+        pub(crate) const fn set(&self, _: peerchannel_runtime::time::Instant) -> bool {
             match *self {}
         }
 

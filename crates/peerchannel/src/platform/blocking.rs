@@ -4,7 +4,7 @@
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, std::io::Error> {
-    tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)
+    peerchannel_runtime::spawn_blocking(work).await.map_err(std::io::Error::other)
 }
 
 /// Like [`blocking`], but stays on the executor if the work cannot block. That keeps simulations deterministic.

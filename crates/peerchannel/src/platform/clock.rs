@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel_mesh::Time;
-use tokio::time::Instant;
+use peerchannel_runtime::time::{Instant, StdInstant, into_std, system_now};
 
 /// The driver's monotonic clock. It supplies the core's time, measured from the creation of the clock.
 pub(crate) struct Clock {
@@ -43,7 +43,7 @@ impl WallClock {
     }
 
     pub(crate) fn now(&self) -> SystemTime {
-        self.0.as_ref().map_or_else(SystemTime::now, |now| (now.0)())
+        self.0.as_ref().map_or_else(system_now, |now| (now.0)())
     }
 
     /// Returns the milliseconds since 1970, or 0 if the clock is earlier.
@@ -54,8 +54,8 @@ impl WallClock {
     /// Returns a monotonic time that advances at the same rate as this wall clock. A custom clock uses
     /// tokio's time. The system clock uses the OS's monotonic time, which keeps running while tokio's is
     /// paused.
-    pub(crate) fn monotonic(&self) -> std::time::Instant {
-        if self.0.is_some() { Instant::now().into_std() } else { std::time::Instant::now() }
+    pub(crate) fn monotonic(&self) -> StdInstant {
+        if self.0.is_some() { into_std(Instant::now()) } else { StdInstant::now() }
     }
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn wall_ms() -> u64 {
 
 /// Returns the system time since 1970, or 0 if the clock is earlier.
 pub(crate) fn unix_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+    system_now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Converts a duration to whole milliseconds, saturating.

@@ -10,9 +10,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use peerchannel_transport::Ticks;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::addresses;
 use crate::types::log_target;

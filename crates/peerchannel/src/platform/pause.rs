@@ -13,8 +13,8 @@
 use std::time::{Duration, SystemTime};
 
 use peerchannel_mesh::STOPPED;
+use peerchannel_runtime::time::{Instant, StdInstant};
 use peerchannel_transport::{Endpoint, Ticks};
-use tokio::time::Instant;
 
 use super::WallClock;
 use super::alarm::Alarm;
@@ -34,7 +34,7 @@ pub(crate) struct PauseWatch {
     // Invariant: `tick`, unless the alarm is set for `tick`.
     timer_due: Instant,
     clock: WallClock,
-    monotonic: std::time::Instant,
+    monotonic: StdInstant,
     wall: SystemTime,
 }
 

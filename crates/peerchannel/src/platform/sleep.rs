@@ -3,7 +3,9 @@
 //! The wall clock is unsuitable, because a clock step looks like sleep and would make messages seem older
 //! than they are. Systems without a separate clock that counts sleep always report zero.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use peerchannel_runtime::time::StdInstant as Instant;
 
 #[derive(Debug)]
 pub(crate) struct SleepClock {

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, sleep};
 use peerchannel_wire::{MemberName, NodeId};
-use tokio::time::{Instant, sleep};
 
 use crate::driver::DriverHandle;
 

@@ -210,6 +210,9 @@ pub enum JoinError {
     /// Both a store and an outbox were chosen.
     #[error("a store includes an outbox: choose the store for an archive, or else only the outbox")]
     TwoStores,
+    /// An intermittent node was given a store that archives.
+    #[error("an intermittent node cannot be an archive: turn `intermittent` off, or choose only an outbox")]
+    IntermittentArchive,
 }
 
 /// Why a node was not started. Nothing is left behind, so starting can be retried.
@@ -228,6 +231,14 @@ pub enum StartError {
     /// The runtime is shutting down.
     #[error("the async runtime cannot run blocking work: {0}")]
     Io(#[from] std::io::Error),
+    /// The WebSocket listener's address or certificate could not be used.
+    #[error("cannot listen for WebSockets on {address}")]
+    WebSocket {
+        /// The requested TCP address.
+        address: SocketAddr,
+        /// The cause.
+        source: std::io::Error,
+    },
 }
 
 /// Why a message was not published. Nothing was changed, so publishing can be retried.

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use peerchannel_mesh::Stats;
 use peerchannel_transport::Path;
-use peerchannel_wire::{Epoch, MemberName, MemberStatus, MeshName, NodeId};
+use peerchannel_wire::{Epoch, MemberName, MemberStatus, MeshName, NodeId, WebSocketUrl};
 
 use super::network::RelayInfo;
 use super::store::{StoreId, StoreStats};
@@ -38,6 +38,10 @@ pub struct MemberInfo {
     pub archive: bool,
     /// The id of its store, if it is an archive. Archives of release 0.2.0 advertise none.
     pub store: Option<StoreId>,
+    /// The URL at which it accepts WebSockets; see [`Join::websocket`](crate::Join::websocket).
+    pub websocket_url: Option<WebSocketUrl>,
+    /// Whether it is [intermittent](crate::MeshConfig::intermittent), as every browser is.
+    pub intermittent: bool,
 }
 
 /// A neighbor: the node at the other end of a link.
@@ -118,6 +122,8 @@ pub struct Status {
     pub relays: Vec<RelayInfo>,
     /// The address that the NAT gateway forwards to this node, if port mapping is on and succeeded.
     pub mapped: Option<SocketAddr>,
+    /// The URL at which this node accepts WebSockets; see [`Join::websocket`](crate::Join::websocket).
+    pub websocket_url: Option<WebSocketUrl>,
 }
 
 /// Counters since the mesh was joined, and a few gauges.
@@ -138,6 +144,8 @@ pub struct MeshStats {
     /// Current links whose connections use the [low-power](crate::NodeOptions::low_power_connections)
     /// keep-alive interval.
     pub low_power_links: u64,
+    /// Current sockets of this node's [WebSocket listener](crate::Join::websocket), for all its meshes.
+    pub websockets: u64,
     /// Panics of the propagation filter.
     pub filter_panics: u64,
     /// Incoming requests refused because too many were pending; see

@@ -36,7 +36,7 @@ pub struct StoreOptions {
     /// The rules that were written with the wildcards of another tool. They apply after all others, because
     /// releases up to 0.2.0 read them literally: their limits must not evict what another rule has kept.
     translated: Vec<(ChannelPattern, Limits)>,
-    archives: bool,
+    pub(crate) archives: bool,
     pub(crate) outbox_bytes: u64,
     pub(crate) forgotten: Vec<StoreId>,
 }

@@ -30,5 +30,6 @@ mod shutdown;
 mod spellings;
 mod streams;
 mod uplinks;
+mod websockets;
 mod workers;
 mod world;

@@ -47,7 +47,7 @@ from ._errors import (
 )
 from ._native import VERSION as _VERSION
 from ._native import Message
-from ._options import Certificate, Config, Keep, Store
+from ._options import Certificate, Config, Keep, Store, WebSocket
 from ._store_folder import StoreFolder
 from ._values import (
     ChannelUsage,
@@ -147,6 +147,7 @@ __all__ = [
     "TicketError",
     "TimedOut",
     "Verification",
+    "WebSocket",
     "WorkError",
     "WorkQueue",
     "WorkerStatus",

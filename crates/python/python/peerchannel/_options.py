@@ -36,6 +36,23 @@ class Certificate:
 
 
 @dataclass(frozen=True)
+class WebSocket:
+    """A listener through which browsers join the mesh. Tickets carry its URL."""
+
+    listen: str
+    """The TCP address, as "ip:port"."""
+    _: KW_ONLY
+    url: str | None = None
+    """The ws:// or wss:// URL that browsers use. The default has this machine's IP address."""
+    cert: Path | None = None
+    """A certificate chain for wss://, which is read again when it changes."""
+    key: Path | None = None
+    """Its unencrypted private key, unless `cert` holds it."""
+    trusted_proxy: str | Sequence[str] = ()
+    """Reverse proxies, as "ip" or "ip/prefix", whose X-Forwarded-For header is believed."""
+
+
+@dataclass(frozen=True)
 class Keep:
     """Archives the channels that match a pattern, within limits that they share."""
 
@@ -70,6 +87,8 @@ class Config(TypedDict, total=False):
     """The low-power preset: less idle traffic, slower failure detection. Default false."""
     low_power_connections: bool
     """Keep-alives every 27 s instead of 3 s, which is one part of that preset. Default false."""
+    intermittent: bool
+    """Publishers never wait for this node, and it takes no custody. Default false."""
     subscription_bytes: int
     """Bytes that may wait in one subscription. Default 16 MiB."""
     subscription_items: int

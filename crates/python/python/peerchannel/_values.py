@@ -95,6 +95,10 @@ class Member:
     """Whether it is this node."""
     archive: bool
     """Whether it stores messages and serves history."""
+    intermittent: bool = False
+    """Whether it may stop at any time, as a browser tab does."""
+    websocket_url: str | None = None
+    """The URL through which browsers can join, if it has a `WebSocket` listener."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -7,9 +7,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::MeshKey;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::composite::Answer;
 use crate::resolver::{Found, sample};

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use peerchannel_runtime::spawn_blocking;
+use peerchannel_runtime::time::StdInstant as Instant;
 use tokio::sync::{oneshot, watch};
-use tokio::task::spawn_blocking;
 
 /// Threshold above which a host name lookup counts as slow.
 ///

@@ -4,12 +4,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
+use peerchannel_runtime::time::system_now;
+use peerchannel_runtime::time::{Instant, timeout, timeout_at};
 use peerchannel_transport::{CloseReason, ControlStream, StreamError};
 use peerchannel_wire::{ResolverRefusal, ResolverRefusalKind, ResolverReply, ResolverRequest};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::resolver::ResolverError;
 use crate::service::connect::{Connector, Directory};
@@ -239,7 +240,7 @@ impl Client {
         let certificate = certificate.ok_or_else(|| unproven("it presents no certificate".to_owned()))?;
         let certification = self.setup.certification.as_ref();
         let certification = certification.ok_or_else(|| unproven("this mesh has no CA".to_owned()))?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = system_now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let authorities = certification.authorities();
         let certified = authorities
             .check_directory(&directory.connection.peer(), &certificate, now)

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_nat::{WebSocketLink, prefer_udp};
+use peerchannel_runtime::HAS_UDP;
+use peerchannel_runtime::time::{Instant, sleep, sleep_until, timeout_at};
 use peerchannel_transport::{ConnectError, Connection, Dial, Endpoint, EndpointConfig};
 use peerchannel_wire::{MemberName, NodeId, RESOLVER_ALPN};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::ended::without_result;
 use crate::host::HOST_ADDRESSES_MAX;
@@ -296,7 +297,7 @@ fn with_proxy_failure(error: ResolverError, proxy_failure: &mut Option<ResolverE
 /// only the proxy can resolve them. Records a failure of the proxy in `setup` as soon as it is known.
 async fn race_websockets(endpoint: &Endpoint, setup: &Setup) -> Option<Directory> {
     let mut dials = JoinSet::new();
-    let remote = setup.addresses.iter().filter(|service| !service.host.is_loopback());
+    let remote = setup.addresses.iter().filter(|service| !HAS_UDP || !service.host.is_loopback());
     for service in remote.take(WEBSOCKETS_MAX) {
         dials.spawn(dial_websocket(endpoint.clone(), service.clone()));
     }

@@ -14,7 +14,9 @@
 //! path it may keep a short queue, which it needs to fill the link. The test for a long queue follows TCP
 //! Veno (Fu and Liew, IEEE JSAC 2003).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use peerchannel_runtime::time::StdInstant as Instant;
 
 /// A queue is long if the smoothed RTT exceeds `min_rtt + min_rtt / LONG_QUEUE_DIVISOR`.
 const LONG_QUEUE_DIVISOR: u32 = 4;

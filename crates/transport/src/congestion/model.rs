@@ -6,8 +6,9 @@
 //! after a gap. Times are in seconds, and windows in packets.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use peerchannel_runtime::time::StdInstant as Instant;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

@@ -924,6 +924,12 @@ pub struct MemberFacts {
     /// The channels that the archive stores. Absent: it may store any channel.
     #[prost(message, optional, tag = "12")]
     pub scope: ::core::option::Option<ArchiveScope>,
+    /// The `ws://` or `wss://` URL at which the node accepts WebSockets. An invalid one is ignored.
+    #[prost(string, tag = "13")]
+    pub websocket_url: ::prost::alloc::string::String,
+    /// The node may stop at any time, like a browser tab. Publishers do not wait for it.
+    #[prost(bool, tag = "14")]
+    pub intermittent: bool,
 }
 /// Identifies an archive's store and the channels that it stores.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2514,6 +2520,9 @@ pub struct TicketContent {
     /// Directory services of the mesh, as `service:` URIs. At most 2.
     #[prost(string, repeated, tag = "7")]
     pub directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The URLs of members that accept WebSockets. At most 4.
+    #[prost(string, repeated, tag = "8")]
+    pub websocket_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A secret that replaces the password. Members derive it from the mesh's password and the terms of
 /// the grant.

@@ -1,4 +1,4 @@
-//! The `--relay-listen` option, which makes the directory also accept clients over TLS and WebSocket.
+//! The `--relay-listen` option, which makes the directory also accept clients over WebSockets.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -46,7 +46,9 @@ fn identity(args: &ServeArgs) -> Result<TlsIdentity, Failure> {
     };
     let unusable = |why: String| Failure::runtime(format!("--relay-cert and --relay-key: {why}"));
     let key = args.relay_key.as_ref().unwrap_or(certificate);
-    let chain = CertificateFiles::read_chain(certificate, key, args.key_password_file.as_deref())
-        .map_err(|error| unusable(error.to_string()))?;
-    TlsIdentity::new(chain).map_err(|error| unusable(error.to_string()))
+    let (certificate, key, passphrase) = (certificate.clone(), key.clone(), args.key_password_file.clone());
+    let files = vec![certificate.clone(), key.clone()];
+    let read = move || CertificateFiles::read_chain(&certificate, &key, passphrase.as_deref());
+    TlsIdentity::reloading(files, move || read().map_err(std::io::Error::other))
+        .map_err(|error| unusable(error.to_string()))
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_wire::{MemberCertificate, MemberName};
+use peerchannel_wire::{MemberCertificate, MemberName, WebSocketUrl};
 
 use crate::membership::MetadataTooLong;
 use crate::node::Node;
@@ -42,6 +42,12 @@ impl Node {
         let result = self.membership.set_metadata(&mut self.cx, now, metadata);
         self.dispatch(now);
         result
+    }
+
+    /// Advertises the URL at which this node accepts WebSockets.
+    pub fn set_websocket_url(&mut self, now: Time, url: WebSocketUrl) {
+        self.membership.set_websocket_url(&mut self.cx, now, url);
+        self.dispatch(now);
     }
 
     /// Returns the number of active members, including this node unless it is suspended. The count is exact

@@ -27,14 +27,14 @@ impl Publisher {
     /// Implements `Node::set_role`.
     pub(crate) fn set_role(&mut self, env: &mut Env<'_>, now: Time, role: Role) {
         if env.cx.leaving == Leaving::No {
-            self.custody.role.set(role);
+            self.custody.role.set(if env.cx.config.intermittent { Role::Transient } else { role });
             self.update_custody(env, now);
         }
     }
 
     /// Implements `Node::add_custody_channel`.
     pub(crate) fn add_custody_channel(&mut self, cx: &Context, channel: ChannelName) {
-        if cx.leaving == Leaving::No {
+        if cx.leaving == Leaving::No && !cx.config.intermittent {
             self.custody.role.add_channel(channel);
         }
     }

@@ -119,9 +119,13 @@ impl Publisher {
     /// Returns whether a roll call may end without a lagging neighbor's answer.
     ///
     /// Ending the call lets the publisher send more, which can evict older messages from retention. So the
-    /// call may end only if the neighbor's missing messages will still be retained afterwards.
+    /// call may end only if the neighbor's missing messages will still be retained afterwards, or if
+    /// the neighbor is intermittent.
     pub(super) fn may_excuse(&self, env: &Env<'_>, id: LinkId, call: &Call) -> bool {
         let lag = &self.peers.by_id(id).lag;
+        if lag.is_lagging() && env.links.get(id).is_some_and(|link| link.intermittent) {
+            return true;
+        }
         if call.count || !lag.is_lagging() || lag.excused.len() >= CALLS_MAX {
             return false;
         }

@@ -4,8 +4,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use peerchannel_mesh::{Config, Input};
-use peerchannel_wire::{ControlFrame, Features, Introduce, Introduced, NodeAddress, NodeId, RefuseReason};
+use peerchannel_mesh::{Config, DialFailure, Input};
+use peerchannel_wire::{
+    ControlFrame, Features, Introduce, Introduced, Member, MemberFacts, MemberStatus, NodeAddress, NodeId,
+    RefuseReason, RelayAddress, Signature,
+};
 
 use crate::stage::{Action, DialResponse, ME, SECOND, Stage, id};
 
@@ -178,6 +181,19 @@ fn target_dials_dialable_callers_with_rate_limit() {
     stage.run_for(10 * SECOND);
     ask_as(&mut stage, 100);
     assert_eq!(stage.dials_of(100).len(), 2);
+}
+
+#[test]
+fn target_dials_a_caller_that_has_only_relays() {
+    let mut stage = stage();
+    let facts = MemberFacts { incarnation: 1, ..stage.record(100, 1).facts().clone() };
+    let facts = MemberFacts { addresses: vec![RelayAddress::UNKNOWN.to_entry()], ..facts };
+    let record = facts.unsigned().sign(Signature::from_bytes([7; 64]));
+    stage.answers.insert(100, DialResponse::Fail(DialFailure::Unreachable(String::new())));
+    stage.control(stage.link(1), ControlFrame::Members(vec![Member { status: MemberStatus::Alive, record }]));
+    stage.log.clear();
+    send_introduce(&mut stage, 1, introduce(1, ME, 100, 1));
+    assert_eq!(stage.dials_of(100).len(), 1);
 }
 
 #[test]

@@ -4,10 +4,10 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::sleep;
 use peerchannel_wire::{MemberStatus, NodeId};
 use rand::seq::SliceRandom as _;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::{Reply, Request, RequestFuture, RequestSpec};
 use crate::driver::{Command, DriverHandle};

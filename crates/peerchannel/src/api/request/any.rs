@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_wire::{ChannelName, NodeId};
-use tokio::time::{Instant, timeout};
 
 use super::{Reply, RequestFuture, RequestSpec};
 use crate::driver::Workers;

@@ -13,8 +13,8 @@ mod one;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::sleep;
 use peerchannel_wire::{ChannelName, NodeId};
-use tokio::time::sleep;
 
 use super::channel::Channel;
 use crate::net::REQUEST_MAX;

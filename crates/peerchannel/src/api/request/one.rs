@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_mesh::DirectError as Absence;
+use peerchannel_runtime::time::sleep;
 use peerchannel_wire::{ChannelName, NodeId};
-use tokio::time::sleep;
 
 use super::{RequestFuture, RequestSpec};
 use crate::net::exchange::{Delivery, Lane, Unserved};

@@ -1,28 +1,26 @@
 //! Validation and construction of the resolvers that the application chose.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use peerchannel_resolver::{
-    DirectoryProof, LanOptions, LanResolver, MeshKey, ParseResolverUriError, Resolver, ResolverUri,
-    ServiceAddress, ServiceResolver, StaticResolver, TicketResolver, parse_resolver_uri,
+    DirectoryProof, MeshKey, ParseResolverUriError, Resolver, ResolverUri, ServiceAddress, ServiceResolver,
+    StaticResolver, TicketResolver, parse_resolver_uri,
 };
-use peerchannel_security::{Certification, Identity, ResolverSecret, verify};
+use peerchannel_runtime::HAS_UDP;
+use peerchannel_security::{Certification, ResolverSecret, verify};
 use peerchannel_wire::{GrantTerms, MeshName, NodeId, Ticket};
 use tokio::sync::watch;
 
+use super::websocket::WebSocketResolver;
+use crate::net::{NodeState, WebSockets};
 use crate::platform::wall_ms;
 use crate::types::JoinError;
 
 /// The properties of this node that resolvers need.
 pub(crate) struct Local<'a> {
-    pub(crate) identity: &'a Identity,
-    /// Whether the node uses low-power connections.
-    pub(crate) low_power: bool,
+    pub(crate) node: &'a Arc<NodeState>,
     /// Set if the mesh uses certificates.
     pub(crate) certification: Option<&'a Certification>,
-    /// The listen address, if the node is bound to a port of this machine.
-    pub(crate) listening: Option<SocketAddr>,
 }
 
 /// The resolvers of a mesh that also help with NAT traversal.
@@ -31,6 +29,7 @@ pub(crate) struct Rendezvous {
     pub(crate) mesh: MeshKey,
     /// The directory services, without their loopback instances, which other machines cannot reach.
     pub(crate) services: Vec<Service>,
+    pub(crate) websockets: Arc<WebSockets>,
     #[cfg(feature = "dht")]
     pub(crate) dht: Option<Arc<peerchannel_resolver::DhtResolver>>,
 }
@@ -46,10 +45,11 @@ pub(crate) struct Service {
 }
 
 impl Rendezvous {
-    pub(super) const fn new(mesh: MeshKey) -> Self {
+    pub(super) fn new(mesh: MeshKey) -> Self {
         Self {
             mesh,
             services: Vec::new(),
+            websockets: Arc::default(),
             #[cfg(feature = "dht")]
             dht: None,
         }
@@ -98,16 +98,24 @@ impl ResolverChoice {
 
 impl CheckedChoice {
     /// Adds the directory services that are listed in the tickets among `choices`. A service that is
-    /// identified by name is added only if the mesh has CAs to verify that name.
-    pub(crate) fn add_directories_of_tickets(choices: &mut Vec<Self>, has_authorities: bool) {
+    /// identified by name is added only if the mesh has CAs to verify that name. A node without UDP
+    /// also adds their WebSocket URLs, and fails if that leaves it with no way in.
+    pub(crate) fn add_resolvers_of_tickets(
+        choices: &mut Vec<Self>,
+        has_authorities: bool,
+    ) -> Result<(), JoinError> {
         let named: Vec<ResolverUri> = choices
             .iter()
-            .flat_map(|choice| match choice {
-                Self::Uri(ResolverUri::Ticket(ticket)) => ticket.directories(),
-                _ => &[],
+            .filter_map(|choice| match choice {
+                Self::Uri(ResolverUri::Ticket(ticket)) => Some(ticket),
+                _ => None,
             })
-            .filter_map(|uri| parse_resolver_uri(uri).ok())
-            .filter(|uri| matches!(uri, ResolverUri::Service(_)))
+            .flat_map(|ticket| {
+                let directories = ticket.directories().iter().filter_map(|uri| parse_resolver_uri(uri).ok());
+                let urls = ticket.websocket_urls().iter().filter(|_| !HAS_UDP).cloned();
+                let directories = directories.filter(|uri| matches!(uri, ResolverUri::Service(_)));
+                directories.chain(urls.map(ResolverUri::WebSocket))
+            })
             .collect();
         for uri in named {
             let is_new = !choices.iter().any(|choice| matches!(choice, Self::Uri(known) if *known == uri));
@@ -116,10 +124,16 @@ impl CheckedChoice {
                 choices.push(choice);
             }
         }
+        if HAS_UDP { Ok(()) } else { check_without_udp(choices) }
     }
 
     pub(super) const fn is_lan(&self) -> bool {
         matches!(self, Self::Uri(ResolverUri::Lan))
+    }
+
+    /// Returns whether the choice can find nodes. Without UDP, a ticket gives only its grant and its resolvers.
+    pub(super) const fn finds_nodes(&self) -> bool {
+        HAS_UDP || !matches!(self, Self::Uri(ResolverUri::Ticket(_)))
     }
 
     /// Returns the mesh's name as spelled in the ticket, if this choice is one.
@@ -174,19 +188,27 @@ impl CheckedChoice {
             Self::Uri(uri) => uri,
         };
         Ok(match uri {
+            #[cfg(not(target_family = "wasm"))]
             ResolverUri::Lan => {
-                let mut options = LanOptions::default();
-                options.listening = local.listening;
-                Arc::new(LanResolver::new(options))
+                let mut options = peerchannel_resolver::LanOptions::default();
+                options.listening = local.node.owns_port.then_some(local.node.local_address);
+                Arc::new(peerchannel_resolver::LanResolver::new(options))
+            }
+            ResolverUri::WebSocket(url) => {
+                Arc::new(WebSocketResolver::new(url, local.node.clone(), rendezvous.websockets.clone()))
             }
             ResolverUri::Static(hosts) => Arc::new(StaticResolver::new(hosts)),
             ResolverUri::None => Arc::new(StaticResolver::new([])),
             ResolverUri::Ticket(ticket) => Arc::new(TicketResolver::new(*ticket)),
             ResolverUri::Service(addresses) => {
-                let instances: Vec<_> =
-                    addresses.iter().filter(|instance| !instance.host.is_loopback()).cloned().collect();
-                let directory = ServiceResolver::new(local.identity.clone(), addresses);
-                let directory = if local.low_power { directory.stay_connected() } else { directory };
+                let instances: Vec<_> = addresses
+                    .iter()
+                    .filter(|instance| !HAS_UDP || !instance.host.is_loopback())
+                    .cloned()
+                    .collect();
+                let directory = ServiceResolver::new(local.node.identity.clone(), addresses);
+                let directory =
+                    if local.node.endpoint.is_low_power() { directory.stay_connected() } else { directory };
                 if !instances.is_empty() {
                     rendezvous.services.push(Service { instances, proven_key: directory.proven_key() });
                 }
@@ -215,6 +237,26 @@ impl CheckedChoice {
             }
         })
     }
+}
+
+/// Checks that a node without UDP can use all choices, and that one of them leads to the mesh.
+fn check_without_udp(choices: &[CheckedChoice]) -> Result<(), JoinError> {
+    const ADVICE: &str = "give the ws:// or wss:// URL of a member with a WebSocket listener, a directory as \
+                          service:KEY@HOST:PORT, or a ticket that names one of them";
+    for choice in choices {
+        if let CheckedChoice::Uri(uri) = choice
+            && !matches!(uri, ResolverUri::WebSocket(_) | ResolverUri::Service(_) | ResolverUri::Ticket(_))
+        {
+            return Err(JoinError::Resolver {
+                resolver: uri.to_string(),
+                why: format!("it needs UDP: {ADVICE}"),
+            });
+        }
+    }
+    if choices.iter().any(CheckedChoice::finds_nodes) {
+        return Ok(());
+    }
+    Err(JoinError::Resolver { resolver: "ticket".to_owned(), why: format!("its nodes need UDP: {ADVICE}") })
 }
 
 fn check_ticket(ticket: &Ticket, mesh: &MeshName) -> Result<(), JoinError> {

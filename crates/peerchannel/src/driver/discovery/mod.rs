@@ -5,6 +5,7 @@
 
 mod choice;
 mod health;
+mod websocket;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,11 +15,11 @@ use peerchannel_mesh::{Candidate, Role};
 use peerchannel_resolver::{
     Announcement, CompositeResolver, MeshKey, Registration, Resolver, keep_registered,
 };
+use peerchannel_runtime::time::timeout;
 use peerchannel_security::{ResolverSecret, StretchedPassword, resolver_key};
 use peerchannel_wire::{MeshId, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 use tracing::{Instrument as _, Span};
 
 use self::health::Health;
@@ -69,7 +70,7 @@ impl Discovery {
         let secrets: Vec<_> = password.into_iter().flat_map(secrets_of).map(watch::Sender::new).collect();
         let health = Health::new(registry);
         let (mut resolvers, mut lan) = (Vec::new(), None);
-        for choice in choices {
+        for choice in choices.into_iter().filter(CheckedChoice::finds_nodes) {
             // The DHT uses a separate location for each secret, so it gets one resolver per secret.
             let again =
                 secrets.get(1).filter(|_| choice.is_public()).map(|secret| (choice.clone(), Some(secret)));

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_runtime::time::StdInstant;
+use peerchannel_runtime::time::{Instant, sleep, timeout_at};
 use peerchannel_store::{ClockReading, Store, StoreError};
-use tokio::time::{Instant, sleep, timeout_at};
 
 use super::monitor::Monitor;
 use super::pull::Demands;
@@ -32,7 +33,7 @@ pub(super) struct Committer {
     registry: Arc<Registry>,
     /// The readings of the monotonic clock and the sleep clock when this task was created. The task passes
     /// the time elapsed since then to the store, including any time for which the machine was suspended.
-    began: (std::time::Instant, SleepClock),
+    began: (StdInstant, SleepClock),
     /// The error of the last commit attempt, if it failed. Until the next retry, which is due every `TICK`,
     /// new commits fail with this error without touching the store.
     failure: Option<StoreError>,

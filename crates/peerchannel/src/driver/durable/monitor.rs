@@ -3,8 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerchannel_runtime::time::Instant;
 use peerchannel_store::{Store, StoreError};
-use tokio::time::Instant;
 
 use crate::types::{StoreId, StoreStatus};
 

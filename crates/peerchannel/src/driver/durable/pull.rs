@@ -4,10 +4,10 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use peerchannel_runtime::time::{Instant, sleep};
 use peerchannel_wire::{NodeId, ReplayQuery, Tier};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
 use super::pull_plan::{Pull, PullPlan};

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::NodeId;
-use tokio::time::Instant;
 
 /// Time limit for a *sweep*. In a sweep, an archive that has missed messages reads the messages that each of
 /// its neighbors holds in memory.

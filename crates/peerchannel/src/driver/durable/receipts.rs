@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerchannel_mesh::Published;
+use peerchannel_runtime::time::{Instant, sleep, timeout};
 use peerchannel_wire::{
     Channels, Epoch, Listed, NodeId, ReplayEnd, ReplayReply, ReplayRequest, Sequence, SequenceSet, StreamId,
     StreamRange,
@@ -20,7 +21,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use super::writer::Writer;
@@ -459,7 +459,7 @@ impl Receipts {
             if let Err(error) = write_frames(&mut writer, &frames).await {
                 return error;
             }
-            let _ = tokio::time::timeout_at(due, wanted.changed()).await;
+            let _ = peerchannel_runtime::time::timeout_at(due, wanted.changed()).await;
         }
     }
 

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
+use peerchannel_runtime::time::{sleep, timeout};
 use peerchannel_store::Changes;
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
 use peerchannel_wire::{
     Channels, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, ScanEnd, Scanned, Sequence,
     StreamRange, Tier,
 };
-use tokio::time::{sleep, timeout};
 
 use super::monitor::Monitor;
 use super::pull::Demands;

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, sleep_until};
 use peerchannel_wire::RelayAddress;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
 
 use crate::net::{Exposure, Home, MeshEntry, NodeState, RelayTarget, relay_session};
 use crate::platform::addresses;

@@ -9,6 +9,7 @@ mod dht;
 mod members;
 mod probe;
 mod service;
+mod websockets;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -81,9 +82,13 @@ impl Reachability {
             for service in rendezvous.services.iter().take(SERVICES_MAX).cloned() {
                 tasks.spawn(service::maintain(node.clone(), mesh.clone(), service).in_current_span());
             }
-            tasks.spawn(
-                members::maintain(node.clone(), mesh.clone(), exposure.clone(), suggested).in_current_span(),
-            );
+            if peerchannel_runtime::HAS_UDP {
+                let members = members::maintain(node.clone(), mesh.clone(), exposure.clone(), suggested);
+                tasks.spawn(members.in_current_span());
+            }
+            if mesh.relays.websockets.are_used() {
+                tasks.spawn(websockets::maintain(node.clone(), mesh.clone()).in_current_span());
+            }
             #[cfg(feature = "dht")]
             if let Some(resolver) = rendezvous.dht.clone() {
                 let meeting = dht::Meeting::new(node.clone(), resolver, mesh, exposure.clone());
@@ -108,7 +113,7 @@ impl Reachability {
         let Some(nat) = &self.node.nat else { return local.to_vec() };
         let homes = self.homes.borrow();
         let mapped = self.mapped();
-        nat.traversal.set_candidates(&[mapped.as_slice(), local].concat());
+        nat.traversal.set_candidates(&[mapped.as_slice(), &RelayAddress::split(local).0].concat());
         let mut observed: Vec<SocketAddr> = homes.iter().filter_map(|home| home.session.observed()).collect();
         observed.extend(&*self.observed_by_dht.borrow());
         if !self.node.advertise.is_empty() {

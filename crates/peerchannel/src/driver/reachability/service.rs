@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_resolver::{DirectoryProof, HostPort};
+use peerchannel_runtime::time::{Instant, sleep};
 use peerchannel_transport::Dial;
 use peerchannel_wire::{NodeId, RELAY_ALPN, RelayAddress};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
 
 use crate::driver::discovery::Service;
 use crate::net::{Home, MeshEntry, NodeState, RelayTarget, first, relay_session};
@@ -73,6 +73,8 @@ async fn connect_to_host(
     expected: Option<NodeId>,
 ) -> Option<Home> {
     let addresses = match host.lookup().await {
+        // A page can use a directory on its own machine, but no other node can reach that address.
+        Ok(_) if host.is_loopback() => vec![SocketAddr::from((Ipv4Addr::UNSPECIFIED, host.port()))],
         Ok(found) => found.into_iter().filter(|address| RelayAddress::new(*address).is_some()).collect(),
         // A proxy may still be able to resolve the name.
         Err(_) => vec![SocketAddr::from((Ipv4Addr::UNSPECIFIED, host.port()))],
@@ -82,7 +84,7 @@ async fn connect_to_host(
         let (node, mesh, target) = (
             node.clone(),
             mesh.clone(),
-            RelayTarget { address, host: host.host(), expected, may_use_tcp: true },
+            RelayTarget { address, host: host.host(), expected, may_use_tcp: true, url: None },
         );
         attempts.spawn(async move {
             sleep(STAGGER * turn).await;

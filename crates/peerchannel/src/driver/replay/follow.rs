@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{History, IncompleteReason, Node};
+use peerchannel_runtime::time::{Instant, sleep};
 use peerchannel_wire::{Cursor, MemberStatus, Sequence, StreamId};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
 
 use super::draft::{Draft, Live};
 use super::inquiry::{self, Recall};

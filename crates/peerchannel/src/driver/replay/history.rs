@@ -19,9 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{History, IncompleteReason, Node};
+use peerchannel_runtime::time::{sleep, timeout};
 use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
 
 use super::awaited::Awaited;
 use super::draft::{CursorAdditions, Draft};

@@ -9,6 +9,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, sleep, timeout_at};
 use peerchannel_wire::limits::SCAN_STREAMS_MAX;
 use peerchannel_wire::{
     Channels, Listed, NodeId, ReplayQuery, ReplayReply, ReplayRequest, Scan, StreamId, Tier, Watermark,
@@ -16,7 +17,6 @@ use peerchannel_wire::{
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
 
 use super::plan::{Cut, Progress};
 use super::session::SessionError;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{Delivery, DeliveryLane, GapReason, IncompleteReason};
+use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_wire::{Channels, LoggedBatch, Sequence};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
 
 use super::predecessors::Now;
 use super::source::SESSION_TIMEOUT;

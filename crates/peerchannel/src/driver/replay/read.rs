@@ -5,11 +5,11 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use peerchannel_mesh::GapReason;
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
 use peerchannel_wire::{
     Channels, LoggedBatch, Position, ReplayReply, ReplayRequest, Sequence, StreamId, StreamRange, Tier,
 };
-use tokio::time::Instant;
 
 use super::awaited::Awaited;
 use super::output::Output;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use peerchannel_runtime::time::Instant;
 
 use super::read::Missing;
 

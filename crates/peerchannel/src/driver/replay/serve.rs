@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_runtime::time::timeout;
 use peerchannel_store::StoreError;
 use peerchannel_wire::{NodeId, ReplayReply, ReplayRequest, Tier};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 use tracing::Instrument as _;
 
 use super::session::{FrameReader, SessionError, write_frames};

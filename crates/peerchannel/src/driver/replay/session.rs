@@ -4,12 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_store::StoreError;
 use peerchannel_wire::limits::{REPLAY_REPLY_MAX, REPLAY_REQUEST_MAX};
 use peerchannel_wire::{ChannelName, DecodeError, FrameDecoder, NodeId, ReplayReply, ReplayRequest};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::time::{Instant, timeout};
 
 use crate::driver::host::Host;
 use crate::driver::member_link::connect_to_member;
@@ -45,7 +45,7 @@ pub(crate) enum SessionError {
     #[error("protocol violation: {0}")]
     Violation(&'static str),
     #[error("no answer in time")]
-    TimedOut(#[from] tokio::time::error::Elapsed),
+    TimedOut(#[from] peerchannel_runtime::time::Elapsed),
     #[error(transparent)]
     Left(#[from] Left),
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_runtime::time::timeout;
 use peerchannel_store::Answer;
 use peerchannel_wire::{Channels, NodeId, ReplayReply, ReplayRequest, Tier};
-use tokio::time::timeout;
 
 use super::ledger::ARCHIVES_MAX;
 use super::memory::Memory;

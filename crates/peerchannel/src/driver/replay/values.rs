@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use peerchannel_mesh::{History, IncompleteReason};
+use peerchannel_runtime::time::Instant;
 use peerchannel_store::{ValueKey, ValueStamp};
 use peerchannel_wire::{
     Channels, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, Sequence, StreamId, Tier,
     Window,
 };
-use tokio::time::Instant;
 
 use super::inquiry::store_of;
 use super::output::Output;

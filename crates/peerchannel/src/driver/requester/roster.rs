@@ -7,8 +7,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::{Epoch, NodeId};
-use tokio::time::Instant;
 
 use crate::net::exchange::{Availability, IN_FLIGHT_MAX, Unserved};
 use crate::types::RequestError;

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, sleep_until};
 use peerchannel_wire::{Epoch, MemberStatus, NodeId};
 use rand::seq::SliceRandom as _;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
 
 use super::roster::{Demand, Probe};
 use super::workers::{State, Workers};

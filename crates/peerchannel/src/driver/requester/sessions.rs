@@ -6,10 +6,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_wire::{MemberStatus, NodeId};
 use tokio::sync::mpsc::WeakSender;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
 
 use super::lock;
 use crate::driver::command::{Command, ask};

@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::{ChannelName, NodeId};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
 
 use super::roster::{Demand, Roster};
 use super::sessions::Sessions;

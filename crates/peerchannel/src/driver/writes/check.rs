@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_mesh::Unsent;
+use peerchannel_runtime::time::{Instant, sleep, sleep_until, timeout};
 use peerchannel_store::ValueKey;
 use peerchannel_wire::ChannelName;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument as _;
 
 use super::KeyedWrites;

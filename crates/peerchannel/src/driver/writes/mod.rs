@@ -30,10 +30,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_mesh::Unsent;
+use peerchannel_runtime::time::Instant;
 use peerchannel_store::ValueKey;
 use peerchannel_wire::{Attributes, ChannelName, Sequence};
 use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
 use self::slot::{Dating, Slot, Write};
 use self::table::Table;

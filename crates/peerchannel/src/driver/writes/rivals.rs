@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_mesh::Published;
+use peerchannel_runtime::time::{Instant, sleep, timeout};
 use peerchannel_store::ValueStamp;
 use peerchannel_wire::{
     ChannelName, Channels, ReplayQuery, ReplayReply, ReplayRequest, Scan, StreamRange, Tier, Window,
 };
-use tokio::time::{Instant, sleep, timeout};
 
 use super::precedence::{Dates, Precedence, Publication};
 use super::sources::{ANSWER_WAIT, ask_all, value_sources};

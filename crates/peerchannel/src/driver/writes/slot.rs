@@ -4,9 +4,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerchannel_mesh::Unsent;
+use peerchannel_runtime::time::Instant;
 use peerchannel_store::ValueStamp;
 use tokio::sync::RwLock;
-use tokio::time::Instant;
 
 use super::precedence::Precedence;
 use super::rivals::Rival;

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, timeout_at};
 use peerchannel_wire::{Channels, Tier};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
 
 use crate::driver::host::Host;
 use crate::driver::replay::{SessionError, Source};

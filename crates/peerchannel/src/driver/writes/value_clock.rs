@@ -11,10 +11,10 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, sleep, timeout, timeout_at};
 use peerchannel_wire::{ChannelName, Channels, ReplayQuery, Tier, Window};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::sources::{ANSWER_WAIT, ask_all, has_legacy_neighbor, value_sources};
 use crate::driver::host::{Disruptions, Host};

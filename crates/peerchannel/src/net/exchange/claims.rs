@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::NodeId;
-use tokio::time::Instant;
 
 /// How long a member must have waited to get a reservation (a guess). A reservation idles a slot for a round
 /// trip, which an application that is only momentarily busy should not pay.

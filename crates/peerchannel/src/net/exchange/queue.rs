@@ -13,11 +13,11 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, sleep_until};
 use peerchannel_wire::NodeId;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
 
 use super::Delivery;
 use super::claims::Claims;

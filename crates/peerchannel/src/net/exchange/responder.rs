@@ -7,9 +7,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_runtime::time::{Instant, sleep, timeout, timeout_at};
 use peerchannel_wire::{ChannelName, NodeId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::permits::Permit;
 use super::queue::{Answer, RequestQueue, Verdict};

@@ -5,10 +5,10 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
+use peerchannel_runtime::time::sleep;
 use peerchannel_transport::{CloseReason, Connection};
 use peerchannel_wire::{ChannelName, Features};
 use tokio::io::{AsyncBufRead as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::time::sleep;
 
 use super::{
     ENQUIRY, HEARTBEAT_INTERVAL, Kind, READ_BUFFER, REASON_MAX, RECEIPT, REQUEST_MAX, SESSION, Status,

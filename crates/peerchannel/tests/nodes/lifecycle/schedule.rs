@@ -109,7 +109,7 @@ impl Actor {
         sleep(at).await;
         self.wait(200).await;
         let join = self.world.join(self.host);
-        let join = if self.rng.random() { join.role(Role::Transient) } else { join };
+        let join = if self.rng.random() { self.world.tab(join.role(Role::Transient)) } else { join };
         let mesh = join.await.unwrap();
         if self.rng.random() {
             let _ = timeout(COMMIT_TIMEOUT, mesh.wait_online()).await;

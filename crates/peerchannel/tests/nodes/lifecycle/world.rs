@@ -65,6 +65,13 @@ impl World {
         join.custom_resolver(resolver).wall_clock(self.clock()).config(config)
     }
 
+    /// Makes a node intermittent, like a browser tab, if the seed is odd.
+    pub(crate) fn tab(&self, join: Join) -> Join {
+        let mut config = Config::default();
+        config.mesh.intermittent = true;
+        if self.seed % 2 == 1 { join.config(config) } else { join }
+    }
+
     /// Returns an unskewed wall clock that follows virtual time.
     pub(crate) fn clock(&self) -> impl Fn() -> SystemTime + use<> {
         let began = self.began;

@@ -10,7 +10,7 @@ from .._loop import (
     finish,
     opening,  # asyncio
 )
-from .._options import Certificate, Config, Path, Payload, Seconds, Store
+from .._options import Certificate, Config, Path, Payload, Seconds, Store, WebSocket
 from .._tasks import interruptions
 from .._values import Direct, Event, GroupStatus, Loss, Member, Status, StoreStatus, StoreUsage
 from ._channel import Channel
@@ -37,6 +37,7 @@ async def join(
     advertise: str | Sequence[str] = (),
     port_mapping: bool = False,
     relay_for_others: bool = True,
+    websocket: WebSocket | str | None = None,
     identity: Path | None = None,
     state_folder: Path | None = None,
     cache: bool | Path = False,
@@ -66,11 +67,13 @@ async def join(
         allow_weak_password: Accept a password that is easy to guess.
         resolver: Where to find members: "lan" (the default without a ticket),
             "static:ADDR[,ADDR...]", "service:[KEY@]ADDR", "dns:NAME[:PORT][@SERVER]",
-            "dht[:ADDR,...]", or "none" for a first node whose address others know.
+            "dht[:ADDR,...]", the "ws://" or "wss://" URL of a member, or "none" for a first node
+            whose address others know.
         listen: The UDP address, as "ip:port". The default is any port of all interfaces.
         advertise: Addresses that others should dial, such as a forwarded port.
         port_mapping: Ask the router to forward the port, by PCP, NAT-PMP or UPnP.
         relay_for_others: Relay traffic for members behind NATs.
+        websocket: A TCP address or a `WebSocket`, through which browsers join the mesh.
         identity: The file of this node's key, created if missing. The default is a new key.
         state_folder: Where a node with an `identity` keeps its state. The default is beside it.
         cache: With `role="transient"`, remember the key of `password_file`, so that a short script
@@ -94,6 +97,8 @@ async def join(
         raise ValueError("give only one of store and outbox: a store includes an outbox")
     if store is not None and not isinstance(store, Store):
         store = Store(store)
+    if isinstance(websocket, str):
+        websocket = WebSocket(websocket)
     options = dict(locals())
     _process.joining()
     descriptors = _process.descriptors()

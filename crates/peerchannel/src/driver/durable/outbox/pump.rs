@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::PublishError as Rejection;
+use peerchannel_runtime::time::{sleep, timeout};
 use peerchannel_store::{OutboxMessage, SealedBatch, Store, StoreError};
 use peerchannel_wire::{ChannelName, StreamId, StreamRange};
-use tokio::time::{sleep, timeout};
 
 use super::Outbox;
 use super::backlog::Kind;

@@ -10,9 +10,9 @@
 use std::time::Duration;
 
 use peerchannel_mesh::Node;
+use peerchannel_runtime::time::sleep;
 use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{ChannelName, LoggedBatch, Sequence, StreamId, StreamRange};
-use tokio::time::sleep;
 
 use super::in_flight::EntryRef;
 use super::settlement::Disposition;

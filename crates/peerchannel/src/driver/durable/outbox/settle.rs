@@ -4,9 +4,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerchannel_runtime::time::{Instant, sleep, sleep_until};
 use peerchannel_store::SealedBatch;
 use peerchannel_wire::{ChannelName, Channels};
-use tokio::time::{Instant, sleep, sleep_until};
 
 use super::inquiry::{Inquiry, Surveys};
 use super::settlement::{Action, Sent, Settlement};

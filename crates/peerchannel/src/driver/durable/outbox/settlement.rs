@@ -17,8 +17,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::{ChannelName, StreamRange};
-use tokio::time::Instant;
 
 use super::in_flight::EntryRef;
 use crate::driver::durable::receipts::Custody;

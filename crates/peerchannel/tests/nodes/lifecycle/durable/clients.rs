@@ -68,7 +68,7 @@ pub(super) async fn burst(site: &Site, channels: u16) {
 pub(super) async fn cursor_runs(site: &Site) -> History {
     let mut history = History::Last(u32::MAX);
     while site.pause(10_000).await {
-        let mesh = site.join(READERS).await.unwrap();
+        let mesh = site.world.tab(site.join(READERS)).await.unwrap();
         let subscription = mesh.subscribe_matching("log/#").unwrap().lossless();
         let mut subscription = subscription.history(history.clone()).await.unwrap();
         let reading = async {
@@ -86,7 +86,7 @@ pub(super) async fn cursor_runs(site: &Site) -> History {
 /// Runs successive publishers that each write a stream of up to 19 messages and then crash.
 pub(super) async fn steady_writer(site: &Site) {
     while site.pause(3000).await {
-        let mesh = site.join(3).role(Role::Transient).await.unwrap();
+        let mesh = site.world.tab(site.join(3)).role(Role::Transient).await.unwrap();
         for _ in 0..site.below(20) {
             if site.pause(1500).await {
                 append(site, &mesh, "log/steady").await;

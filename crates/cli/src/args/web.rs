@@ -1,0 +1,113 @@
+//! The options of a member's WebSocket listener, and of `web`.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use peerchannel::options::{TrustedProxy, WebSocketOptions, WebSocketUrl};
+use serde::{Serialize, Serializer};
+
+use super::mesh::parse_address;
+use super::paths::path;
+use super::{MeshOptions, parse_duration};
+use crate::failure::Failure;
+
+const BROWSERS: &str = "Browsers";
+
+/// Arguments of `web`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Joins the mesh, serves a page with a chat and a whiteboard, and prints its link and a QR code. Each browser
+that opens the link becomes a member with its own key. The link replaces the password until it expires.
+The page and its WebSockets use TCP port 4580 of all interfaces, unless --ws-listen is given.
+
+Examples:
+  peerchannel web kitchen --password-file kitchen.pass
+
+With history on disk, behind a reverse proxy with TLS:
+  peerchannel web kitchen --password-file kitchen.pass --store kitchen.store --ws-listen 127.0.0.1:4580 \\
+    --ws-url wss://chat.example.org --ws-trusted-proxy 127.0.0.1")]
+pub(crate) struct WebArgs {
+    /// Mesh name or ticket; default: the configured mesh
+    pub(crate) mesh: Option<String>,
+    /// How long the link admits browsers, at most 30d; a new link is printed when it expires
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_duration)]
+    pub(crate) lifetime: Duration,
+    /// Print a link that admits nobody and never expires; the page then asks for the password
+    #[arg(long, conflicts_with = "lifetime")]
+    pub(crate) no_admit: bool,
+    /// Do not print the QR code
+    #[arg(long)]
+    pub(crate) no_qr: bool,
+    /// Serve the files of this folder in place of the built-in ones of the same name, such as index.html
+    #[arg(long, value_name = "DIR", value_parser = path())]
+    pub(crate) page_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// The options with which any member lets browsers in.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct ListenerOptions {
+    /// Accept WebSockets on this TCP address, so that browsers can join through this node
+    #[arg(long, value_name = "ADDR:PORT", help_heading = BROWSERS, value_parser = parse_address)]
+    pub(crate) ws_listen: Option<SocketAddr>,
+    /// The ws:// or wss:// URL at which browsers reach --ws-listen; default: this machine's IP address
+    #[arg(long, value_name = "URL", help_heading = BROWSERS)]
+    #[serde(serialize_with = "optional_text")]
+    pub(crate) ws_url: Option<WebSocketUrl>,
+    /// Serve wss:// with this certificate chain, which is read again when it changes
+    #[arg(long, value_name = "FILE", help_heading = BROWSERS, value_parser = path())]
+    pub(crate) ws_cert: Option<PathBuf>,
+    /// Unencrypted private key for --ws-cert, unless that file contains it
+    #[arg(long, value_name = "FILE", help_heading = BROWSERS, value_parser = path())]
+    pub(crate) ws_key: Option<PathBuf>,
+    /// Take a browser's address from the X-Forwarded-For header of this reverse proxy (repeatable)
+    #[arg(long, value_name = "ADDR[/PREFIX]", help_heading = BROWSERS)]
+    #[serde(serialize_with = "texts")]
+    pub(crate) ws_trusted_proxy: Vec<TrustedProxy>,
+}
+
+impl ListenerOptions {
+    /// Fills the unset options from a source of lower precedence.
+    pub(super) fn over(self, lower: Self) -> Self {
+        let proxies = Some(self.ws_trusted_proxy).filter(|proxies| !proxies.is_empty());
+        Self {
+            ws_listen: self.ws_listen.or(lower.ws_listen),
+            ws_url: self.ws_url.or(lower.ws_url),
+            // A key belongs to the certificate of its own source.
+            ws_key: self.ws_key.or(lower.ws_key.filter(|_| self.ws_cert.is_none())),
+            ws_cert: self.ws_cert.or(lower.ws_cert),
+            ws_trusted_proxy: proxies.unwrap_or(lower.ws_trusted_proxy),
+        }
+    }
+
+    /// Returns the library's options, or `None` without a listener.
+    pub(crate) fn build(self) -> Result<Option<WebSocketOptions>, Failure> {
+        let Some(address) = self.ws_listen else {
+            let needs = "--ws-url, --ws-cert, --ws-key and --ws-trusted-proxy need --ws-listen ADDR:PORT, \
+                         also in a configuration file";
+            return if self == Self::default() { Ok(None) } else { Err(Failure::usage(needs)) };
+        };
+        let options = match (self.ws_cert, self.ws_key) {
+            (Some(certificate), key) => {
+                WebSocketOptions::new(address).certificate(&certificate, key.as_ref().unwrap_or(&certificate))
+            }
+            (None, Some(_)) => return Err(Failure::usage("--ws-key needs --ws-cert FILE")),
+            (None, None) => WebSocketOptions::new(address),
+        };
+        let options = self.ws_url.into_iter().fold(options, WebSocketOptions::url);
+        Ok(Some(self.ws_trusted_proxy.into_iter().fold(options, WebSocketOptions::trusted_proxy)))
+    }
+}
+
+fn optional_text<S: Serializer>(value: &Option<impl Display>, serializer: S) -> Result<S::Ok, S::Error> {
+    value.as_ref().map(ToString::to_string).serialize(serializer)
+}
+
+fn texts<S: Serializer>(values: &[impl Display], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(values.iter().map(ToString::to_string))
+}
