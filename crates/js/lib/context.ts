@@ -1,0 +1,20 @@
+// What the handles of one mesh share.
+
+import type { Bridge } from "./bridge.js";
+import type { Storage } from "./values.js";
+
+/** The storage of one node, which nobody else uses until it is released. */
+export interface NodeStorage extends Storage {
+  /** Waits until everything that was set is stored. */
+  flush(): Promise<void>;
+  release(): Promise<void>;
+}
+
+export interface Context {
+  bridge: Bridge;
+  storage: NodeStorage;
+  /** The storage names of the cursors of open subscriptions. */
+  cursorsInUse: Set<string>;
+  /** Returns the node id of the other member that has a name. */
+  findMember(name: string, timeout: number, signal?: AbortSignal): Promise<string>;
+}

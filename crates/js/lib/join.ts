@@ -1,0 +1,109 @@
+// Joining a mesh, on either platform.
+
+import { FLAG, SIGNAL, TEXT, check, checkOptions, integerFrom } from "./arguments.js";
+import { Bridge, type StartThread } from "./bridge.js";
+import type { NodeStorage } from "./context.js";
+import { ClosedError } from "./errors.js";
+import { Mesh } from "./mesh.js";
+import { identitySeed, rememberedUrls } from "./storage/records.js";
+import type { Abortable, LogLevel, Storage } from "./values.js";
+
+export interface JoinOptions extends Abortable {
+  /** The mesh's password. It is never stored. */
+  password?: string;
+  /** Accepts a password that is easy to guess. */
+  allowWeakPassword?: boolean;
+  /** Joins a mesh without a credential, which is separate from a password mesh of the same name. */
+  open?: boolean;
+  /** A ticket for the named mesh. */
+  ticket?: string;
+  /** The `ws://` or `wss://` URL of a member, or a directory as `service:KEY@HOST:PORT`, or several. */
+  resolver?: string | readonly string[];
+  /** This node's display name, of at most 64 bytes. */
+  name?: string;
+  /** Whether this node's subscriptions yield its own messages. Default: no. */
+  echo?: boolean;
+  /**
+   * Where the node keeps its key and cursors. Only one node at a time may use it. Default: IndexedDB in a
+   * browser, and memory in Node.js.
+   */
+  storage?: Storage;
+  /** Maximum bytes queued in one subscription. Default: 16 MiB. */
+  queueBytes?: number;
+  /** Maximum number of items queued in one subscription. Default: 65,536. */
+  queueItems?: number;
+  /** What the node writes to the console. Default: `warn`. */
+  log?: LogLevel;
+}
+
+/** @internal What differs between a browser and Node.js. */
+export interface Platform {
+  wasmUrl: string;
+  startThread: StartThread;
+  /** Returns `undefined` if nothing can be stored. */
+  openStorage(meshName: string): Promise<NodeStorage | undefined>;
+}
+
+const LOG_LEVELS: unknown[] = ["off", "error", "warn", "info", "debug"];
+
+/** @internal */
+export async function joinOn(
+  platform: Platform,
+  mesh: string,
+  options: JoinOptions,
+): Promise<Mesh> {
+  checkArguments(mesh, options);
+  const { signal, log = "warn", password, ticket, queueBytes, queueItems } = options;
+  const { name = "", allowWeakPassword = false, open = false, echo = false } = options;
+  const bridge = new Bridge(platform.startThread, { wasmUrl: platform.wasmUrl, log });
+  let storage: NodeStorage | undefined;
+  try {
+    const meshName = await bridge.ask<string>({ meshName: mesh }, signal);
+    if (!options.storage) storage = await platform.openStorage(meshName);
+    storage ??= borrowed(options.storage ?? new Map());
+    const join = {
+      ...{ mesh, name, password, allowWeakPassword, open, ticket, echo, queueBytes, queueItems },
+      seed: identitySeed(storage),
+      resolvers: [...new Set([options.resolver ?? [], rememberedUrls(storage)].flat())],
+    };
+    return new Mesh(bridge, storage, await bridge.ask({ join }, signal));
+  } catch (error) {
+    bridge.close(new ClosedError("the join failed"));
+    await storage?.release();
+    throw error;
+  }
+}
+
+/** Wraps the program's own storage. */
+function borrowed(storage: Storage): NodeStorage {
+  let written: unknown;
+  const flush = async () => void (await written);
+  return {
+    get: (name) => storage.get(name) ?? undefined,
+    set: (name, value) => (written = storage.set(name, value)),
+    flush,
+    release: () => flush().catch((error) => console.warn("peerchannel: storage failed:", error)),
+  };
+}
+
+function checkArguments(mesh: string, options: JoinOptions): void {
+  check("the mesh", mesh, [TEXT[0], "a name or a ticket"]);
+  const isStorage = (value: unknown) => {
+    const { get, set } = (value ?? {}) as Partial<Storage>;
+    return typeof get === "function" && typeof set === "function";
+  };
+  checkOptions(options, {
+    password: TEXT,
+    allowWeakPassword: FLAG,
+    open: FLAG,
+    ticket: TEXT,
+    resolver: [(value) => [value].flat().every(TEXT[0]), "a string or an array of strings"],
+    name: TEXT,
+    echo: FLAG,
+    storage: [isStorage, "an object with get and set, such as a Map"],
+    queueBytes: integerFrom(1),
+    queueItems: integerFrom(1),
+    log: [(value) => LOG_LEVELS.includes(value), `one of ${LOG_LEVELS.join(", ")}`],
+    signal: SIGNAL,
+  });
+}

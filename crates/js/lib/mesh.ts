@@ -1,0 +1,176 @@
+// A joined mesh.
+
+import {
+  FLAG,
+  MILLIS,
+  SIGNAL,
+  TEXT,
+  check,
+  checkOptions,
+  integerFrom,
+  toBytes,
+} from "./arguments.js";
+import type { Bridge } from "./bridge.js";
+import { Channel } from "./channel.js";
+import type { Context, NodeStorage } from "./context.js";
+import { ClosedError } from "./errors.js";
+import { Events } from "./events.js";
+import { Monitor } from "./monitor.js";
+import { Subscription, type SubscribeOptions } from "./subscription.js";
+import type { Abortable, Member, Payload, Stats, Status } from "./values.js";
+import { ignore } from "./waiting.js";
+
+/** The default timeout of `leave`, as in the Python package. */
+const LEAVE_TIMEOUT_MS = 10_000;
+
+/** The default lifetime of a ticket that admits, as for `peerchannel invite --admit`. */
+const ADMIT_LIFETIME_MS = 86_400_000;
+
+export interface InviteOptions {
+  /** Whether the ticket replaces the password. Default: it only names the mesh and the ways in. */
+  admit?: boolean;
+  /** In milliseconds. Default: one day for a ticket that admits, and otherwise unlimited. */
+  lifetime?: number;
+  /** How many nodes the ticket admits. Such a ticket works only while this node is joined. */
+  uses?: number;
+}
+
+export class Mesh {
+  readonly meshName: string;
+  /** This node's display name. */
+  readonly name: string;
+  /** This node's public key, as 64 hex digits. */
+  readonly nodeId: string;
+  /** Resolves when the node is gone: with `undefined` after `leave`, or with the `WorkerError`. */
+  readonly closed: Promise<Error | undefined>;
+  #context: Context;
+  #monitor: Monitor;
+  /** The events since the join, until the first call of `events` takes them. */
+  #firstEvents: Events | undefined;
+  #leaving: Promise<void> | undefined;
+
+  /** @internal */
+  constructor(
+    bridge: Bridge,
+    storage: NodeStorage,
+    joined: Pick<Mesh, "meshName" | "name" | "nodeId">,
+  ) {
+    ({ meshName: this.meshName, name: this.name, nodeId: this.nodeId } = joined);
+    this.#firstEvents = new Events(bridge);
+    const monitor = (this.#monitor = new Monitor(bridge, storage));
+    const findMember = monitor.findMember.bind(monitor);
+    this.#context = { bridge, storage, cursorsInUse: new Set(), findMember };
+    this.closed = bridge.closed.then(async (error) => {
+      await storage.release();
+      return error instanceof ClosedError ? undefined : error;
+    });
+  }
+
+  /** Whether this node has a neighbor. */
+  get isOnline(): boolean {
+    return this.#monitor.isOnline;
+  }
+
+  /**
+   * Waits until this node has a neighbor. Throws `JoinError` if a member refuses the node, or if the node was
+   * never online and every resolver fails. The node keeps trying until it leaves.
+   */
+  async online(options: Abortable = {}): Promise<void> {
+    checkOptions(options, { signal: SIGNAL });
+    await this.#monitor.online(options.signal);
+  }
+
+  /** Returns a channel by name. Nothing is sent, and the channel need not exist. */
+  channel(name: string): Channel {
+    return new Channel(this.#context, name);
+  }
+
+  /** Subscribes to the channels that match a pattern with `+` and `#`. An invalid one fails the first read. */
+  subscribe(pattern: string, options: SubscribeOptions = {}): Subscription {
+    check("the pattern", pattern, TEXT);
+    return new Subscription(this.#context, pattern, true, options);
+  }
+
+  /** Lists the known members, including this node and those that recently left or failed. */
+  async members(): Promise<Member[]> {
+    return withBytes(await this.#context.bridge.ask("members"));
+  }
+
+  /** Waits until a neighbor has sent its member list, and returns the members. */
+  async waitMembers(options: Abortable = {}): Promise<Member[]> {
+    checkOptions(options, { signal: SIGNAL });
+    return withBytes(await this.#context.bridge.ask("waitMembers", options.signal));
+  }
+
+  /** Subscribes to events. The first subscription also yields those since the join. */
+  events(options: Abortable = {}): Events {
+    checkOptions(options, { signal: SIGNAL });
+    options.signal?.throwIfAborted();
+    const events = this.#firstEvents ?? new Events(this.#context.bridge);
+    this.#firstEvents = undefined;
+    return events.closeOn(options.signal);
+  }
+
+  /** Replaces this node's metadata, which every member sees. It has at most 512 bytes. */
+  async setMetadata(metadata: Payload): Promise<void> {
+    await this.#context.bridge.send("setMetadata", toBytes(metadata));
+  }
+
+  status(): Promise<Status> {
+    return this.#context.bridge.ask("status");
+  }
+
+  stats(): Promise<Stats> {
+    return this.#context.bridge.ask("stats");
+  }
+
+  /** Creates a ticket, which names the mesh and its WebSocket URLs. The node must have been online. */
+  async invite(options: InviteOptions = {}): Promise<string> {
+    checkOptions(options, { admit: FLAG, lifetime: MILLIS, uses: integerFrom(1) });
+    const { admit, lifetime, uses = null } = options;
+    if (!admit && uses !== null) throw new TypeError("uses needs `admit: true`");
+    return this.#context.bridge.ask(
+      admit
+        ? { admitByTicket: [lifetime ?? ADMIT_LIFETIME_MS, uses] }
+        : { invite: lifetime ?? null },
+    );
+  }
+
+  /** Revokes a ticket that admits. */
+  async revokeTicket(ticket: string): Promise<void> {
+    check("the ticket", ticket, TEXT);
+    await this.#context.bridge.ask({ revokeTicket: ticket });
+  }
+
+  /** Looks for members now, instead of after a backoff. A page does this by itself when it wakes. */
+  async refresh(): Promise<void> {
+    await this.#context.bridge.ask("refresh");
+  }
+
+  /**
+   * Leaves the mesh and ends the Worker. It first waits up to `timeout` (10 s) until this node's messages are
+   * committed, and otherwise throws `LeaveError`. The node has left in either case.
+   */
+  async leave(options: { timeout?: number } = {}): Promise<void> {
+    checkOptions(options, { timeout: MILLIS });
+    if (this.#leaving) return this.#leaving.catch(ignore);
+    return (this.#leaving = this.#leave(options.timeout ?? LEAVE_TIMEOUT_MS));
+  }
+
+  async #leave(timeout: number): Promise<void> {
+    const { bridge } = this.#context;
+    try {
+      const left = bridge.ask({ leave: timeout });
+      // A page that is being unloaded may run no further task.
+      bridge.flush();
+      await left;
+    } finally {
+      bridge.close(new ClosedError("this node has left the mesh"));
+      await this.closed;
+    }
+  }
+}
+
+function withBytes(members: Member[]): Member[] {
+  return members.map((member) => ({ ...member, metadata: Uint8Array.from(member.metadata) }));
+}

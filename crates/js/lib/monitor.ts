@@ -1,0 +1,104 @@
+// Follows the events of a mesh, for the calls that wait for a neighbor or a member. It also remembers the
+// members' URLs for the next join.
+
+import type { Bridge } from "./bridge.js";
+import { JoinError, MemberError, type JoinErrorReason } from "./errors.js";
+import { Events } from "./events.js";
+import { rememberUrls } from "./storage/records.js";
+import type { Member, MeshEvent, Status, Storage } from "./values.js";
+import { Condition, ignore } from "./waiting.js";
+
+/** How long other listeners may still answer after one lacks the mesh. It allows for a slow handshake. */
+const UNKNOWN_MESH_GRACE_MS = 2_000;
+
+export class Monitor {
+  #bridge: Bridge;
+  #storage: Storage;
+  #changes = new Condition();
+  #isOnline = false;
+  #wasOnline = false;
+  #isListing = false;
+  /** The last lasting refusal since the node went offline, and the time from which it counts. */
+  #refusal: { error: JoinError; due: number } | undefined;
+
+  constructor(bridge: Bridge, storage: Storage) {
+    this.#bridge = bridge;
+    this.#storage = storage;
+    this.#follow()
+      .catch(ignore)
+      .finally(() => this.#note({ type: "offline", reason: null, description: "" }));
+  }
+
+  get isOnline(): boolean {
+    return this.#isOnline;
+  }
+
+  async online(signal?: AbortSignal): Promise<void> {
+    for (;;) {
+      const seen = this.#changes.version;
+      const { online, resolvers } = await this.#bridge.ask<Status>("status", signal);
+      if (online) return this.#note({ type: "online", reason: null, description: "" });
+      const remaining = (this.#refusal?.due ?? Infinity) - performance.now();
+      if (this.#refusal && remaining <= 0) throw this.#refusal.error;
+      if (!this.#wasOnline && resolvers.every(({ error }) => error !== null)) {
+        throw joinError("unreachable", resolvers.map(({ error }) => error).join("; "));
+      }
+      await this.#changes.changed(seen, remaining, signal);
+    }
+  }
+
+  async findMember(name: string, timeout: number, signal?: AbortSignal): Promise<string> {
+    const deadline = performance.now() + timeout;
+    for (;;) {
+      const seen = this.#changes.version;
+      const [member, second] = (await this.#bridge.ask<Member[]>("members", signal)).filter(
+        (it) => !it.own && it.status === "alive" && it.name === name.normalize(),
+      );
+      if (second) throw new MemberError(`several members are named "${name}": use a node id`);
+      if (member) return member.nodeId;
+      const remaining = deadline - performance.now();
+      if (remaining <= 0) throw new MemberError(`no other member is named "${name}"`);
+      await this.#changes.changed(seen, remaining, signal);
+    }
+  }
+
+  async #follow(): Promise<void> {
+    const events = new Events(this.#bridge);
+    // The node may have found a neighbor before that subscription began.
+    this.online().catch(ignore);
+    for await (const event of events) {
+      this.#note(event);
+      if (event.type === "members_known" || event.type === "member_up") this.#rememberUrls();
+    }
+  }
+
+  #note({ type, reason, description }: Pick<MeshEvent, "type" | "reason" | "description">): void {
+    if (type === "online" || type === "offline") {
+      if (this.#isOnline && type === "online") return;
+      this.#isOnline = type === "online";
+      this.#wasOnline ||= this.#isOnline;
+      this.#refusal = undefined;
+    } else if (type === "refused" && reason !== "temporary") {
+      const due = performance.now() + (reason === "unknown_mesh" ? UNKNOWN_MESH_GRACE_MS : 0);
+      const error = joinError(reason as JoinErrorReason, description);
+      if (due < (this.#refusal?.due ?? Infinity) || reason !== "unknown_mesh") {
+        this.#refusal = { error, due };
+      }
+    }
+    this.#changes.notify();
+  }
+
+  /** Lists the members once for a burst of events. */
+  #rememberUrls(): void {
+    if (this.#isListing) return;
+    this.#isListing = true;
+    this.#bridge
+      .ask<Member[]>("members")
+      .finally(() => (this.#isListing = false))
+      .then((members) => rememberUrls(this.#storage, members), ignore);
+  }
+}
+
+function joinError(reason: JoinErrorReason, message: string): JoinError {
+  return Object.assign(new JoinError(message), { reason });
+}

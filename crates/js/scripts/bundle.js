@@ -1,0 +1,57 @@
+// Writes `dist/`: the package, and in `dist/site` the files of `peerchannel web`.
+// Usage: node scripts/bundle.js FOLDER, where FOLDER has the output of wasm-bindgen and the notices.
+
+import { execFileSync } from "node:child_process";
+import { copyFileSync, rmSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { build } from "esbuild";
+
+const generated = resolve(process.argv[2]);
+process.chdir(join(import.meta.dirname, ".."));
+rmSync("dist", { recursive: true, force: true });
+
+const common = {
+  absWorkingDir: process.cwd(),
+  bundle: true,
+  format: "esm",
+  target: "es2022",
+  // Names stay, for stack traces. The comments of an unminified bundle would have local paths.
+  minifyWhitespace: true,
+  logLevel: "warning",
+  alias: {
+    "peerchannel-bindings": join(generated, "peerchannel.js"),
+    "peerchannel-host": "./lib/worker/host.ts",
+  },
+};
+await build({
+  ...common,
+  entryPoints: { peerchannel: "lib/index.ts", worker: "lib/worker/browser.ts" },
+  outdir: "dist",
+});
+await build({
+  ...common,
+  entryPoints: { node: "lib/node.ts", "node-worker": "lib/worker/node.ts" },
+  outdir: "dist",
+  platform: "node",
+  external: ["ws"],
+});
+await build({
+  ...common,
+  entryPoints: [
+    { in: "page/main.ts", out: "page" },
+    { in: "page/page.css", out: "page" },
+  ],
+  outdir: "dist/site",
+  external: ["./peerchannel.js"],
+});
+execFileSync(process.execPath, ["node_modules/typescript/bin/tsc", "-p", "tsconfig.types.json"], {
+  stdio: "inherit",
+});
+
+copyFileSync(join(generated, "peerchannel_bg.wasm"), "dist/peerchannel.wasm");
+copyFileSync(join(generated, "NOTICES.txt"), "dist/NOTICES.txt");
+for (const name of ["LICENSE-APACHE", "LICENSE-MIT"]) copyFileSync(`../../${name}`, `dist/${name}`);
+copyFileSync("page/index.html", "dist/site/index.html");
+for (const name of ["peerchannel.js", "worker.js", "peerchannel.wasm"]) {
+  copyFileSync(`dist/${name}`, `dist/site/${name}`);
+}

@@ -1,0 +1,186 @@
+//! The JSON form of the library's values, which `lib/values.ts` describes.
+
+use std::time::UNIX_EPOCH;
+
+use peerchannel::channel::{GapReason, Lane};
+use peerchannel::diagnostics::{MeshStats, NeighborInfo, ResolverInfo, Status, neighbor_loss_text};
+use peerchannel::membership::{MemberInfo, MemberLoss, MemberStatus};
+use peerchannel::security::{Refusal, TicketRefusal};
+use peerchannel::{Incoming, MeshEvent, Message};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// A message without the bytes of its key and payload. It is an array, which is smaller and faster to parse
+/// than an object; `lib/protocol.ts` names the elements.
+#[derive(Serialize)]
+pub(crate) struct MessageHead<'a>(
+    &'a str,
+    String,
+    &'a str,
+    u64,
+    u64,
+    u64,
+    usize,
+    usize,
+    Option<&'a str>,
+    Vec<(&'a str, &'a str)>,
+    bool,
+    bool,
+    bool,
+);
+
+impl<'a> MessageHead<'a> {
+    pub(crate) fn of(message: &'a Message) -> Self {
+        let published = message.published.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Self(
+            message.channel.as_str(),
+            message.from.to_string(),
+            message.name.as_str(),
+            message.epoch.get(),
+            message.sequence.get(),
+            published.as_millis().try_into().unwrap_or(0),
+            message.key.len(),
+            message.payload.len(),
+            message.id(),
+            message.headers.iter().collect(),
+            message.own,
+            message.history,
+            message.lane == Lane::Reliable,
+        )
+    }
+}
+
+pub(crate) fn loss_report(item: &Incoming) -> Value {
+    let mut report = match item {
+        Incoming::Gap(gap) => json!({
+            "type": "gap",
+            "channel": gap.channel.as_str(),
+            "sender": gap.from.to_string(),
+            "senderName": gap.name.as_str(),
+            "epoch": gap.epoch.get(),
+            "first": gap.first.get(),
+            "last": gap.last.get(),
+            "untrusted": gap.untrusted,
+            "damaged": gap.damaged,
+            "reason": match gap.reason {
+                GapReason::Gone => "gone",
+                GapReason::Filtered => "filtered",
+                GapReason::TimedOut => "timed_out",
+                GapReason::TooLarge => "too_large",
+                GapReason::TooMuch => "too_much",
+            },
+        }),
+        Incoming::Lagged(count) => json!({ "type": "lagged", "count": count }),
+        Incoming::Incomplete(report) => json!({
+            "type": "incomplete",
+            "channel": report.channel.as_ref().map(|channel| channel.as_str()),
+            "reason": report.reason.name(),
+        }),
+        // A kind of report that is newer than this match must not be dropped.
+        _ => json!({ "type": "incomplete", "channel": null, "reason": "other" }),
+    };
+    report["description"] = item.to_string().into();
+    report
+}
+
+pub(crate) fn event(event: &MeshEvent) -> Value {
+    use MeshEvent as E;
+    let (node, name) = match event {
+        E::MemberUp { node, name, .. }
+        | E::MemberChanged { node, name, .. }
+        | E::MemberDown { node, name, .. }
+        | E::Expelled { node, name, .. } => (Some(*node), Some(name.as_str())),
+        E::NeighborUp { node, .. }
+        | E::NeighborDown { node, .. }
+        | E::TurnedAway { node, .. }
+        | E::AdmittedByTicket { node, .. } => (Some(*node), None),
+        E::Refused { node, .. } | E::Unreachable { node, .. } => (*node, None),
+        _ => (None, None),
+    };
+    let reason = match event {
+        E::MemberDown { reason: MemberLoss::Left, .. } => Some("left".to_owned()),
+        E::MemberDown { reason: MemberLoss::Failed, .. } => Some("failed".to_owned()),
+        E::MemberDown { reason: MemberLoss::Expelled, .. } => Some("expelled".to_owned()),
+        E::NeighborDown { reason, .. } => Some(neighbor_loss_text(reason)),
+        E::Refused { reason, .. } | E::TurnedAway { reason, .. } => Some(refusal(reason).to_owned()),
+        E::Unreachable { detail: text, .. } | E::ResolverFailed { error: text, .. } => Some(text.clone()),
+        _ => None,
+    };
+    let metadata = match event {
+        E::MemberUp { metadata, .. } | E::MemberChanged { metadata, .. } => Some(&metadata[..]),
+        _ => None,
+    };
+    json!({
+        "type": event.name(),
+        "description": event.to_string(),
+        "nodeId": node.map(|node| node.to_string()),
+        "name": name,
+        "reason": reason,
+        "metadata": metadata,
+    })
+}
+
+/// Classifies a refusal by what the user can do about it.
+const fn refusal(refusal: &Refusal) -> &'static str {
+    match refusal {
+        Refusal::BadCredential => "credential",
+        Refusal::Ticket(TicketRefusal::Expired | TicketRefusal::Revoked | TicketRefusal::UsedUp) => "ticket",
+        Refusal::UnknownMesh => "unknown_mesh",
+        Refusal::Version | Refusal::Declined | Refusal::Banned { .. } | Refusal::Certificate { .. } => {
+            "declined"
+        }
+        _ => "temporary",
+    }
+}
+
+pub(crate) fn member(member: &MemberInfo) -> Value {
+    json!({
+        "nodeId": member.node.to_string(),
+        "name": member.name.as_str(),
+        "status": match member.status {
+            MemberStatus::Alive => "alive",
+            MemberStatus::Left => "left",
+            MemberStatus::Failed => "failed",
+        },
+        "metadata": member.metadata[..],
+        "suspended": member.suspended,
+        "own": member.own,
+        "archive": member.archive,
+        "intermittent": member.intermittent,
+        "websocketUrl": member.websocket_url.as_ref().map(ToString::to_string),
+    })
+}
+
+pub(crate) fn status(status: &Status) -> Value {
+    let neighbor = |neighbor: &NeighborInfo| {
+        json!({
+            "nodeId": neighbor.node.to_string(),
+            "path": neighbor.path.name(),
+            "rtt": neighbor.rtt.as_secs_f64() * 1e3,
+        })
+    };
+    let resolver =
+        |it: &ResolverInfo| json!({ "resolver": it.resolver, "error": it.error, "found": it.found });
+    json!({
+        "online": status.online,
+        "members": status.size.members,
+        "relays": status.relays.len(),
+        "neighbors": status.neighbors.iter().map(neighbor).collect::<Value>(),
+        "resolvers": status.resolvers.iter().map(resolver).collect::<Value>(),
+    })
+}
+
+pub(crate) fn stats(stats: &MeshStats) -> Value {
+    json!({
+        "published": stats.mesh.published,
+        "delivered": stats.mesh.delivered,
+        "duplicates": stats.mesh.duplicates,
+        "forwarded": stats.mesh.forwarded,
+        "repairs": stats.mesh.repairs,
+        "gaps": stats.mesh.gaps,
+        "retainedBytes": stats.mesh.retained_bytes,
+        "bytesIn": stats.bytes_in,
+        "bytesOut": stats.bytes_out,
+        "queueBytes": stats.queue_bytes,
+    })
+}

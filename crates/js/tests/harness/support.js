@@ -1,0 +1,47 @@
+// Waits, temporary folders and skips.
+
+import { appendFileSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test as nodeTest } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+/** For any one wait. The longest is failure detection, at about 15 s on an idle machine. */
+export const TIMEOUT_MS = 90_000;
+
+export const LOG = process.env.PEERCHANNEL_JS_LOG;
+
+/**
+ * Defines a test with a time limit. `needs` lists reasons for skipping it, of which the falsy ones do not apply.
+ * The reason goes to the report of `cargo xtask test`.
+ */
+export function test(name, body, ...needs) {
+  const skip = needs.find(Boolean);
+  const report = process.env.PEERCHANNEL_SKIPS;
+  if (skip && report) appendFileSync(report, `${name}: ${skip}\n`);
+  nodeTest(name, { skip, timeout: 2 * TIMEOUT_MS }, body);
+}
+
+/** Polls until `check` stops throwing, and returns its result. */
+export async function eventually(check, timeout = TIMEOUT_MS) {
+  const deadline = Date.now() + timeout;
+  while (Date.now() < deadline) {
+    try {
+      return await check();
+    } catch {
+      await sleep(50);
+    }
+  }
+  return check();
+}
+
+export function temporaryFolder(t) {
+  const folder = mkdtempSync(join(tmpdir(), "peerchannel-js-"));
+  t.after(() => rmSync(folder, { recursive: true, force: true, maxRetries: 5 }));
+  return folder;
+}
+
+/** Returns `${prefix}${n}` for `count` numbers. */
+export function numbered(prefix, count, first = 0) {
+  return Array.from({ length: count }, (_, index) => `${prefix}${first + index}`);
+}
