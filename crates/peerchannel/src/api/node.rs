@@ -43,7 +43,7 @@ pub struct NodeOptions {
 enum IdentityChoice {
     #[default]
     Ephemeral,
-    Key(Identity),
+    Key(Box<Identity>),
     File(PathBuf),
 }
 
@@ -108,7 +108,7 @@ impl NodeOptions {
     /// the clock is set back before a restart, the new epoch may be too low. The node then rejoins with an
     /// epoch above the last one that the mesh knows.
     pub fn identity_key(mut self, identity: Identity) -> Self {
-        self.identity = IdentityChoice::Key(identity);
+        self.identity = IdentityChoice::Key(Box::new(identity));
         self
     }
 
@@ -176,7 +176,7 @@ impl NodeOptions {
         }
         let (identity, epochs) = match self.identity {
             IdentityChoice::Ephemeral => (Identity::generate(), EpochSource::ephemeral()),
-            IdentityChoice::Key(identity) => (identity, EpochSource::ephemeral()),
+            IdentityChoice::Key(identity) => (*identity, EpochSource::ephemeral()),
             IdentityChoice::File(path) => {
                 // Blocking I/O: reads, and may write and sync, a few small files.
                 let open = move || match self.state_folder {
