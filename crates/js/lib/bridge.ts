@@ -165,5 +165,5 @@ export class Bridge {
 
 function log(level: string, text: string): void {
   const methods = { ERROR: "error", WARN: "warn", INFO: "info" } as const;
-  console[methods[level as keyof typeof methods] ?? "debug"]("peerchannel: %s", text);
+  console[methods[level as keyof typeof methods] ?? "debug"](`peerchannel: ${text}`);
 }

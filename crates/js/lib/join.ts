@@ -64,7 +64,7 @@ export async function joinOn(
     const join = {
       ...{ mesh, name, password, allowWeakPassword, open, ticket, echo, queueBytes, queueItems },
       seed: identitySeed(storage),
-      resolvers: [...new Set([options.resolver ?? [], rememberedUrls(storage)].flat())],
+      resolvers: [options.resolver ?? [], rememberedUrls(storage)].flat(),
     };
     return new Mesh(bridge, storage, await bridge.ask({ join }, signal));
   } catch (error) {

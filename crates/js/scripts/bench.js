@@ -16,7 +16,7 @@ const FILES = [
 const RUNS = Number(process.env.PEERCHANNEL_BENCH_RUNS ?? 5);
 const MESSAGE_BYTES = 256;
 const LAST = "last".padEnd(MESSAGE_BYTES, "x");
-const FLOOD = [h.MESH, "--open", "--channel", "flood", "--listen", "127.0.0.1:0"];
+const FLOOD = [h.MESH, "--open", "--channel", "flood"];
 
 /** Their 26 MB fit into retention, so a reader that is slower than the publisher loses none. */
 const MESSAGES = Number(process.env.PEERCHANNEL_BENCH_MESSAGES ?? 100_000);
@@ -68,17 +68,16 @@ async function firstMessageMs(t) {
 }
 
 /**
- * Returns the messages per second that a reader gets from a publisher with a WebSocket listener. `startReader`
+ * Returns the messages per second that a reader gets from a publisher, through a listener. `startReader`
  * resolves once it has the first message, with a promise of the last.
  */
 async function rate(t, startReader) {
-  const address = `127.0.0.1:${await h.freePort("127.0.0.1")}`;
-  const listener = ["--resolver", "none", "--ws-listen", address];
-  const publisher = new h.Command(t, "publish", ...FLOOD, ...listener);
+  const web = await h.startWeb(t, { credential: ["--open"] });
+  const options = ["--listen", "127.0.0.1:0", "--resolver", `ticket:${web.ticket}`];
+  const publisher = new h.Command(t, "publish", ...FLOOD, ...options);
   const lines = `${"x".repeat(MESSAGE_BYTES)}\n`.repeat(MESSAGES - 1) + `${LAST}\n`;
   publisher.stdin.write("first\n");
-  await h.eventually(() => h.connectOnce(address));
-  const { finished } = await startReader(t, `ws://${address}`);
+  const { finished } = await startReader(t, web.url);
   const began = performance.now();
   publisher.stdin.write(lines);
   assert.equal(await finished, MESSAGES);
@@ -86,7 +85,9 @@ async function rate(t, startReader) {
 }
 
 async function nativeReader(t, url) {
-  const reader = new h.Command(t, "subscribe", ...FLOOD, "--resolver", url, "--history=1", "--raw");
+  // The other members have only IPv4 addresses, so the WebSocket is this reader's only path, as for a page.
+  const options = ["--listen", "[::1]:0", "--resolver", url, "--history=1", "--raw"];
+  const reader = new h.Command(t, "subscribe", ...FLOOD, ...options);
   await reader.line();
   return { finished: reader.line((line) => line === LAST).then(() => reader.lines.length - 1) };
 }

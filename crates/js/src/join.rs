@@ -2,6 +2,7 @@
 
 use peerchannel::error::JoinError;
 use peerchannel::membership::MeshName;
+use peerchannel::options::WebSocketUrl;
 use peerchannel::security::{Identity, Ticket};
 use peerchannel::{Config, Mesh};
 use serde::Deserialize;
@@ -35,7 +36,15 @@ impl Options {
         config.subscription_items = self.queue_items.unwrap_or(config.subscription_items);
         let mut join = Mesh::join(self.mesh).config(config).name(self.name).echo(self.echo);
         join = join.identity_key(Identity::from_seed(&self.seed));
-        join = self.resolvers.into_iter().fold(join, |join, uri| join.resolver(uri));
+        // A remembered URL may be another spelling of a given one.
+        let canonical = |uri: String| uri.parse::<WebSocketUrl>().map_or(uri, |url| url.to_string());
+        let mut resolvers = Vec::new();
+        for uri in self.resolvers.into_iter().map(canonical) {
+            if !resolvers.contains(&uri) {
+                join = join.resolver(&uri);
+                resolvers.push(uri);
+            }
+        }
         if let Some(ticket) = self.ticket {
             join = join.ticket(ticket);
         }

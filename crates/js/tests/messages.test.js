@@ -51,7 +51,7 @@ for (const source of ["memory", "an archive"]) {
   h.test(`history, patterns and latest values come from ${source}`, async (t) => {
     const isArchive = source === "an archive";
     const args = isArchive ? ["--store", h.temporaryFolder(t)] : [];
-    let { native, page } = await pair(t, {}, { args });
+    const { native: first, page } = await pair(t, {}, { args });
     await page.evaluate(async (stores) => {
       const board = mesh.channel("board");
       const receipts = await Promise.all([
@@ -65,10 +65,8 @@ for (const source of ["memory", "an archive"]) {
       if (stores) await Promise.all(receipts.map((receipt) => receipt.stored(1)));
       await mesh.leave({ timeout: 60_000 });
     }, isArchive);
-    if (isArchive) {
-      await native.kill();
-      native = await h.startMember(t, { args });
-    }
+    if (isArchive) await first.kill();
+    const native = isArchive ? await h.startMember(t, { args }) : first;
 
     await h.joinIn(page, { open: true, resolver: native.url });
     const found = await page.evaluate(async () => {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { after } from "node:test";
 import * as h from "./harness/index.js";
 
-const browser = await h.launchBrowser();
+const browser = await h.launchPuppeteer();
 after(() => browser.close());
 
 /** Reads with a named cursor, and stops at `last` as if it were still handling the item after it. */
@@ -16,13 +16,6 @@ function readUntil(page, last) {
     await subscription.next();
     return texts;
   }, last);
-}
-
-/** Freezes a page and its Worker, and returns the function that wakes them. */
-async function freeze(page) {
-  const session = await page.context().newCDPSession(page);
-  await session.send("Page.setWebLifecycleState", { state: "frozen" });
-  return () => session.send("Page.setWebLifecycleState", { state: "active" });
 }
 
 h.test("a reloaded tab resumes from its cursor with the same key", async (t) => {
@@ -75,15 +68,17 @@ h.test(
   async (t) => {
     const [native, site] = await Promise.all([h.startMember(t), h.startSite(t)]);
     const options = { open: true, resolver: native.url };
+    // A publisher's window moves only if some member takes custody.
+    await h.startMember(t, { name: "custodian", peer: native, listener: false });
     const page = await h.joinPage(t, browser, site, { ...options, name: "sleeper" });
     await h.subscribe(page, "log", { history: 10 });
     await native.publish("log", ["before"]);
     assert.deepEqual(await h.read(page, "log", 1), ["before"]);
-    const other = await h.openTab(page.context(), site);
+    const other = await h.openTab(page.browserContext(), site);
 
-    const wake = await freeze(page);
+    const wake = await h.freeze(page);
     assert.notEqual(await h.joinIn(other, options), page.nodeId);
-    // This is several times the publisher's window.
+    // This is more than the publisher's window of 8 MiB.
     const texts = h.numbered("x".repeat(30_000), 300);
     await native.publish("log", texts);
     // Only a Worker that is frozen too stops answering.

@@ -20,33 +20,48 @@ function find(variable, names) {
   return path;
 }
 
+const CHROMIUM_ARGS = [
+  "--disable-background-networking",
+  "--disable-component-update",
+  "--disable-gpu",
+  "--disable-quic",
+  "--disable-sync",
+  "--no-first-run",
+  "--no-proxy-server",
+  "--no-sandbox",
+];
+
+const findChromium = () => find("CHROMIUM", ["chromium", "chromium-browser", "google-chrome"]);
+
 export async function launchBrowser(chromiumArgs = []) {
-  if (IS_FIREFOX) {
-    const { launch } = await import("puppeteer-core");
-    const executablePath = find("FIREFOX", ["firefox", "firefox-esr"]);
-    return launch({ browser: "firefox", executablePath, timeout: TIMEOUT_MS });
-  }
+  if (IS_FIREFOX) return launchPuppeteer();
   const { chromium } = await import("playwright-core");
-  const executablePath = find("CHROMIUM", ["chromium", "chromium-browser", "google-chrome"]);
-  const args = [
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-gpu",
-    "--disable-quic",
-    "--disable-sync",
-    "--no-first-run",
-    "--no-proxy-server",
-    ...chromiumArgs,
-  ];
-  return chromium.launch({ executablePath, args });
+  return chromium.launch({
+    executablePath: findChromium(),
+    args: [...CHROMIUM_ARGS, ...chromiumArgs],
+  });
+}
+
+/** Launches a browser whose pages can be frozen. Playwright keeps its pages visible, which prevents that. */
+export async function launchPuppeteer() {
+  const { launch } = await import("puppeteer-core");
+  const options = IS_FIREFOX
+    ? { browser: "firefox", executablePath: find("FIREFOX", ["firefox", "firefox-esr"]) }
+    : { executablePath: findChromium(), args: CHROMIUM_ARGS, pipe: true };
+  return launch({ ...options, timeout: TIMEOUT_MS });
+}
+
+/** Freezes a Chromium page of `launchPuppeteer` and its Worker, and returns the function that wakes them. */
+export async function freeze(page) {
+  const session = await page.createCDPSession();
+  await session.send("Page.setWebLifecycleState", { state: "frozen" });
+  return () => session.send("Page.setWebLifecycleState", { state: "active" });
 }
 
 /** Returns a browser profile, whose tabs share their storage. */
 export async function newProfile(t, browser, playwrightOptions = {}) {
-  const profile = await (IS_FIREFOX
-    ? browser.createBrowserContext()
-    : browser.newContext(playwrightOptions));
-  t.after(() => browser.connected === false || profile.close());
+  const profile = await (browser.createBrowserContext?.() ?? browser.newContext(playwrightOptions));
+  t.after(() => profile.close());
   return profile;
 }
 

@@ -22,22 +22,11 @@ export async function freePort(host) {
   return port;
 }
 
-/** Fails unless something listens on the TCP address `HOST:PORT`. */
-export async function connectOnce(address) {
-  const [host, port] = address.split(":");
-  const socket = connect(port, host);
-  await once(socket, "connect");
-  socket.destroy();
-}
-
 /** Forwards connections to a port on loopback. While it is cut, it resets them. */
 export async function startLine(t, port) {
   const sockets = new Set();
   const server = createServer((client) => {
-    if (line.isCut) {
-      line.refused += 1;
-      return client.resetAndDestroy();
-    }
+    if (line.isCut) return client.resetAndDestroy();
     const target = connect(port, "127.0.0.1");
     for (const [from, to] of [
       [client, target],
@@ -51,7 +40,6 @@ export async function startLine(t, port) {
   const line = {
     url: `ws://127.0.0.1:${await listen(server, "127.0.0.1")}`,
     isCut: false,
-    refused: 0,
     cut() {
       line.isCut = true;
       sockets.forEach((socket) => socket.destroy());
