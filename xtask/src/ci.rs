@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::process::{self, cargo, is_runnable};
-use crate::{codegen, compat, cross, python, test, tidy, web};
+use crate::{codegen, compat, cross, js, npm, python, test, tidy, web};
 
 /// The name and function of a step.
 type Step = (&'static str, fn() -> Result<(), String>);
@@ -14,7 +14,8 @@ const STEPS: &[Step] = &[
     ("tidy", tidy::run),
     ("codegen --check", || codegen::run(codegen::Mode::Check)),
     ("python lint", || unless(python::missing(), python::lint)),
-    ("web lint", || unless(web::missing_for_lint(), web::lint)),
+    ("web lint", || unless(npm::missing(), web::lint)),
+    ("js lint", || unless(npm::missing(), js::lint)),
     ("clippy", || {
         process::run(&mut cargo(&[
             "clippy",

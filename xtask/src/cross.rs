@@ -1,5 +1,5 @@
-//! The `cross` command. From any host, it lints the workspace and its tests for Windows and macOS, and builds
-//! the core for wasm32.
+//! The `cross` command. From any host, it lints the workspace and its tests for Windows and macOS, and the npm
+//! package's module for wasm32.
 //!
 //! Clippy links nothing, so it needs only each target's standard library. Build scripts still run, and some
 //! compile C. They get this program as their compiler and archiver ([`stand_in`]), so their C code is not
@@ -13,11 +13,8 @@ use crate::process::{self, at};
 use crate::root;
 
 const LINTED: [&str; 2] = ["x86_64-pc-windows-msvc", "aarch64-apple-darwin"];
-const WASM: &str = "wasm32-unknown-unknown";
+pub(crate) const WASM: &str = "wasm32-unknown-unknown";
 const TARGETS: [&str; 3] = [LINTED[0], LINTED[1], WASM];
-
-/// The crates without I/O, which must also compile where `usize` has 32 bits.
-const WASM_PACKAGES: [&str; 2] = ["peerchannel-wire", "peerchannel-mesh"];
 
 /// The parts of the library that an application can omit (docs/single-crates.md).
 const OPTIONAL_PARTS: [&str; 3] = ["network-events", "store", "websocket"];
@@ -35,10 +32,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         _ => return Err(format!("cross: unknown arguments {args:?}: the only option is --target-dir DIR")),
     };
     let toolchain = Toolchain::from_env()?;
-    let missing = toolchain.missing_targets()?;
-    if !missing.is_empty() {
-        return Err(advice(&missing));
-    }
+    toolchain.require(&TARGETS)?;
     let mut clippy = toolchain.cargo("clippy")?;
     clippy
         .args(["--workspace", "--all-targets", "--locked", "--keep-going", "--target-dir"])
@@ -58,13 +52,10 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     skip_c_code(&mut minimal, &LINTED.map(|target| format!("_{target}")))?;
     process::run(minimal.args(["--", "--deny", "warnings"]))?;
 
-    // A check is not enough: some overflows of `usize` are found only when code is generated.
-    let mut build = toolchain.cargo("build")?;
-    build.args(["--locked", "--target", WASM, "--target-dir"]).arg(target_dir);
-    for package in WASM_PACKAGES {
-        build.args(["--package", package]).arg(format!("--config=profile.dev.package.{package}.opt-level=0"));
-    }
-    process::run(&mut build)
+    let mut wasm = toolchain.cargo("clippy")?;
+    wasm.args(["--locked", "--package", "peerchannel-js", "--target", WASM, "--target-dir"]).arg(target_dir);
+    skip_c_code(&mut wasm, &[format!("_{WASM}")])?;
+    process::run(wasm.args(["--", "--deny", "warnings"]))
 }
 
 /// Makes the build scripts of `command` run this program instead of the C compiler and archiver.
@@ -84,7 +75,7 @@ pub(crate) fn skip_c_code(command: &mut Command, suffixes: &[impl AsRef<str>]) -
 
 /// Like [`run`], but only prints a notice and succeeds if a target's standard library is missing.
 pub(crate) fn run_if_installed() -> Result<(), String> {
-    let missing = Toolchain::from_env()?.missing_targets()?;
+    let missing = Toolchain::from_env()?.missing_targets(&TARGETS)?;
     if missing.is_empty() {
         return run(&[]);
     }
@@ -113,7 +104,8 @@ fn advice(missing: &[&str]) -> String {
     )
 }
 
-enum Toolchain {
+/// A Rust toolchain for other targets.
+pub(crate) enum Toolchain {
     /// The toolchain that started this program.
     Active,
     /// The toolchain whose programs are in this directory.
@@ -121,13 +113,19 @@ enum Toolchain {
 }
 
 impl Toolchain {
-    fn from_env() -> Result<Self, String> {
+    pub(crate) fn from_env() -> Result<Self, String> {
         let Some(dir) = env::var_os(TOOLCHAIN).filter(|dir| !dir.is_empty()) else { return Ok(Self::Active) };
         let bin = Path::new(&dir).join("bin");
         bin.canonicalize().map(Self::In).map_err(|e| format!("{TOOLCHAIN}: {}: {e}", bin.display()))
     }
 
-    fn missing_targets(&self) -> Result<Vec<&'static str>, String> {
+    /// Fails with advice unless the standard libraries of `targets` are installed.
+    pub(crate) fn require(&self, targets: &[&'static str]) -> Result<(), String> {
+        let missing = self.missing_targets(targets)?;
+        if missing.is_empty() { Ok(()) } else { Err(advice(&missing)) }
+    }
+
+    fn missing_targets(&self, targets: &[&'static str]) -> Result<Vec<&'static str>, String> {
         let rustc = match self {
             Self::Active => env::var_os("RUSTC").map_or_else(|| "rustc".into(), PathBuf::from),
             Self::In(bin) => bin.join("rustc"),
@@ -137,10 +135,10 @@ impl Toolchain {
             return Err(format!("`{} --print sysroot` ended with {}", rustc.display(), output.status));
         }
         let libraries = Path::new(String::from_utf8_lossy(&output.stdout).trim_end()).join("lib/rustlib");
-        Ok(TARGETS.into_iter().filter(|target| !libraries.join(target).join("lib").is_dir()).collect())
+        Ok(targets.iter().copied().filter(|target| !libraries.join(target).join("lib").is_dir()).collect())
     }
 
-    fn cargo(&self, subcommand: &str) -> Result<Command, String> {
+    pub(crate) fn cargo(&self, subcommand: &str) -> Result<Command, String> {
         let Self::In(bin) = self else { return Ok(process::cargo(&[subcommand])) };
         // The toolchain may bring its own linker for build scripts.
         let inherited = env::var_os("PATH").unwrap_or_default();

@@ -12,8 +12,10 @@ mod codegen;
 mod compat;
 mod cross;
 mod fuzz;
+mod js;
 mod netlab;
 mod nextest;
+mod npm;
 mod package;
 mod performance;
 mod process;
@@ -37,8 +39,8 @@ usage: cargo xtask COMMAND
                                  stated against measured times and fails where one is exceeded
   ci                             everything .ci/run does: fmt, tidy, codegen --check, clippy, docs,
                                  test --full, compat, and deny and cross where their tools are installed
-  cross [--target-dir DIR]       clippy for Windows and macOS, tests included, and a build of the
-                                 core for wasm32; compiles no C
+  cross [--target-dir DIR]       clippy for Windows and macOS, tests included, and for the npm
+                                 package's module on wasm32; compiles no C
   tidy                           the rules no compiler checks: crate edges, file heads and sizes,
                                  forbidden words, links between the docs
   codegen [--check]              compile proto/ into crates/wire/src/generated (or only compare)
@@ -71,6 +73,13 @@ usage: cargo xtask COMMAND
   python lint                    ruff and mypy on the Python package
   web test [--command FILE]      the dashboard's page in headless Chromium; needs Node.js
   web lint                       ESLint, Prettier and tsc on that page
+  js build                       the npm package, into crates/js/dist; needs Node.js, clang, llvm-ar
+                                 and Rust for wasm32, which is found as for `cross`
+  js embed                       build it, and compress its page into crates/cli/web
+  js lint                        ESLint, Prettier and tsc on it
+  js test [--fresh] [--command FILE]
+                                 the embedded build, or a fresh one, in headless Chromium
+  js bench [--command FILE]      its size, its time to a first message, and its message rate
   fuzz [--seconds S] [--keep] [TARGET...]
                                  looks for inputs that break something, S (60) seconds for each
                                  target; --keep adds what was found to crates/fuzz/corpora
@@ -109,6 +118,7 @@ fn main() -> ExitCode {
                 ExitCode::FAILURE
             });
         }
+        ["js", rest @ ..] => js::run(rest),
         ["web", rest @ ..] => web::run(rest),
         ["package", rest @ ..] => package::run(rest),
         [] | ["help" | "--help" | "-h"] => {

@@ -2,9 +2,9 @@
 //!
 //! The large simulations and soak tests are in modules named `full`, and run only with `--full`.
 //!
-//! A run without a filter includes the tests of the Python package and of the dashboard's page, or lists them
-//! as skipped if their tools are missing. These two suites and the doc tests run in parallel with the other
-//! Rust tests.
+//! A run without a filter includes the tests of the Python package, the dashboard's page and the embedded
+//! build of the npm package, or lists them as skipped if their tools are missing. These suites and the doc
+//! tests run in parallel with the other Rust tests.
 //!
 //! The command uses cargo-nextest if it is installed and `cargo test` otherwise. Neither retries a test.
 //!
@@ -27,7 +27,7 @@ use std::time::SystemTime;
 
 use self::background::Background;
 use crate::process::{self, cargo, debug_command, is_runnable, shown, target_dir};
-use crate::{nextest, python, tidy, web};
+use crate::{nextest, npm, python, tidy};
 
 /// Cargo arguments that select the test targets. They exclude doc tests, which nextest cannot run. They also
 /// exclude benches, which clippy already builds.
@@ -43,8 +43,11 @@ type Suite = (&'static str, &'static str, fn() -> Option<String>);
 /// The name and process of a [`Suite`].
 type RunningSuite = (&'static str, Background);
 
-const OTHER_SUITES: [Suite; 2] =
-    [("Python tests", "python", python::missing), ("browser tests", "web", web::missing)];
+const OTHER_SUITES: [Suite; 3] = [
+    ("Python tests", "python", python::missing),
+    ("browser tests", "web", npm::missing_for_browser),
+    ("JavaScript tests", "js", npm::missing_for_browser),
+];
 
 /// The results of a run.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -109,6 +109,12 @@ const TABLE: &[Allowed] = &[
         dev: &[],
         never: &["quinn"],
     },
+    Allowed {
+        package: "peerchannel-js",
+        normal: &["peerchannel", "peerchannel-runtime"],
+        dev: &[],
+        never: &["quinn"],
+    },
     // Runs in build scripts and only generates source code for the facade, which `classic-chat` tests.
     Allowed { package: "peerchannel-build", normal: &[], dev: &[], never: &["quinn"] },
     Allowed {
