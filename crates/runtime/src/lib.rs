@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | [`time`] | tokio and `std` | `performance.now`, `Date.now` and `setTimeout` |
 //! | [`spawn_blocking`] | tokio's thread pool | an ordinary task |
-//! | [`interfaces`], [`HAS_UDP`] | the machine's | none |
+//! | [`interfaces`], [`HAS_UDP`], [`HAS_FILES`] | the machine's | none |
 //! | `spawn`, `WebSocket` | | the entry point from JavaScript, and the browser's socket |
 //!
 //! The native items are re-exports, so they follow `tokio::time::pause`.

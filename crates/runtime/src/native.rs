@@ -10,6 +10,9 @@ use crate::Interface;
 /// Whether a node can send and receive UDP datagrams.
 pub const HAS_UDP: bool = true;
 
+/// Whether there is a file system. Code that tests this is left out of a page's download.
+pub const HAS_FILES: bool = true;
+
 /// Returns the addresses of the machine's interfaces.
 ///
 /// # Errors

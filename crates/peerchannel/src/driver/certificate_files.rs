@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use peerchannel_runtime::HAS_FILES;
 use peerchannel_runtime::time::{Instant, sleep_until};
 use peerchannel_security::{
     Authorities, CertificateError, CertificateHolder, Certification, HistoryTrust, Revocations, TrustStore,
@@ -137,6 +138,10 @@ impl CertificateFiles {
     pub(crate) async fn load(&self) -> Result<Loaded, CertificateFileError> {
         let files = self.clone();
         blocking(move || {
+            if !HAS_FILES {
+                let error = std::io::ErrorKind::Unsupported.into();
+                return Err(CertificateFileError::Unreadable { path: files.certificate, error });
+            }
             // Read the file metadata before the contents, so that a write during the read triggers a reload.
             let stamps = files.stamps();
             let passphrase = files.read_passphrase()?;
@@ -368,6 +373,9 @@ impl Reloader {
     }
 
     fn reload_blocking(&self) -> Vec<CertificateFileError> {
+        if !HAS_FILES {
+            return Vec::new();
+        }
         let mut store = self.store.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = self.files.stamps();
         let passphrase = self.files.read_passphrase();

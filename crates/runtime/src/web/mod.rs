@@ -15,6 +15,9 @@ use crate::Interface;
 /// Whether a node can send and receive UDP datagrams.
 pub const HAS_UDP: bool = false;
 
+/// Whether there is a file system. Code that tests this is left out of a page's download.
+pub const HAS_FILES: bool = false;
+
 /// Returns no interfaces, since a page cannot list them.
 ///
 /// # Errors

@@ -154,6 +154,10 @@ impl Authorities {
         shown: &MemberCertificate,
         now: Duration,
     ) -> Result<Certified, CertificateFault> {
+        // A page has no certificate files, and so need not download the code that verifies them.
+        if cfg!(target_family = "wasm") {
+            return Err(CertificateFault::from(webpki::Error::UnknownIssuer));
+        }
         let der = CertificateDer::from(shown.own().as_ref());
         let own = EndEntityCert::try_from(&der)?;
         let issuers: Vec<CertificateDer<'_>> =

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{Node, Time};
+use peerchannel_runtime::HAS_FILES;
 use peerchannel_store::{Store, StoreError, Usage};
 use peerchannel_wire::{Channels, MeshId, Revocation, Sequence, StreamId};
 use tokio::sync::Semaphore;
@@ -145,8 +146,9 @@ impl Durable {
             self.local.as_ref().filter(|_| self.host.archive.is_some()).map(|local| local.writer.clone());
         let mut tasks: Vec<Task> = vec![Box::pin(receipts().collect(host(), own))];
         tasks.push(Box::pin(self.writes.clone().run()));
-        if let Some((Local { writer, outbox, demands, monitor, .. }, settler)) =
-            self.local.as_ref().zip(self.settler.clone())
+        if HAS_FILES
+            && let Some((Local { writer, outbox, demands, monitor, .. }, settler)) =
+                self.local.as_ref().zip(self.settler.clone())
         {
             let (mesh, outbox) = (host(), outbox.clone());
             tasks.push(Box::pin(async move {
@@ -175,6 +177,9 @@ impl Durable {
     /// Returns the task that commits changes to the store. After [`close`](Self::close), the task unlocks the
     /// store's directory and ends.
     pub(super) fn writer_task(&self) -> Option<Task> {
+        if !HAS_FILES {
+            return None;
+        }
         let Local { writer, demands, monitor, .. } = self.local.as_ref()?;
         Some(Box::pin(
             Committer::new(writer.clone(), demands.clone(), monitor.clone(), self.host.registry.clone())
