@@ -69,7 +69,6 @@ fn compile(target_dir: &Path) -> Result<String, String> {
     let flags = [
         remap(&cargo_home.ok_or("cannot find cargo's home: set CARGO_HOME")?, "cargo"),
         remap(target_dir, "target"),
-        "-Cembed-bitcode=yes".to_owned(),
     ];
     let mut cargo = toolchain.cargo("build")?;
     cargo.args(["--locked", "--package", "peerchannel-js", "--profile", "web", "--target", WASM]);

@@ -10,6 +10,10 @@ const generated = resolve(process.argv[2]);
 process.chdir(join(import.meta.dirname, ".."));
 rmSync("dist", { recursive: true, force: true });
 
+function run(tool, args) {
+  execFileSync(process.execPath, [`node_modules/${tool}`, ...args], { stdio: "inherit" });
+}
+
 const common = {
   absWorkingDir: process.cwd(),
   bundle: true,
@@ -44,11 +48,19 @@ await build({
   outdir: "dist/site",
   external: ["./peerchannel.js"],
 });
-execFileSync(process.execPath, ["node_modules/typescript/bin/tsc", "-p", "tsconfig.types.json"], {
-  stdio: "inherit",
-});
+run("typescript/bin/tsc", ["--project", "tsconfig.types.json"]);
 
-copyFileSync(join(generated, "peerchannel_bg.wasm"), "dist/peerchannel.wasm");
+// Sorting puts the instances of each generic function side by side, which makes the download a tenth smaller.
+// It also drops the names. `-Oz` takes minutes, and gains nothing after compression.
+run("binaryen/bin/wasm-opt", [
+  ...[
+    join(generated, "peerchannel_bg.wasm"),
+    "--output",
+    "dist/peerchannel.wasm",
+    "--no-validation",
+  ],
+  ...["--duplicate-function-elimination", "--reorder-functions-by-name"],
+]);
 copyFileSync(join(generated, "NOTICES.txt"), "dist/NOTICES.txt");
 for (const name of ["LICENSE-APACHE", "LICENSE-MIT"]) copyFileSync(`../../${name}`, `dist/${name}`);
 copyFileSync("page/index.html", "dist/site/index.html");

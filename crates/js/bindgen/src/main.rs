@@ -11,7 +11,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     let mut bindgen = Bindgen::new();
     bindgen.input_path(module).out_name("peerchannel").web(true)?.typescript(false);
-    // Function names are a sixth of the download. A panic still names its file and line.
-    bindgen.remove_name_section(true).remove_producers_section(true).omit_default_module_path(true);
+    bindgen.remove_producers_section(true).omit_default_module_path(true);
     Ok(bindgen.generate(folder)?)
 }

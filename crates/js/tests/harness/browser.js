@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { MESH } from "./command.js";
-import { LOG, TIMEOUT_MS } from "./support.js";
+import { LOG, TIMEOUT_MS, checkAtEnd } from "./support.js";
 
 const IS_FIREFOX = process.env.PEERCHANNEL_BROWSER === "firefox";
 
@@ -69,7 +69,11 @@ export async function newProfile(t, browser, playwrightOptions = {}) {
 export async function openTab(profile, url) {
   const page = Object.assign(await profile.newPage(), { problems: [], logs: [] });
   page.setDefaultTimeout(TIMEOUT_MS);
-  page.on("pageerror", (error) => page.problems.push(String(error.stack ?? error)));
+  page.on("pageerror", (error) => {
+    // Firefox reports a WebSocket that fails or is abandoned like an exception.
+    if (!/connection to (the server at )?wss?:/.test(error.message))
+      page.problems.push(String(error.stack ?? error));
+  });
   page.on("console", (message) => page.logs.push(message.text()));
   if (LOG) page.on("console", (message) => console.log(`[page] ${message.text()}`));
   await page.goto(url);
@@ -98,7 +102,7 @@ export async function joinIn(page, options, meshOrTicket = MESH) {
 export async function joinPage(t, browser, site, options, meshOrTicket = MESH) {
   const page = await openTab(await newProfile(t, browser), site);
   page.nodeId = await joinIn(page, options, meshOrTicket);
-  t.after(() => assert.deepEqual(page.problems, []));
+  checkAtEnd(t, () => assert.deepEqual(page.problems, []));
   return page;
 }
 

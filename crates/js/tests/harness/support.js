@@ -11,6 +11,8 @@ export const TIMEOUT_MS = 90_000;
 
 export const LOG = process.env.PEERCHANNEL_JS_LOG;
 
+const finalChecks = new WeakMap();
+
 /**
  * Defines a test with a time limit. `needs` lists reasons for skipping it, of which the falsy ones do not apply.
  * The reason goes to the report of `cargo xtask test`.
@@ -19,7 +21,15 @@ export function test(name, body, ...needs) {
   const skip = needs.find(Boolean);
   const report = process.env.PEERCHANNEL_SKIPS;
   if (skip && report) appendFileSync(report, `${name}: ${skip}\n`);
-  nodeTest(name, { skip, timeout: 2 * TIMEOUT_MS }, body);
+  nodeTest(name, { skip, timeout: 2 * TIMEOUT_MS }, async (t) => {
+    await body(t);
+    for (const check of finalChecks.get(t) ?? []) check();
+  });
+}
+
+/** Adds a check after a test's body. One that failed in `t.after` would prevent the later cleanups. */
+export function checkAtEnd(t, check) {
+  finalChecks.set(t, [...(finalChecks.get(t) ?? []), check]);
 }
 
 /** Polls until `check` stops throwing, and returns its result. */
