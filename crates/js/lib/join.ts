@@ -44,7 +44,7 @@ export interface Platform {
   openStorage(meshName: string): Promise<NodeStorage | undefined>;
 }
 
-const LOG_LEVELS: unknown[] = ["off", "error", "warn", "info", "debug"];
+const LOG_LEVELS: unknown[] = ["off", "error", "warn", "info"];
 
 /** @internal */
 export async function joinOn(

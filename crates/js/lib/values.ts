@@ -3,7 +3,7 @@
 /** Text, which is sent as UTF-8, or bytes. */
 export type Payload = string | ArrayBuffer | ArrayBufferView;
 
-export type LogLevel = "off" | "error" | "warn" | "info" | "debug";
+export type LogLevel = "off" | "error" | "warn" | "info";
 
 /** Options of a call that may wait indefinitely. */
 export interface Abortable {

@@ -9,7 +9,7 @@ use wasm_bindgen::prelude::*;
 
 use crate::host;
 
-/// Prepares the module. `level` is `off`, `error`, `warn`, `info` or `debug`.
+/// Prepares the module. `level` is `off`, `error`, `warn` or `info`.
 #[wasm_bindgen]
 pub fn start(level: &str) {
     std::panic::set_hook(Box::new(|panic| host::crash(&panic.to_string())));

@@ -100,8 +100,6 @@ mod certificate;
 mod durable;
 mod epoch;
 mod exposure;
-#[cfg(target_family = "wasm")]
-mod hybrid;
 mod identity;
 mod identity_file;
 mod mesh_id;

@@ -6,6 +6,11 @@
 //! are compiled in. Resumption and 0-RTT are disabled, so every connection authenticates both keys and
 //! nothing can be replayed.
 
+#[cfg(target_family = "wasm")]
+mod browser;
+#[cfg(target_family = "wasm")]
+mod hybrid;
+
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -163,18 +168,7 @@ pub(crate) fn provider() -> CryptoProvider {
     }
     #[cfg(target_family = "wasm")]
     {
-        use rustls::crypto::ring::{cipher_suite, default_provider, kx_group};
-        static HYBRID: crate::hybrid::Hybrid = crate::hybrid::Hybrid(kx_group::X25519);
-        CryptoProvider {
-            // The only group, so that no connection of a page can lack the post-quantum part.
-            kx_groups: vec![&HYBRID],
-            // WebAssembly has no AES instructions. QUIC needs AES-128 for its initial packets.
-            cipher_suites: vec![
-                cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-                cipher_suite::TLS13_AES_128_GCM_SHA256,
-            ],
-            ..default_provider()
-        }
+        browser::provider()
     }
 }
 

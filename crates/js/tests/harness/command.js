@@ -145,6 +145,7 @@ export async function startDirectory(t, host = "127.0.0.1") {
   const directory = new Command(
     t,
     ...["resolver", "serve", "--json", "--listen", address, "--relay-listen", address],
+    ...["--store", "memory"],
   );
   const { resolver } = await directory.event({ event: "listening" });
   return Object.assign(directory, { resolver });

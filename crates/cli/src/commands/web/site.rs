@@ -24,8 +24,15 @@ macro_rules! built_in {
 }
 
 /// The names and gzipped contents of the built-in files.
-const BUILT_IN: &[(&str, &[u8])] =
-    built_in!["index.html", "page.css", "page.js", "peerchannel.js", "peerchannel.wasm", "worker.js"];
+const BUILT_IN: &[(&str, &[u8])] = built_in![
+    "NOTICES.txt",
+    "index.html",
+    "page.css",
+    "page.js",
+    "peerchannel.js",
+    "peerchannel.wasm",
+    "worker.js"
+];
 
 /// The files that `web` serves.
 pub(super) struct Site {

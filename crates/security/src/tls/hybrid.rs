@@ -12,7 +12,7 @@ const X25519_SHARE_LEN: usize = 32;
 
 /// X25519MLKEM768, built on the provider's X25519.
 #[derive(Debug)]
-pub(crate) struct Hybrid(pub(crate) &'static dyn SupportedKxGroup);
+pub(super) struct Hybrid(pub(super) &'static dyn SupportedKxGroup);
 
 impl SupportedKxGroup for Hybrid {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
