@@ -1,20 +1,34 @@
-// The page of `peerchannel web`: a chat in the mesh that the URL's fragment names.
+// The page of `peerchannel web`: a chat and a whiteboard in the mesh that the URL's fragment names.
 
-import { join } from "./peerchannel.js";
+import { Whiteboard } from "./board/whiteboard.js";
+import { Chat } from "./chat/chat.js";
+import { showProblem } from "./gate.js";
+import { setUpLayout, showMeshName } from "./layout.js";
+import { parseLink } from "./link.js";
+import { ownName } from "./names.js";
+import { People } from "./people.js";
+import { setUpRenaming } from "./rename.js";
+import { Session } from "./session.js";
 
-const [ticket = "", ...flags] = location.hash.slice(1).split("&");
-const mesh = await join(ticket, { open: flags.includes("open"), echo: true });
-const chat = mesh.channel("chat");
-const input = document.querySelector("input")!;
+// A link that differs only in its fragment does not load the page again.
+addEventListener("hashchange", () => location.reload());
 
-document.querySelector("form")!.onsubmit = (event) => {
-  event.preventDefault();
-  void chat.publish(input.value);
-  input.value = "";
-};
-
-for await (const item of chat.subscribe({ history: 100 })) {
-  const line = document.createElement("li");
-  line.textContent = item.type === "message" ? item.text : item.description;
-  document.querySelector("#log")!.append(line);
+const link = parseLink(location.href);
+if (typeof WebAssembly !== "object") {
+  showProblem("no_webassembly");
+} else if (typeof link === "string") {
+  showProblem(link);
+} else {
+  const session = new Session(link, ownName());
+  // First, so that the Worker loads while the rest is set up.
+  void session.run((mesh) => {
+    showMeshName(mesh.meshName);
+    people.attach(mesh);
+    return Promise.all([chat.attach(mesh), whiteboard.attach(mesh)]);
+  });
+  const chat = new Chat(link.ticket);
+  const whiteboard = new Whiteboard();
+  const people = new People((labelOf) => chat.relabel(labelOf));
+  setUpRenaming((name) => session.rename(name));
+  setUpLayout();
 }
