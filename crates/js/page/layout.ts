@@ -42,6 +42,8 @@ export function showMeshName(name: string): void {
 
 export function showConnection(state: keyof typeof CONNECTION_LABELS): void {
   byId("app").dataset.connection = state;
+  // A new name takes a new node, which would drop the changes that wait for the network.
+  byId<HTMLButtonElement>("rename").disabled = state === "offline";
   setText(byId("connection"), CONNECTION_LABELS[state]);
 }
 

@@ -25,6 +25,7 @@ export class Whiteboard {
     for (const choice of this.#tools.querySelectorAll<HTMLElement>("input:not([name=tool])")) {
       choice.onclick = () => (this.#choice("tool").value = "pen");
     }
+    this.#tools.onsubmit = (event) => event.preventDefault();
     byId("undo").onclick = () => this.#pen.undo();
     addEventListener("keydown", (event) => {
       const isUndo = (event.ctrlKey || event.metaKey) && !event.shiftKey && event.key === "z";
