@@ -23,7 +23,7 @@ async function open(t, link, viewport = DESKTOP) {
   await (page.setViewportSize?.(viewport) ?? page.setViewport(viewport));
   await page.goto(link);
   const violations = () => page.logs.filter((line) => /Content.Security.Policy/.test(line));
-  t.after(() => assert.deepEqual([...page.problems, ...violations()], []));
+  h.checkAtEnd(t, () => assert.deepEqual([...page.problems, ...violations()], []));
   return page;
 }
 
