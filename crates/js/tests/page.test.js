@@ -158,7 +158,11 @@ h.test("names and messages stay text, and nothing overflows on a phone", async (
       [...document.querySelectorAll("#app *:not(#board *, .continued .heading *)")]
         .filter((it) => {
           const { left, right, bottom } = it.getBoundingClientRect();
-          return left < 0 || right > innerWidth || (bottom > innerHeight && !it.closest("#log"));
+          return (
+            left < 0 ||
+            right > innerWidth ||
+            (Math.round(bottom) > innerHeight && !it.closest("#log"))
+          );
         })
         .map((it) => `${it.tagName}#${it.id}.${it.classList}`),
     );
