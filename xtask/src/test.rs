@@ -120,7 +120,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     let doc_tests = selecting(cargo_test(&["--workspace", "--locked", "--doc"]));
     let doc_tests = Background::start(doc_tests, &folder.join("doc.log"))?;
     let (others, unavailable) =
-        if filters.is_empty() { start_other_suites(&folder)? } else { Default::default() };
+        if filters.is_empty() { start_other_suites(&folder, &notes.skips)? } else { Default::default() };
 
     let mut outcome = run_and_count(selecting(command), runner, &mut totals);
     let (output, result) = doc_tests.finish();
@@ -167,7 +167,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
 
 /// Starts the test suites that this machine can run. Returns the running suites, and a line `name: reason`
 /// for each skipped suite.
-fn start_other_suites(logs: &Path) -> Result<(Vec<RunningSuite>, String), String> {
+fn start_other_suites(logs: &Path, skips: &Path) -> Result<(Vec<RunningSuite>, String), String> {
     let this = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     let (mut started, mut unavailable) = (Vec::new(), String::new());
     for (name, task, missing) in OTHER_SUITES {
@@ -176,7 +176,7 @@ fn start_other_suites(logs: &Path) -> Result<(Vec<RunningSuite>, String), String
             continue;
         }
         let mut command = Command::new(&this);
-        command.args([task, "test", "--command"]).arg(debug_command()?);
+        command.args([task, "test", "--command"]).arg(debug_command()?).env("PEERCHANNEL_SKIPS", skips);
         started.push((name, Background::start(command, &logs.join(format!("{task}.log")))?));
     }
     Ok((started, unavailable))
