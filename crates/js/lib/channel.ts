@@ -73,9 +73,13 @@ export class Channel {
    */
   async publish(payload: Payload, options: PublishOptions = {}): Promise<Published> {
     checkOptions(options, { key: PAYLOAD, id: TEXT, headers: HEADERS, signal: SIGNAL });
-    const { bridge } = this.#context;
+    const { bridge, publishes } = this.#context;
     const command = { publish: { ...this.#envelope(options), volatile: false } };
-    return new Published(bridge, await bridge.send(command, toBytes(payload), options.signal));
+    const body = toBytes(payload);
+    return new Published(
+      bridge,
+      await publishes.run(() => bridge.send(command, body, options.signal)),
+    );
   }
 
   /** Sends a small message that may be lost and is never retained, such as a pointer's position. */

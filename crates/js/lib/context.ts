@@ -1,6 +1,7 @@
 // What the handles of one mesh share.
 
 import type { Bridge } from "./bridge.js";
+import type { Publishes } from "./publishes.js";
 import type { Storage } from "./values.js";
 
 /** The storage of one node, which nobody else uses until it is released. */
@@ -13,6 +14,7 @@ export interface NodeStorage extends Storage {
 export interface Context {
   bridge: Bridge;
   storage: NodeStorage;
+  publishes: Publishes;
   /** The storage names of the cursors of open subscriptions. */
   cursorsInUse: Set<string>;
   /** Returns the node id of the other member that has a name. */

@@ -13,9 +13,10 @@ import {
 import type { Bridge } from "./bridge.js";
 import { Channel } from "./channel.js";
 import type { Context, NodeStorage } from "./context.js";
-import { ClosedError } from "./errors.js";
+import { ClosedError, LeaveError } from "./errors.js";
 import { Events } from "./events.js";
 import { Monitor } from "./monitor.js";
+import { Publishes } from "./publishes.js";
 import { Subscription, type SubscribeOptions } from "./subscription.js";
 import type { Abortable, Member, Payload, Stats, Status } from "./values.js";
 import { ignore } from "./waiting.js";
@@ -59,7 +60,13 @@ export class Mesh {
     this.#firstEvents = new Events(bridge);
     const monitor = (this.#monitor = new Monitor(bridge, storage));
     const findMember = monitor.findMember.bind(monitor);
-    this.#context = { bridge, storage, cursorsInUse: new Set(), findMember };
+    this.#context = {
+      bridge,
+      storage,
+      publishes: new Publishes(),
+      cursorsInUse: new Set(),
+      findMember,
+    };
     this.closed = bridge.closed.then(async (error) => {
       await storage.release();
       return error instanceof ClosedError ? undefined : error;
@@ -149,7 +156,8 @@ export class Mesh {
 
   /**
    * Leaves the mesh and ends the Worker. It first waits up to `timeout` (10 s) until this node's messages are
-   * committed, and otherwise throws `LeaveError`. The node has left in either case.
+   * committed, including those of publishes that were not awaited, and otherwise throws `LeaveError`. The node
+   * has left in either case.
    */
   async leave(options: { timeout?: number } = {}): Promise<void> {
     checkOptions(options, { timeout: MILLIS });
@@ -158,16 +166,25 @@ export class Mesh {
   }
 
   async #leave(timeout: number): Promise<void> {
-    const { bridge } = this.#context;
+    const { bridge, publishes } = this.#context;
+    publishes.close();
+    let uncommitted = 0;
     try {
-      const left = bridge.ask({ leave: timeout });
+      const left = bridge.ask({ leave: timeout > 0 ? await publishes.drain(timeout) : 0 });
       // A page that is being unloaded may run no further task.
       bridge.flush();
       await left;
+    } catch (error) {
+      if (!(error instanceof LeaveError)) throw error;
+      uncommitted = error.uncommitted;
     } finally {
       bridge.close(new ClosedError("this node has left the mesh"));
       await this.closed;
     }
+    uncommitted += publishes.unaccepted;
+    if (uncommitted === 0) return;
+    const message = `this node has left before ${uncommitted} of its messages were committed`;
+    throw Object.assign(new LeaveError(message), { uncommitted });
   }
 }
 

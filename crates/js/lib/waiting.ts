@@ -1,4 +1,6 @@
-// Waits that an `AbortSignal` can end.
+// Waits that an `AbortSignal` or a timeout can end.
+
+import { TimeoutError } from "./errors.js";
 
 /** Waits for a promise. An abort ends only this wait. */
 export async function abortable<T>(promise: Promise<T>, signal?: AbortSignal): Promise<T> {
@@ -9,6 +11,19 @@ export async function abortable<T>(promise: Promise<T>, signal?: AbortSignal): P
     signal.addEventListener("abort", abort);
     promise.then(resolve, reject).finally(() => signal.removeEventListener("abort", abort));
   });
+}
+
+/** Waits up to `timeout` milliseconds for a promise, and then throws `TimeoutError`. */
+export function within<T>(promise: Promise<T>, timeout: number): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const timer = startTimer(() => reject(new TimeoutError(`no answer in ${timeout} ms`)), timeout);
+    promise.then(resolve, reject).finally(() => clearTimeout(timer));
+  });
+}
+
+function startTimer(action: () => void, delay: number): ReturnType<typeof setTimeout> | undefined {
+  // `setTimeout` fires at once for a longer delay.
+  return delay < 2 ** 31 ? setTimeout(action, delay) : undefined;
 }
 
 /** Wakes those who wait for a change of some state. */
@@ -31,8 +46,7 @@ export class Condition {
     if (seen !== this.#version) return;
     let wake!: () => void;
     const woken = new Promise<void>((resolve) => this.#waiting.add((wake = resolve)));
-    // `setTimeout` fires at once for a longer delay.
-    const timer = timeout < 2 ** 31 ? setTimeout(wake, timeout) : undefined;
+    const timer = startTimer(wake, timeout);
     try {
       await abortable(woken, signal);
     } finally {

@@ -1,0 +1,43 @@
+// What becomes of publishes and cursors when a node leaves or a subscription ends.
+
+import assert from "node:assert/strict";
+import { after } from "node:test";
+import * as h from "./harness/index.js";
+
+const browser = await h.launchBrowser();
+after(() => browser.close());
+
+async function pair(t) {
+  const [native, site] = await Promise.all([h.startMember(t), h.startSite(t)]);
+  const options = { open: true, resolver: native.url };
+  return { native, options, page: await h.joinPage(t, browser, site, options) };
+}
+
+h.test("leaving waits for earlier publishes, and refuses later ones", async (t) => {
+  const { native, page } = await pair(t);
+  // This is more than the publisher's window of 8 MiB, so the last publishes wait.
+  const texts = h.numbered("x".repeat(40_000), 300);
+  const [outcomes, late] = await page.evaluate(async (all) => {
+    const chat = mesh.channel("chat");
+    const published = Promise.allSettled(all.map((text) => chat.publish(text)));
+    const left = mesh.leave({ timeout: 60_000 });
+    const { name } = await failure(() => chat.publish("late"));
+    await left;
+    return [[...new Set((await published).map(({ status }) => status))], name];
+  }, texts);
+  assert.deepEqual([outcomes, late], [["fulfilled"], "ClosedError"]);
+  await native.event({ event: "message", payload: texts.at(-1) });
+  assert.deepEqual(native.received("chat"), texts);
+});
+
+h.test("a leave that does not wait counts the publishes that it cuts off", async (t) => {
+  const { page } = await pair(t);
+  const [error, refused] = await page.evaluate(async () => {
+    const all = Array.from({ length: 300 }, () => mesh.channel("chat").publish("x".repeat(40_000)));
+    const published = Promise.allSettled(all);
+    const failed = await failure(() => mesh.leave({ timeout: 0 }));
+    return [failed, (await published).filter(({ status }) => status === "rejected").length];
+  });
+  assert.equal(error.name, "LeaveError");
+  assert.ok(refused <= error.uncommitted && error.uncommitted <= 300, JSON.stringify(error));
+});
