@@ -57,6 +57,11 @@ export class Bridge {
     this.#thread.post(setup);
   }
 
+  /** The error that all calls fail with, once the Worker has ended. */
+  get error(): Error | undefined {
+    return this.#error;
+  }
+
   /** Runs a command and returns its value. */
   async ask<T>(command: Command, signal?: AbortSignal): Promise<T> {
     return (await this.call<T>(command, signal)).value;

@@ -4,7 +4,7 @@ import { FLAG, MILLIS, SIGNAL, TEXT, checkOptions, integerFrom } from "./argumen
 import { Batches } from "./batches.js";
 import type { Result } from "./bridge.js";
 import type { Context } from "./context.js";
-import { LossError } from "./errors.js";
+import { ClosedError, LossError } from "./errors.js";
 import { Message } from "./message.js";
 import type { Entry, Start } from "./protocol.js";
 import type { Abortable, LossReport } from "./values.js";
@@ -93,6 +93,12 @@ export class Subscription implements AsyncIterableIterator<Item> {
     options?.signal?.throwIfAborted();
     for (;;) {
       this.#storeCursor();
+      // The storage is released with the node, so the next join would repeat the buffered items.
+      const { error } = this.#context.bridge;
+      if (error && this.#storageName !== undefined) {
+        this.close();
+        if (!(error instanceof ClosedError)) throw error;
+      }
       const step = this.#batches.take();
       if (step) {
         this.#cursor = step.cursor ?? this.#cursor;
@@ -114,8 +120,11 @@ export class Subscription implements AsyncIterableIterator<Item> {
     }
   }
 
-  /** Counts all returned items as handled, and waits until the named cursor is stored. */
+  /** Counts all returned items as handled, and waits until the named cursor is stored. Call it before a leave. */
   async save(): Promise<void> {
+    const { error } = this.#context.bridge;
+    if (error && this.#storageName !== undefined && this.#cursor !== this.#storedCursor)
+      throw error;
     this.#storeCursor();
     await this.#context.storage.flush();
   }
@@ -151,6 +160,7 @@ export class Subscription implements AsyncIterableIterator<Item> {
   #storeCursor(): void {
     const [name, cursor] = [this.#storageName, this.#cursor];
     if (name === undefined || cursor === undefined || cursor === this.#storedCursor) return;
+    if (this.#context.bridge.error) return;
     this.#context.storage.set(name, cursor);
     this.#storedCursor = cursor;
   }

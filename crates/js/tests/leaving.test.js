@@ -41,3 +41,17 @@ h.test("a leave that does not wait counts the publishes that it cuts off", async
   assert.equal(error.name, "LeaveError");
   assert.ok(refused <= error.uncommitted && error.uncommitted <= 300, JSON.stringify(error));
 });
+
+h.test("a subscription with a named cursor yields nothing after a leave", async (t) => {
+  const { native, options, page } = await pair(t);
+  await native.publish("log", h.numbered("", 20));
+  const stored = { history: 20, cursor: "c", untilCaughtUp: true };
+  await h.subscribe(page, "log", stored);
+  assert.deepEqual(await h.read(page, "log", 5), h.numbered("", 5));
+  await page.evaluate(() => state.log.save().then(() => mesh.leave()));
+  assert.deepEqual(await h.read(page, "log", 20), []);
+
+  await h.joinIn(page, options);
+  await h.subscribe(page, "log", stored);
+  assert.deepEqual(await h.read(page, "log", 20), h.numbered("", 15, 5));
+});
