@@ -29,7 +29,7 @@ export interface SubscribeOptions {
   lossless?: boolean;
   /** Ends the subscription after its history. */
   untilCaughtUp?: boolean;
-  /** Closes the subscription. A read then throws the signal's reason. */
+  /** Ends the subscription, without counting the last item as handled. A read then throws the signal's reason. */
   signal?: AbortSignal;
 }
 
@@ -51,7 +51,7 @@ export class Subscription implements AsyncIterableIterator<Item> {
   #cursor: string | undefined;
   #storedCursor: string | undefined;
   #announceCaughtUp!: () => void;
-  #onAbort = () => this.close();
+  #onAbort = () => this.#end();
 
   /** @internal */
   constructor(context: Context, channels: string, isPattern: boolean, options: SubscribeOptions) {
@@ -115,7 +115,11 @@ export class Subscription implements AsyncIterableIterator<Item> {
   /** Yields only messages. A loss report closes the subscription and throws `LossError`. */
   async *messages(): AsyncGenerator<Message, void, undefined> {
     for await (const item of this) {
-      if (item.type !== "message") throw new LossError(item.description, { cause: item });
+      if (item.type !== "message") {
+        // The report counts as handled, or each resumed subscription would fail at it again.
+        this.close();
+        throw new LossError(item.description, { cause: item });
+      }
       yield item;
     }
   }
@@ -132,15 +136,15 @@ export class Subscription implements AsyncIterableIterator<Item> {
   /** Ends the subscription. All returned items count as handled. */
   close(): void {
     this.#storeCursor();
-    if (this.#storageName !== undefined) this.#context.cursorsInUse.delete(this.#storageName);
-    this.#storageName = undefined;
-    this.#options.signal?.removeEventListener("abort", this.#onAbort);
-    this.#batches.close();
+    this.#end();
   }
 
-  /** Closes the subscription, as leaving a `for await` loop does. */
+  /**
+   * Ends the subscription, as leaving a `for await` loop does. The last item does not count as handled, because
+   * a `break` cannot be told from an exception.
+   */
   async return(): Promise<IteratorReturnResult<undefined>> {
-    this.close();
+    this.#end();
     return { done: true, value: undefined };
   }
 
@@ -152,9 +156,16 @@ export class Subscription implements AsyncIterableIterator<Item> {
     try {
       return await this.#batches.fill(signal);
     } catch (error) {
-      if (!signal?.aborted) this.close();
+      if (!signal?.aborted) this.#end();
       throw error;
     }
+  }
+
+  #end(): void {
+    if (this.#storageName !== undefined) this.#context.cursorsInUse.delete(this.#storageName);
+    this.#storageName = undefined;
+    this.#options.signal?.removeEventListener("abort", this.#onAbort);
+    this.#batches.close();
   }
 
   #storeCursor(): void {

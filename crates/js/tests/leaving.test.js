@@ -55,3 +55,31 @@ h.test("a subscription with a named cursor yields nothing after a leave", async 
   await h.subscribe(page, "log", stored);
   assert.deepEqual(await h.read(page, "log", 20), h.numbered("", 15, 5));
 });
+
+h.test("an item comes again after an exception, an abort or a break", async (t) => {
+  const { native, page } = await pair(t);
+  await native.publish("log", h.numbered("", 6));
+  const runs = await page.evaluate(async () => {
+    const all = [];
+    for (const ending of ["throw", "abort", "break", "close", "none"]) {
+      const aborting = new AbortController();
+      const options = { history: 6, cursor: "c", untilCaughtUp: true, signal: aborting.signal };
+      const subscription = mesh.channel("log").subscribe(options);
+      const texts = [];
+      try {
+        for await (const { text } of subscription.messages()) {
+          if (texts.push(text) < 2) continue;
+          if (ending === "throw") throw new Error("not handled");
+          if (ending === "abort") aborting.abort(new Error("not handled"));
+          if (ending === "break") break;
+          if (ending === "close") subscription.close();
+        }
+      } catch (error) {
+        if (error.message !== "not handled") throw error;
+      }
+      all.push(texts.join(""));
+    }
+    return all;
+  });
+  assert.deepEqual(runs, ["01", "12", "23", "34", "5"]);
+});
