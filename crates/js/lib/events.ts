@@ -5,23 +5,22 @@ import { Batches } from "./batches.js";
 import type { Bridge } from "./bridge.js";
 import type { Abortable, MeshEvent } from "./values.js";
 
+/** The Worker's batches, or an `EventQueue`. */
+interface EventReader {
+  take(): MeshEvent | undefined;
+  fill(signal?: AbortSignal): Promise<boolean>;
+  close(): void;
+}
+
 /** An async iterator of events. It ends when it is closed or the node leaves. */
 export class Events implements AsyncIterableIterator<MeshEvent> {
-  #batches: Batches<MeshEvent, MeshEvent>;
+  #reader: EventReader;
   #signal: AbortSignal | undefined;
   #onAbort = () => this.close();
 
   /** @internal */
-  constructor(bridge: Bridge) {
-    this.#batches = new Batches(bridge, {
-      open: "events",
-      read: (id) => ({ readEvents: id }),
-      decode: ({ value }) =>
-        value.map((event) => ({
-          ...event,
-          metadata: event.metadata && Uint8Array.from(event.metadata),
-        })),
-    });
+  constructor(reader: EventReader) {
+    this.#reader = reader;
   }
 
   /** @internal */
@@ -36,16 +35,16 @@ export class Events implements AsyncIterableIterator<MeshEvent> {
     checkOptions(options, { signal: SIGNAL });
     options.signal?.throwIfAborted();
     do {
-      const value = this.#batches.take();
+      const value = this.#reader.take();
       if (value) return { done: false, value };
-    } while (await this.#batches.fill(options.signal));
+    } while (await this.#reader.fill(options.signal));
     this.#signal?.throwIfAborted();
     return this.return();
   }
 
   close(): void {
     this.#signal?.removeEventListener("abort", this.#onAbort);
-    this.#batches.close();
+    this.#reader.close();
   }
 
   /** Closes the subscription, as leaving a `for await` loop does. */
@@ -57,4 +56,17 @@ export class Events implements AsyncIterableIterator<MeshEvent> {
   [Symbol.asyncIterator](): this {
     return this;
   }
+}
+
+/** @internal Subscribes to events in the Worker. */
+export function readEvents(bridge: Bridge): EventReader {
+  return new Batches<MeshEvent, MeshEvent>(bridge, {
+    open: "events",
+    read: (id) => ({ readEvents: id }),
+    decode: ({ value }) =>
+      value.map((event) => ({
+        ...event,
+        metadata: event.metadata && Uint8Array.from(event.metadata),
+      })),
+  });
 }

@@ -14,7 +14,7 @@ import type { Bridge } from "./bridge.js";
 import { Channel } from "./channel.js";
 import type { Context, NodeStorage } from "./context.js";
 import { ClosedError, LeaveError } from "./errors.js";
-import { Events } from "./events.js";
+import { Events, readEvents } from "./events.js";
 import { Monitor } from "./monitor.js";
 import { Publishes } from "./publishes.js";
 import { Subscription, type SubscribeOptions } from "./subscription.js";
@@ -57,8 +57,8 @@ export class Mesh {
     joined: Pick<Mesh, "meshName" | "name" | "nodeId">,
   ) {
     ({ meshName: this.meshName, name: this.name, nodeId: this.nodeId } = joined);
-    this.#firstEvents = new Events(bridge);
     const monitor = (this.#monitor = new Monitor(bridge, storage));
+    this.#firstEvents = new Events(monitor.events);
     const findMember = monitor.findMember.bind(monitor);
     this.#context = {
       bridge,
@@ -113,7 +113,7 @@ export class Mesh {
   events(options: Abortable = {}): Events {
     checkOptions(options, { signal: SIGNAL });
     options.signal?.throwIfAborted();
-    const events = this.#firstEvents ?? new Events(this.#context.bridge);
+    const events = this.#firstEvents ?? new Events(readEvents(this.#context.bridge));
     this.#firstEvents = undefined;
     return events.closeOn(options.signal);
   }

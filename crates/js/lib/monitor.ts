@@ -2,8 +2,9 @@
 // members' URLs for the next join.
 
 import type { Bridge } from "./bridge.js";
-import { JoinError, MemberError, type JoinErrorReason } from "./errors.js";
-import { Events } from "./events.js";
+import { ClosedError, JoinError, MemberError, type JoinErrorReason } from "./errors.js";
+import { EventQueue } from "./event-queue.js";
+import { Events, readEvents } from "./events.js";
 import { rememberUrls } from "./storage/records.js";
 import type { Member, MeshEvent, Status, Storage } from "./values.js";
 import { Condition, ignore } from "./waiting.js";
@@ -12,6 +13,8 @@ import { Condition, ignore } from "./waiting.js";
 const UNKNOWN_MESH_GRACE_MS = 2_000;
 
 export class Monitor {
+  /** All events since the join. Only the Worker's first subscription has the early ones, and the monitor takes it. */
+  readonly events = new EventQueue();
   #bridge: Bridge;
   #storage: Storage;
   #changes = new Condition();
@@ -25,7 +28,7 @@ export class Monitor {
     this.#bridge = bridge;
     this.#storage = storage;
     this.#follow()
-      .catch(ignore)
+      .catch((error) => this.events.end(error))
       .finally(() => this.#note({ type: "offline", reason: null, description: "" }));
   }
 
@@ -63,13 +66,12 @@ export class Monitor {
   }
 
   async #follow(): Promise<void> {
-    const events = new Events(this.#bridge);
-    // The node may have found a neighbor before that subscription began.
-    this.online().catch(ignore);
-    for await (const event of events) {
+    for await (const event of new Events(readEvents(this.#bridge))) {
       this.#note(event);
       if (event.type === "members_known" || event.type === "member_up") this.#rememberUrls();
+      this.events.push(event);
     }
+    this.events.end(new ClosedError("this node has left the mesh"));
   }
 
   #note({ type, reason, description }: Pick<MeshEvent, "type" | "reason" | "description">): void {

@@ -148,3 +148,30 @@ h.test("a page without IndexedDB joins with a key in memory", async (t) => {
   await native.event({ event: "member_up", name: "ann" });
   assert.ok(page.logs.some((line) => line.includes("only in memory")));
 });
+
+h.test("events from before the first subscription reach the node and the program", async (t) => {
+  const [native, page] = await Promise.all([h.startMember(t), emptyPage(t)]);
+  await h.loadPackage(page);
+  const { types, urls } = await page.evaluate(async (resolver) => {
+    // As in a busy page, the subscription reaches the Worker after the node has found its members.
+    const post = Worker.prototype.postMessage;
+    let subscribe;
+    Worker.prototype.postMessage = function (orders) {
+      if (orders[0]?.[1] === '"events"') subscribe = () => post.call(this, orders);
+      else post.call(this, orders);
+    };
+    const storage = new Map();
+    const joined = await peerchannel.join("kitchen", { open: true, resolver, storage });
+    await joined.waitMembers();
+    subscribe();
+    const seen = [];
+    for await (const { type } of joined.events())
+      if (seen.push(type) && type === "members_known") break;
+    // The node has asked for the members before this, and stores their URLs in the task of the reply.
+    await joined.members();
+    await new Promise((resolve) => setTimeout(resolve));
+    return { types: seen, urls: storage.get("urls") };
+  }, native.url);
+  assert.equal(types.filter((type) => type === "online").length, 1);
+  assert.ok(urls?.startsWith(native.url), `remembered: ${urls}`);
+});
