@@ -9,8 +9,8 @@ import { rememberUrls } from "./storage/records.js";
 import type { Member, MeshEvent, Status, Storage } from "./values.js";
 import { Condition, ignore } from "./waiting.js";
 
-/** How long other listeners may still answer after one lacks the mesh. It allows for a slow handshake. */
-const UNKNOWN_MESH_GRACE_MS = 2_000;
+/** How long other listeners may still answer after one has refused. It allows for a slow handshake. */
+const REFUSAL_GRACE_MS = 2_000;
 
 export class Monitor {
   /** All events since the join. Only the Worker's first subscription has the early ones, and the monitor takes it. */
@@ -21,8 +21,8 @@ export class Monitor {
   #isOnline = false;
   #wasOnline = false;
   #isListing = false;
-  /** The last lasting refusal since the node went offline, and the time from which it counts. */
-  #refusal: { error: JoinError; due: number } | undefined;
+  /** The last lasting refusal since the node went offline, and the time of the first. */
+  #refusal: { error: JoinError; since: number } | undefined;
 
   constructor(bridge: Bridge, storage: Storage) {
     this.#bridge = bridge;
@@ -41,9 +41,12 @@ export class Monitor {
       const seen = this.#changes.version;
       const { online, resolvers } = await this.#bridge.ask<Status>("status", signal);
       if (online) return this.#note({ type: "online", reason: null, description: "" });
-      const remaining = (this.#refusal?.due ?? Infinity) - performance.now();
+      // A remembered URL may lead to another mesh of this name by now.
+      const hasGrace = resolvers.length > 1 || this.#refusal?.error.reason === "unknown_mesh";
+      const due = (this.#refusal?.since ?? Infinity) + (hasGrace ? REFUSAL_GRACE_MS : 0);
+      const remaining = due - performance.now();
       if (this.#refusal && remaining <= 0) throw this.#refusal.error;
-      if (!this.#wasOnline && resolvers.every(({ error }) => error !== null)) {
+      if (!this.#refusal && !this.#wasOnline && resolvers.every(({ error }) => error !== null)) {
         throw joinError("unreachable", resolvers.map(({ error }) => error).join("; "));
       }
       await this.#changes.changed(seen, remaining, signal);
@@ -81,10 +84,10 @@ export class Monitor {
       this.#wasOnline ||= this.#isOnline;
       this.#refusal = undefined;
     } else if (type === "refused" && reason !== "temporary") {
-      const due = performance.now() + (reason === "unknown_mesh" ? UNKNOWN_MESH_GRACE_MS : 0);
-      const error = joinError(reason as JoinErrorReason, description);
-      if (due < (this.#refusal?.due ?? Infinity) || reason !== "unknown_mesh") {
-        this.#refusal = { error, due };
+      // Any other refusal says more than that of a listener without the mesh.
+      if (!this.#refusal || reason !== "unknown_mesh") {
+        const error = joinError(reason as JoinErrorReason, description);
+        this.#refusal = { error, since: this.#refusal?.since ?? performance.now() };
       }
     }
     this.#changes.notify();
