@@ -39,8 +39,7 @@ const PAGE = randomHex(8);
 /** Takes a free slot of a mesh or creates one. Returns `undefined` if the browser denies storage. */
 export async function openSlot(mesh: string): Promise<NodeStorage | undefined> {
   try {
-    const database = await openDatabase();
-    return new OwnedSlot(database, await claim(database, mesh));
+    return await OwnedSlot.open(mesh);
   } catch (error) {
     console.warn("peerchannel: the key and the cursors are kept only in memory:", error);
     return undefined;
@@ -58,7 +57,9 @@ function openDatabase(): Promise<IDBDatabase> {
   });
 }
 
-async function claim(database: IDBDatabase, mesh: string): Promise<Slot> {
+/** Stores a new slot, which takes the id and the values of a free one if there is any. */
+async function claim(database: IDBDatabase, slot: Slot): Promise<void> {
+  const { mesh } = slot;
   const tabKey = `peerchannel tab ${mesh}`;
   const [lastId, lastOwner] = sessionStorage.getItem(tabKey)?.split(" ") ?? [];
   const wasDiscarded = "wasDiscarded" in document && document.wasDiscarded === true;
@@ -67,13 +68,6 @@ async function claim(database: IDBDatabase, mesh: string): Promise<Slot> {
     localStorage.getItem(noteKey(owner)) !== null ||
     (wasDiscarded && owner === lastOwner && !owner.startsWith(PAGE));
 
-  const slot: Slot = {
-    id: randomHex(8),
-    mesh,
-    owner: PAGE + randomHex(8),
-    writtenAt: 0,
-    values: {},
-  };
   const formerOwners: (string | null)[] = [];
   await write(database, (slots) => {
     const request = slots.index("mesh").getAll(mesh);
@@ -97,13 +91,12 @@ async function claim(database: IDBDatabase, mesh: string): Promise<Slot> {
   });
   for (const owner of formerOwners) if (owner) localStorage.removeItem(noteKey(owner));
   sessionStorage.setItem(tabKey, `${slot.id} ${slot.owner}`);
-  return slot;
 }
 
 class OwnedSlot implements NodeStorage {
   #database: IDBDatabase;
   #slot: Slot;
-  #owner: string;
+  #owner = PAGE + randomHex(8);
   /** The values that IndexedDB may not have yet. */
   #unsaved = new Map<string, string>();
   /** The last write, which may be running or waiting. */
@@ -112,11 +105,22 @@ class OwnedSlot implements NodeStorage {
   #isReleased = false;
   #hasWarned = false;
 
-  constructor(database: IDBDatabase, slot: Slot) {
+  private constructor(database: IDBDatabase, mesh: string) {
     this.#database = database;
-    this.#slot = slot;
-    this.#owner = slot.owner!;
-    addEventListener("pagehide", this.#onPageHide);
+    this.#slot = { id: randomHex(8), mesh, owner: this.#owner, writtenAt: 0, values: {} };
+  }
+
+  static async open(mesh: string): Promise<OwnedSlot> {
+    const owned = new OwnedSlot(await openDatabase(), mesh);
+    // The claim may be committed while the page is being unloaded, so the listener comes first.
+    addEventListener("pagehide", owned.#onPageHide);
+    try {
+      await claim(owned.#database, owned.#slot);
+    } catch (error) {
+      owned.#close();
+      throw error;
+    }
+    return owned;
   }
 
   get(name: string): string | undefined {
@@ -145,8 +149,12 @@ class OwnedSlot implements NodeStorage {
       // The listener stays, and releases the slot by a note.
       return;
     }
-    removeEventListener("pagehide", this.#onPageHide);
     localStorage.removeItem(noteKey(this.#owner));
+    this.#close();
+  }
+
+  #close(): void {
+    removeEventListener("pagehide", this.#onPageHide);
     this.#database.close();
   }
 
