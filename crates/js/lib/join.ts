@@ -41,7 +41,7 @@ export interface Platform {
   wasmUrl: string;
   startThread: StartThread;
   /** Returns `undefined` if nothing can be stored. */
-  openStorage(meshName: string): Promise<NodeStorage | undefined>;
+  openStorage(meshName: string, signal?: AbortSignal): Promise<NodeStorage | undefined>;
 }
 
 const LOG_LEVELS: unknown[] = ["off", "error", "warn", "info"];
@@ -59,7 +59,7 @@ export async function joinOn(
   let storage: NodeStorage | undefined;
   try {
     const meshName = await bridge.ask<string>({ meshName: mesh }, signal);
-    if (!options.storage) storage = await platform.openStorage(meshName);
+    if (!options.storage) storage = await platform.openStorage(meshName, signal);
     storage ??= borrowed(options.storage ?? new Map());
     const join = {
       ...{ mesh, name, password, allowWeakPassword, open, ticket, echo, queueBytes, queueItems },

@@ -4,14 +4,15 @@
 // still run: a frozen tab cannot be told from a crashed one, and Web Locks need a secure context. A slot is
 // therefore free only if
 // - its owner has released it in IndexedDB, when it left the mesh;
-// - its owner has left a *note* in localStorage, when its page was unloaded. An IndexedDB transaction may not
-//   finish at that time, so the note also has the last changes; or
+// - its owner has left a *note* in localStorage, when its page was unloaded or IndexedDB did not release the
+//   slot in time. A transaction may not finish then, so the note also has the last changes; or
 // - the browser has discarded its owner's page, and is now loading that tab again.
 //
 // sessionStorage names the slot that the tab used last. A duplicated tab inherits the name, finds the slot
 // taken, and gets another one.
 
 import type { NodeStorage } from "../context.js";
+import { abortable, ignore, within } from "../waiting.js";
 import { randomHex } from "./records.js";
 
 const DATABASE = "peerchannel";
@@ -20,8 +21,11 @@ const SLOTS = "slots";
 /** How long a slot is kept after its last write, unless it is the last one. It is the longest life of a ticket. */
 const UNUSED_MAX_MS = 30 * 86_400_000;
 
-/** How long a join waits for IndexedDB, which never answers in some browsers' private modes. */
+/** How long a join waits for IndexedDB, which never answers in some private modes or behind a frozen tab. */
 const OPEN_TIMEOUT_MS = 10_000;
+
+/** How long a leave waits for IndexedDB. It can be short, because a note then does the same. */
+const RELEASE_TIMEOUT_MS = 2_000;
 
 type Values = Record<string, string>;
 
@@ -36,11 +40,20 @@ interface Slot {
 /** The prefix of this page's owner tokens. */
 const PAGE = randomHex(8);
 
-/** Takes a free slot of a mesh or creates one. Returns `undefined` if the browser denies storage. */
-export async function openSlot(mesh: string): Promise<NodeStorage | undefined> {
+/** Takes a free slot of a mesh or creates one. Returns `undefined` if the browser denies storage or hangs. */
+export async function openSlot(
+  mesh: string,
+  signal?: AbortSignal,
+): Promise<NodeStorage | undefined> {
+  const abandoning = new AbortController();
+  const opening = OwnedSlot.open(mesh, abandoning.signal);
   try {
-    return await OwnedSlot.open(mesh);
+    return await within(abortable(opening, signal), OPEN_TIMEOUT_MS);
   } catch (error) {
+    abandoning.abort();
+    // The claim may be past the point where it can be abandoned.
+    opening.then((slot) => slot.release()).catch(ignore);
+    signal?.throwIfAborted();
     console.warn("peerchannel: the key and the cursors are kept only in memory:", error);
     return undefined;
   }
@@ -53,12 +66,11 @@ function openDatabase(): Promise<IDBDatabase> {
       request.result.createObjectStore(SLOTS, { keyPath: "id" }).createIndex("mesh", "mesh");
     request.onsuccess = () => resolve(request.result);
     request.onerror = () => reject(request.error);
-    setTimeout(() => reject(new Error("IndexedDB does not answer")), OPEN_TIMEOUT_MS);
   });
 }
 
 /** Stores a new slot, which takes the id and the values of a free one if there is any. */
-async function claim(database: IDBDatabase, slot: Slot): Promise<void> {
+async function claim(database: IDBDatabase, slot: Slot, signal: AbortSignal): Promise<void> {
   const { mesh } = slot;
   const tabKey = `peerchannel tab ${mesh}`;
   const [lastId, lastOwner] = sessionStorage.getItem(tabKey)?.split(" ") ?? [];
@@ -72,6 +84,7 @@ async function claim(database: IDBDatabase, slot: Slot): Promise<void> {
   await write(database, (slots) => {
     const request = slots.index("mesh").getAll(mesh);
     request.onsuccess = () => {
+      if (signal.aborted) return slots.transaction.abort();
       const all = (request.result as Slot[]).sort((a, b) => b.writtenAt - a.writtenAt);
       const free = all.filter(isFree);
       const chosen = free.find(({ id }) => id === lastId) ?? free[0];
@@ -110,12 +123,12 @@ class OwnedSlot implements NodeStorage {
     this.#slot = { id: randomHex(8), mesh, owner: this.#owner, writtenAt: 0, values: {} };
   }
 
-  static async open(mesh: string): Promise<OwnedSlot> {
+  static async open(mesh: string, signal: AbortSignal): Promise<OwnedSlot> {
     const owned = new OwnedSlot(await openDatabase(), mesh);
     // The claim may be committed while the page is being unloaded, so the listener comes first.
     addEventListener("pagehide", owned.#onPageHide);
     try {
-      await claim(owned.#database, owned.#slot);
+      await claim(owned.#database, owned.#slot, signal);
     } catch (error) {
       owned.#close();
       throw error;
@@ -143,14 +156,19 @@ class OwnedSlot implements NodeStorage {
     this.#isReleased = true;
     this.#slot.owner = null;
     this.#scheduleWrite();
-    try {
-      await this.#written;
-    } catch {
-      // The listener stays, and releases the slot by a note.
-      return;
-    }
-    localStorage.removeItem(noteKey(this.#owner));
-    this.#close();
+    const released = this.#written.then(() => {
+      localStorage.removeItem(noteKey(this.#owner));
+      this.#close();
+    });
+    await within(released, RELEASE_TIMEOUT_MS)
+      .catch(() => this.#leaveNote())
+      // If localStorage fails too, the listener tries again.
+      .catch(ignore);
+  }
+
+  #leaveNote(): void {
+    localStorage.setItem(noteKey(this.#owner), JSON.stringify(Object.fromEntries(this.#unsaved)));
+    removeEventListener("pagehide", this.#onPageHide);
   }
 
   #close(): void {
@@ -162,7 +180,7 @@ class OwnedSlot implements NodeStorage {
   #onPageHide = ({ persisted }: PageTransitionEvent) => {
     if (persisted) return;
     this.#isReleased = true;
-    localStorage.setItem(noteKey(this.#owner), JSON.stringify(Object.fromEntries(this.#unsaved)));
+    this.#leaveNote();
   };
 
   /** At most one write runs and one waits, however often values change. */
