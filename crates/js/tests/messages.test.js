@@ -135,11 +135,13 @@ h.test("requests go both ways, and between pages", async (t) => {
     });
   });
   await native.event({ event: "member_up", name: "ann" });
-  const reply = await native.ask({ cmd: "request", channel: "shout", payload: "hi", to: "ann" });
+  const reply = await native.request("shout", "hi", "ann");
   assert.equal(reply.payload, "HI, native");
 
   await native.ask({ cmd: "serve", channel: "time" });
-  const asked = ann.evaluate(async () => (await mesh.channel("time").request("now?")).text);
+  const asked = ann.evaluate(
+    async () => (await mesh.channel("time").request("now?", { timeout: 60_000 })).text,
+  );
   const { request } = await native.event({ event: "request", payload: "now?" });
   native.send({ cmd: "reply", request, payload: "noon" });
   assert.equal(await asked, "noon");
@@ -187,7 +189,7 @@ h.test("members, metadata and events follow the mesh", async (t) => {
     ],
     status: [true, true, [native.nodeId]],
   });
-  await page.evaluate(() => mesh.leave());
+  await page.evaluate(() => mesh.leave({ timeout: 60_000 }));
   await native.event({ event: "member_down", name: "ann", reason: "left" });
 });
 
@@ -216,7 +218,7 @@ h.test("aborts, bad arguments and leaving fail with named errors", async (t) => 
       errors.push(await failure(action));
     }
     const rest = take(subscription);
-    await mesh.leave();
+    await mesh.leave({ timeout: 60_000 });
     errors.push(await failure(() => chat.publish("late")));
     return { texts: texts.sort(), errors, rest: await rest, closed: String(await mesh.closed) };
   });

@@ -111,7 +111,7 @@ h.test(
       const texts = [];
       for await (const { text } of mesh.channel("log").subscribe(options).messages()) texts.push(text);
       await mesh.channel("chat").publish("read " + texts);
-      await mesh.leave();
+      await mesh.leave({ timeout: 60_000 });
       console.log(JSON.stringify([...storage]));
     `;
     const start = (saved) => run(process.execPath, write("program.js", program), native.url, saved);

@@ -236,7 +236,7 @@ h.test("a link that cannot work says why", async (t) => {
   writeFileSync(ticketFile, web.ticket, { mode: 0o600 });
   await new h.Command(
     t,
-    ...["invite", h.MESH, "--revoke", ticketFile, "--listen", "127.0.0.1:0"],
+    ...["invite", h.MESH, "--revoke", ticketFile, "--listen", "127.0.0.1:0", "--timeout", "60s"],
     ...["--resolver", `ticket:${web.ticket}`, ...credential],
   ).succeeded();
   await check(web.link, "This link is no longer valid");

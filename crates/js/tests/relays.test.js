@@ -74,7 +74,7 @@ h.test(
     assert.equal((await Promise.all([asked, answered]))[0], "noon");
 
     await inner.event({ event: "member_up", name: "ann" });
-    const reply = await inner.ask({ cmd: "request", channel: "shout", payload: "hi", to: "ann" });
+    const reply = await inner.request("shout", "hi", "ann");
     assert.equal(reply.payload, "HI");
   },
   h.NEEDS_ADDRESS,

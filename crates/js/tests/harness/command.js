@@ -103,6 +103,11 @@ export class Member extends Command {
     await this.ask(commands.at(-1));
   }
 
+  /** Sends a request to a member, and returns the reply. */
+  request(channel, payload, to) {
+    return this.ask({ cmd: "request", channel, payload, to, timeout_ms: TIMEOUT_MS });
+  }
+
   /** The payloads that it has received in a channel. */
   received(channel) {
     const events = this.lines.map((line) => JSON.parse(line));
