@@ -38,9 +38,10 @@ let installed;
 function install() {
   return (installed ??= (async () => {
     write("package.json", '{ "type": "module", "private": true }');
-    await run("npm", "pack", "--ignore-scripts", h.PACKAGE, join(h.PACKAGE, "node_modules/ws"));
+    const npm = (...args) => run("npm", "--offline", "--no-update-notifier", ...args);
+    await npm("pack", "--ignore-scripts", h.PACKAGE, join(h.PACKAGE, "node_modules/ws"));
     const tarballs = readdirSync(project).filter((name) => name.endsWith(".tgz"));
-    await run("npm", "install", "--offline", "--no-audit", "--no-fund", ...tarballs);
+    await npm("install", "--no-audit", "--no-fund", ...tarballs);
   })());
 }
 

@@ -5,6 +5,7 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { MESH } from "./command.js";
+import { ADDRESS } from "./network.js";
 import { LOG, TIMEOUT_MS, checkAtEnd } from "./support.js";
 
 const IS_FIREFOX = process.env.PEERCHANNEL_BROWSER === "firefox";
@@ -20,12 +21,16 @@ function find(variable, names) {
   return path;
 }
 
+/** The only hosts that Chromium may reach, also where there is no network namespace. */
+const HOSTS = ["127.0.0.1", "localhost", ADDRESS].filter(Boolean);
+
 const CHROMIUM_ARGS = [
   "--disable-background-networking",
   "--disable-component-update",
   "--disable-gpu",
   "--disable-quic",
   "--disable-sync",
+  `--host-resolver-rules=MAP * ~NOTFOUND, ${HOSTS.map((host) => `EXCLUDE ${host}`).join(", ")}`,
   "--no-first-run",
   "--no-proxy-server",
   "--no-sandbox",
