@@ -2,6 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
+use data_encoding::HEXLOWER;
 use peerchannel::channel::{GapReason, Lane};
 use peerchannel::diagnostics::{MeshStats, NeighborInfo, ResolverInfo, Status, neighbor_loss_text};
 use peerchannel::membership::{MemberInfo, MemberLoss, MemberStatus};
@@ -34,7 +35,7 @@ impl<'a> MessageHead<'a> {
         let published = message.published.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self(
             message.channel.as_str(),
-            message.from.to_string(),
+            HEXLOWER.encode(message.from.as_bytes()), // as `to_string`, but faster
             message.name.as_str(),
             message.epoch.get(),
             message.sequence.get(),
