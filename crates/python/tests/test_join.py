@@ -11,7 +11,7 @@ import pytest
 from support import PASSWORD, PATIENCE, eventually, next_event, output, texts
 
 import peerchannel
-from peerchannel import Certificate, JoinError, Keep, Store, TicketError
+from peerchannel import Certificate, JoinError, Keep, Store, TicketError, WebSocket
 
 
 def assert_connected(one, other):
@@ -203,6 +203,10 @@ def test_every_config_key_is_known_and_checked(join, key):
         ({"leave_timeout": -1}, ValueError, "^leave_timeout: "),
         ({"certificate": "ann.pem"}, TypeError, "peerchannel.Certificate"),
         ({"certificate": Certificate("no-ca.pem", "no.pem")}, JoinError, "no-ca.pem"),
+        ({"websocket": "4000"}, ValueError, "expected an IP address and port"),
+        ({"websocket": WebSocket("127.0.0.1:0", key="key.pem")}, ValueError, "key needs cert"),
+        ({"websocket": WebSocket("127.0.0.1:0", cert="no.pem")}, JoinError, "no.pem"),
+        ({"websocket": WebSocket("127.0.0.1:0", trusted_proxy="nginx")}, ValueError, "nginx"),
         ({"store": 5}, TypeError, "^path: "),
         ({"store": Store("unused", keep=Keep("a/#/b"))}, ValueError, "#"),
         ({"config": {"max_mesage": 1}}, ValueError, "max_mesage"),
@@ -221,3 +225,15 @@ def test_addresses_have_the_grammar_of_the_command(join):
     assert host == "127.0.0.1"
     second = join(resolver=f"localhost:{port}")
     assert second.member(first.node_id, timeout=PATIENCE).node_id == first.node_id
+
+
+@pytest.mark.parametrize(
+    "listener", ["127.0.0.1:0", WebSocket("127.0.0.1:0", trusted_proxy="127.0.0.0/8")]
+)
+def test_a_websocket_url_is_a_resolver(join, listener):
+    ann = join(websocket=listener)
+    [url] = [member.websocket_url for member in ann.members() if member.own]
+    assert url.startswith("ws://127.0.0.1:")
+    bob = join(resolver=url, config={"intermittent": True})
+    assert_connected(bob, ann)
+    assert ann.member(bob.node_id, timeout=PATIENCE).intermittent
