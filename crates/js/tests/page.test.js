@@ -135,6 +135,18 @@ h.test("two pages and `peerchannel chat` share messages, history and presence", 
   await shows(ann, MESSAGES, [...all, "last"]);
 });
 
+h.test("a page gets the history from other pages if its listener joined late", async (t) => {
+  const first = await h.startWeb(t, { credential: ["--open"] });
+  const ann = await openOnline(t, first.link);
+  await enter(ann, "#message", "before");
+  await shows(ann, ".receipt", ["Delivered"]);
+  const resolver = `ticket:${first.ticket}`;
+  const second = await h.startWeb(t, { credential: ["--open"], resolver });
+  await h.eventually(async () => assert.equal((await visible(ann, PEOPLE)).length, 3));
+  await first.kill();
+  await shows(await openOnline(t, second.link), MESSAGES, ["before"]);
+});
+
 h.test("names and messages stay text, and nothing overflows on a phone", async (t) => {
   const web = await h.startWeb(t, { credential: ["--open"] });
   const name = `<img src=x onerror=alert(1)>\u202e${"W".repeat(30)}`;

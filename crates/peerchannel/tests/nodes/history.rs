@@ -93,6 +93,27 @@ async fn late_joiner_gets_history_then_live_messages() {
     assert_eq!(read(&mut own, 24).await, numbered(1..25, true));
 }
 
+#[tokio::test(start_paused = true)]
+async fn history_is_complete_if_the_first_neighbor_joined_late() {
+    for history in [History::Last(5), History::Since(Duration::from_secs(600)), History::Latest] {
+        // The newcomer is near its seed, and far from the members that have the messages.
+        let host = |address: std::net::SocketAddr| address.to_string();
+        let delay = move |from, to| {
+            let is_near = [from, to].map(host).iter().all(|host| host.as_str() >= "10.0.0.3");
+            Duration::from_millis(if is_near { 1 } else { 80 })
+        };
+        let network = Network::new(1, Conditions::default(), delay);
+        let (ann, _bob) = (simulated(&network, 1).await.unwrap(), simulated(&network, 2).await.unwrap());
+        let value = ann.channel("log").publish_keyed("key", "0").await.unwrap();
+        within(value.committed()).await.unwrap();
+        let seed = join_late(simulated(&network, 3)).await;
+        within(seed.wait_members()).await.unwrap();
+        let newcomer = join_late(simulated(&network, 4)).await;
+        let mut inbox = within(newcomer.channel("log").subscribe().history(history)).await.unwrap();
+        assert_eq!(read(&mut inbox, 1).await, numbered(0..1, true));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn subscription_resumes_from_cursor_after_restart() {
     let (ann, bob) = pair("cursor").await;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_mesh::Node;
 use peerchannel_runtime::time::timeout;
 use peerchannel_store::Answer;
-use peerchannel_wire::{Channels, NodeId, ReplayReply, ReplayRequest, Tier};
+use peerchannel_wire::{Channels, MemberStatus, NodeId, ReplayReply, ReplayRequest, Tier};
 
 use super::ledger::ARCHIVES_MAX;
 use super::memory::Memory;
@@ -23,6 +24,9 @@ pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a source may take to find its next stream or value for a listing (a guess).
 pub(super) const SEARCH_MAX: Duration = Duration::from_secs(120);
 
+/// Maximum number of older members that a node with few neighbors asks too. One of them may be asleep.
+const OLDER_MEMBERS_MAX: usize = 2;
+
 /// The memory or the archive of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Source {
@@ -39,8 +43,11 @@ impl Source {
         let others = archives.live(&Channels::All).filter(|archive| !archive.may_store(channels));
         sources
             .extend(others.map(Self::of).take(FEW_ARCHIVES.saturating_sub(archives.live(channels).count())));
-        sources
-            .extend(host.neighbors().into_iter().map(|node| Self { member: Some(node), tier: Tier::Memory }));
+        let mut members = host.neighbors();
+        if members.len() < host.config.neighbors_low && !host.knows_archive(channels) {
+            members.extend(host.with(|core, _| older_than_neighbors(core)).unwrap_or_default());
+        }
+        sources.extend(members.into_iter().map(|node| Self { member: Some(node), tier: Tier::Memory }));
         sources
     }
 
@@ -89,6 +96,20 @@ impl Source {
         let stream = timeout(SESSION_TIMEOUT, connect_with(host, member, encode)).await??;
         Ok(Reading(Inner::Remote(Box::new(FrameReader::of_replies(stream)), limit)))
     }
+}
+
+/// Returns the oldest live members, if they joined before this node and all its neighbors. A member retains
+/// nothing from before its join, and a new node's only neighbor may have just restarted.
+fn older_than_neighbors(core: &Node) -> Vec<NodeId> {
+    let epochs = core.neighbors().filter_map(|neighbor| Some(core.member(neighbor.node)?.epoch));
+    let Some(earliest) = epochs.min().map(|epoch| epoch.min(core.epoch())) else { return Vec::new() };
+    let mut older: Vec<_> = core
+        .members()
+        .filter(|member| member.status == MemberStatus::Alive && !member.suspended && member.epoch < earliest)
+        .map(|member| (member.epoch, member.node))
+        .collect();
+    older.sort_unstable();
+    older.into_iter().take(OLDER_MEMBERS_MAX).map(|(_, node)| node).collect()
 }
 
 /// The reply stream of one request.
