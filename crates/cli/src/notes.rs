@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
 use peerchannel::{
-    CertificateRefusal, DisconnectReason, MemberLoss, MemberName, MeshEvent, NeighborLoss, NodeId, Refusal,
+    Bytes, CertificateRefusal, DisconnectReason, MemberLoss, MemberName, MeshEvent, NeighborLoss, NodeId,
+    Refusal,
 };
 
 use crate::printable::printable;
@@ -38,6 +39,8 @@ pub(crate) struct Notes {
     had_named_member: bool,
     // The current members and their names.
     present: BTreeMap<NodeId, MemberName>,
+    // What a chat last showed of each member: its name, whether it is suspended, and its metadata.
+    shown: BTreeMap<NodeId, (MemberName, bool, Bytes)>,
     // Addresses of neighbors, present and past.
     addresses: BTreeMap<SocketAddr, NodeId>,
 }
@@ -169,6 +172,9 @@ impl Notes {
     /// not announced, since they are short-lived commands.
     pub(crate) fn in_chat(&mut self, event: &MeshEvent) -> Option<String> {
         let news = self.of(event);
+        if self.changes_only_addresses(event) {
+            return news;
+        }
         match event {
             // Only short-lived commands were present, so the user was already alone.
             MeshEvent::Offline if self.has_only_unnamed_members() => {
@@ -183,6 +189,26 @@ impl Notes {
                 Some(event.to_string())
             }
             _ => news,
+        }
+    }
+
+    /// Records a member's visible state, and returns whether the event is a change that leaves it as it was.
+    fn changes_only_addresses(&mut self, event: &MeshEvent) -> bool {
+        match event {
+            MeshEvent::MemberUp { node, name, suspended, metadata, .. }
+            | MeshEvent::MemberChanged { node, name, suspended, metadata } => {
+                let state = (name.clone(), *suspended, metadata.clone());
+                let is_same = self.shown.remove(node).as_ref() == Some(&state);
+                if self.shown.len() < NODES_MAX {
+                    self.shown.insert(*node, state);
+                }
+                is_same && matches!(event, MeshEvent::MemberChanged { .. })
+            }
+            MeshEvent::MemberDown { node, .. } => {
+                self.shown.remove(node);
+                false
+            }
+            _ => false,
         }
     }
 
@@ -260,7 +286,7 @@ mod tests {
 
     fn up(byte: u8, name: &str) -> MeshEvent {
         let (name, epoch) = (MemberName::new(name).unwrap(), Epoch::new(1).unwrap());
-        MeshEvent::MemberUp { node: node(byte), name, epoch, suspended: false, metadata: bytes::Bytes::new() }
+        MeshEvent::MemberUp { node: node(byte), name, epoch, suspended: false, metadata: Bytes::new() }
     }
 
     fn down(byte: u8, name: &str, reason: MemberLoss) -> MeshEvent {
@@ -280,6 +306,19 @@ mod tests {
         assert!(notes.of(&event).is_none());
         assert!(notes.of(&MeshEvent::Online).is_none());
         assert!(notes.of(&event).is_some());
+    }
+
+    #[test]
+    fn chat_omits_a_change_of_addresses() {
+        let changed = |metadata: &'static str| MeshEvent::MemberChanged {
+            node: node(1),
+            name: MemberName::new("bob").unwrap(),
+            suspended: false,
+            metadata: metadata.into(),
+        };
+        let mut notes = Notes::default();
+        let events = [up(1, "bob"), changed(""), changed("away"), changed("away"), changed("")];
+        assert_eq!(events.map(|event| notes.in_chat(&event).is_some()), [true, false, true, false, true]);
     }
 
     #[test]

@@ -52,6 +52,20 @@ fn send_command_in_chat_offers_a_file_and_reports_progress() {
     assert_eq!(chat.wait_end(ONLINE).0.code(), Some(0));
 }
 
+#[cfg(unix)]
+#[test]
+fn signal_after_delivery_is_not_reported_as_a_loss() {
+    let place = Place::open();
+    let ann = place.node("ann", &[]);
+    let mut chat = Proc::start_unread("bob", at(&place, &ann.addr(), &["chat", "m", "--name", "bob"]));
+    chat.expect_text();
+    chat.read();
+    chat.send_line("hi");
+    ann.wait_from(0, "message", ONLINE, |event| event["payload"] == "hi");
+    chat.terminate();
+    assert_eq!(chat.wait_end(ONLINE).0.code(), Some(0), "{}", chat.stderr());
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn full_screen_chat_shows_earlier_messages_and_restores_the_terminal_on_exit() {

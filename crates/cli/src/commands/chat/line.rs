@@ -52,16 +52,11 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
     if let Ok(Some(why)) = ended {
         return Err(why);
     }
-    if last.is_some_and(|last: Last| !last.committed) {
-        return Err(Failure::runtime(LOST));
+    // The node has left, so this does not wait.
+    match last {
+        Some(last) => last.committed().await.map_err(|_| Failure::runtime(LOST)),
+        None => Ok(()),
     }
-    Ok(())
-}
-
-/// The last published message, and whether it is committed.
-struct Last {
-    published: Published,
-    committed: bool,
 }
 
 /// Runs the chat loop until the input ends. Returns a failure if the mesh refused this node and the node
@@ -70,7 +65,7 @@ async fn talk(
     mesh: &Mesh,
     channel: &Channel,
     lines: &Lines,
-    last: &mut Option<Last>,
+    last: &mut Option<Published>,
 ) -> Result<Option<Failure>, Closed> {
     let mut input = input::lines(LINE_BYTES_MAX);
     let (mut directs, mut events) = (mesh.directs(), mesh.events());
@@ -97,14 +92,11 @@ async fn talk(
         let since = ending.unwrap_or_else(Instant::now);
         let committed = async {
             match last.as_ref() {
-                Some(last) => {
-                    let committed = last.published.committed();
-                    timeout_at(since + COMMIT_TIME, committed).await.is_ok_and(|c| c.is_ok())
-                }
+                Some(last) => drop(timeout_at(since + COMMIT_TIME, last.committed()).await),
                 // No message is pending, but wait for admission (except after `/quit`) so that a wrong
                 // password is reported.
-                None if quit => true,
-                None => timeout_at(since + ADMISSION_TIME, mesh.wait_online()).await.is_ok(),
+                None if quit => {}
+                None => drop(timeout_at(since + ADMISSION_TIME, mesh.wait_online()).await),
             }
         };
         tokio::select! {
@@ -145,14 +137,8 @@ async fn talk(
                     tell(&format!("note: {HISTORY_ENDED}"));
                 }
             },
-            done = committed, if ending.is_some() => {
-                return Ok(match last {
-                    Some(last) => {
-                        last.committed = done;
-                        None
-                    }
-                    None => refusals.why().filter(|_| !mesh.is_online()).map(Failure::runtime),
-                });
+            () = committed, if ending.is_some() => {
+                return Ok(refusals.why().filter(|_| last.is_none() && !mesh.is_online()).map(Failure::runtime));
             }
             line = input.recv(), if ending.is_none() => match line {
                 None => ending = Some(Instant::now()),
@@ -174,7 +160,7 @@ async fn talk(
                     match talk::act(mesh, channel, &offers, &line).await {
                         Outcome::Nothing => {}
                         Outcome::Show(text) | Outcome::Invite(text) => lines.line(text).await?,
-                        Outcome::Accepted(published) => *last = Some(Last { published, committed: false }),
+                        Outcome::Accepted(published) => *last = Some(published),
                         Outcome::Quit => (ending, quit) = (Some(Instant::now()), true),
                     }
                 }
