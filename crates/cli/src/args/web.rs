@@ -92,6 +92,9 @@ impl ListenerOptions {
                          also in a configuration file";
             return if self == Self::default() { Ok(None) } else { Err(Failure::usage(needs)) };
         };
+        if self.ws_cert.is_some() && self.ws_url.as_ref().is_some_and(|url| !url.is_tls()) {
+            return Err(Failure::usage("with --ws-cert, --ws-url must begin with wss://"));
+        }
         let options = match (self.ws_cert, self.ws_key) {
             (Some(certificate), key) => {
                 WebSocketOptions::new(address).certificate(&certificate, key.as_ref().unwrap_or(&certificate))

@@ -21,6 +21,20 @@ fn check(args: &[&str], code: i32, parts: &[&str]) {
 }
 
 #[test]
+fn websocket_listener_error_names_the_option_at_fault() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let node = ["m", "--open", "--listen", "127.0.0.1:0", "--ws-listen"];
+    let with = |args: &[&str], code, part| check(&[&node, args].concat(), code, &[part]);
+    with(&[&taken.local_addr().unwrap().to_string()], 1, "; check --ws-listen\n");
+    with(&["127.0.0.1:0", "--ws-cert", "no.pem"], 1, "; check --ws-cert and --ws-key");
+    with(
+        &["127.0.0.1:0", "--ws-cert", "no.pem", "--ws-url", "ws://127.0.0.1:1"],
+        2,
+        "must begin with wss://",
+    );
+}
+
+#[test]
 fn invalid_mesh_or_member_name_is_a_usage_error() {
     check(&["", "--open"], 2, &["mesh name \"\""]);
     let long = "m".repeat(191);

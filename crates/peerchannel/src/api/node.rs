@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use peerchannel_security::{EpochSource, Identity, IdentityFile, Offer};
+use peerchannel_security::{CertificateError, EpochSource, Identity, IdentityFile, Offer};
 use peerchannel_transport::{CongestionControl, DatagramSocket, Endpoint, EndpointConfig};
 use peerchannel_wire::{Features, MEMBER_RELAY_ALPN, NodeId, is_dialable};
 
@@ -14,7 +14,7 @@ use super::join::Join;
 use crate::driver::CertificateFiles;
 use crate::net::{LocalNode, NodeSetup, OwnListener, TlsFiles, WebSocketOptions};
 use crate::platform::{WallClock, blocking};
-use crate::types::StartError;
+use crate::types::{CertificateFileError, StartError};
 
 /// Timeout for notifying peers when the node closes. It allows for a few round trips. It is short because a
 /// process must exit within 2 s of a shutdown request, and so cannot wait for unanswered dials.
@@ -235,7 +235,14 @@ async fn listen_for_websockets(
 ) -> Result<OwnListener, StartError> {
     let address = options.listen;
     let read = |files: &TlsFiles| {
-        CertificateFiles::read_chain(&files.certificate, &files.key, None).map_err(std::io::Error::other)
+        CertificateFiles::read_chain(&files.certificate, &files.key, None).map_err(|error| match error {
+            // Its advice names an option that applies only to a mesh's certificate.
+            CertificateFileError::Unusable { path, error: CertificateError::PassphraseMissing } => {
+                let advice = "give a copy that `openssl pkey -in KEY -out COPY` has decrypted";
+                std::io::Error::other(format!("{}: it is encrypted: {advice}", path.display()))
+            }
+            error => std::io::Error::other(error),
+        })
     };
     OwnListener::bind(options, endpoint, read)
         .await

@@ -33,9 +33,10 @@ impl Folder {
                 .is_some_and(|it| it.starts_with(&root))
         };
         match private.iter().find(is_inside) {
-            Some(inside) => {
-                Err(unusable(format!("anyone could download {}: use a separate folder", inside.display())))
-            }
+            Some(inside) => Err(unusable(format!(
+                "it is public, and contains {}: use a separate folder",
+                inside.display()
+            ))),
             None => Ok(Self { root, cache: Mutex::default() }),
         }
     }

@@ -190,3 +190,15 @@ fn directory_and_relay_accept_same_cert_formats_as_members() {
         assert!(shown.contains("0s:CN=ann") && shown.contains("1s:CN=mid"), "{shown}");
     }
 }
+
+#[test]
+fn encrypted_key_of_a_websocket_listener_gets_advice_that_works() {
+    let Some(bench) = Workbench::with_pki("an encrypted key for wss://") else { return };
+    bench.sh("openssl pkcs8 -topk8 -in ann.key -passout file:pass -out locked.key");
+    let chat = "chat m --open --resolver none --listen 127.0.0.1:0 --ws-listen 127.0.0.1:0 --ws-cert ann.pem";
+    bench
+        .run(&format!("{chat} --ws-key locked.key"))
+        .expect(1, &["locked.key: it is encrypted", "openssl pkey"]);
+    bench.sh("openssl pkey -in locked.key -passin file:pass -out copy.key");
+    bench.succeed(&format!("{chat} --ws-key copy.key"));
+}
