@@ -109,10 +109,19 @@ impl From<JoinError> for Failure {
                 "the password is too weak (about {bits:.0} bits, at least {needed:.0} are needed): use six \
                  random words, or allow_weak_password=True"
             ),
-            error => error.to_string(),
+            error => with_causes(&error),
         };
         Self::new("JoinError", message)
     }
+}
+
+/// Returns an error's message, followed by those of its sources that it does not already contain.
+fn with_causes(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| cause.source()).map(ToString::to_string);
+    causes.fold(
+        error.to_string(),
+        |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") },
+    )
 }
 
 impl From<PublishError> for Failure {
