@@ -144,7 +144,11 @@ h.test("a page gets the history from other pages if its listener joined late", a
   const second = await h.startWeb(t, { credential: ["--open"], resolver });
   await h.eventually(async () => assert.equal((await visible(ann, PEOPLE)).length, 3));
   await first.kill();
-  await shows(await openOnline(t, second.link), MESSAGES, ["before"]);
+  // Until the page has moved to the second listener, nobody can reach it.
+  await h.eventually(async () => assert.equal((await visible(ann, PEOPLE)).length, 2));
+  await enter(ann, "#message", "after");
+  await shows(ann, "[data-state=delivered] .text", ["before", "after"]);
+  await shows(await openOnline(t, second.link), MESSAGES, ["before", "after"]);
 });
 
 h.test("names and messages stay text, and nothing overflows on a phone", async (t) => {

@@ -114,6 +114,35 @@ async fn history_is_complete_if_the_first_neighbor_joined_late() {
     }
 }
 
+/// Returns the first item in the history of a newcomer that is `distance` away from all members that have it.
+async fn first_item_from_distant_members(distance: Duration) -> Incoming {
+    let delay = move |from: std::net::SocketAddr, to: std::net::SocketAddr| {
+        let hosts = [from, to].map(|address| address.ip().to_string());
+        let has = |host: &str| hosts.iter().any(|other| other == host);
+        if has("10.0.0.4") && !has("10.0.0.3") { distance } else { Duration::from_millis(1) }
+    };
+    let network = Network::new(1, Conditions::default(), delay);
+    let (ann, _bob) = (simulated(&network, 1).await.unwrap(), simulated(&network, 2).await.unwrap());
+    publish(&ann, 0..1).await;
+    let seed = join_late(simulated(&network, 3)).await;
+    within(seed.wait_members()).await.unwrap();
+    let newcomer = join_late(simulated(&network, 4)).await;
+    let mut inbox = within(newcomer.channel("log").subscribe().history(History::Last(5))).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(60), inbox.next()).await.unwrap().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_waits_for_a_slow_member_that_joined_before_all_custodians() {
+    let item = first_item_from_distant_members(Duration::from_millis(700)).await;
+    assert!(matches!(&item, Incoming::Message(message) if message.text() == "0"), "{item:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_is_reported_as_incomplete_if_no_older_member_answers() {
+    let item = first_item_from_distant_members(Duration::from_secs(3600)).await;
+    assert!(matches!(item, Incoming::Incomplete(_)), "{item:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn subscription_resumes_from_cursor_after_restart() {
     let (ann, bob) = pair("cursor").await;

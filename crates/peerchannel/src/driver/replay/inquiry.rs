@@ -137,6 +137,9 @@ impl Inquiry {
         };
         let requests = sources.iter().map(|source| vec![self.request(host, &archives, *source)]).collect();
         let mut survey = Survey::new(sources, is_custodian);
+        if !host.knows_archive(channels) {
+            let _ = host.with(|core, _| survey.await_seniors(core));
+        }
         self.gather(host, &mut survey, (requests, began), &is_relevant).await;
 
         if !self.check_pages(&mut survey, |source| store_of(host, &archives, source.member)) {
@@ -266,7 +269,8 @@ impl Inquiry {
         let (limit, wants_archive) = (Instant::now() + SEARCH_MAX, host.knows_archive(&self.query.channels));
         let (mut answering, mut grace) = (BTreeSet::new(), None);
         while !open.is_empty() && Instant::now() < limit {
-            if grace.is_none() && (survey.is_archived() || (!wants_archive && survey.has_custodian())) {
+            let has_members = !wants_archive && survey.has_custodian() && !survey.lacks_senior();
+            if grace.is_none() && (survey.is_archived() || has_members) {
                 grace = Some(Instant::now() + GRACE);
             }
             let until = grace.filter(|_| answering.is_empty()).unwrap_or(limit);

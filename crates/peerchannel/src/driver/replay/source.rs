@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_mesh::Node;
+use peerchannel_mesh::{MemberView, Node};
 use peerchannel_runtime::time::timeout;
 use peerchannel_store::Answer;
 use peerchannel_wire::{Channels, MemberStatus, NodeId, ReplayReply, ReplayRequest, Tier};
@@ -105,11 +105,29 @@ fn older_than_neighbors(core: &Node) -> Vec<NodeId> {
     let Some(earliest) = epochs.min().map(|epoch| epoch.min(core.epoch())) else { return Vec::new() };
     let mut older: Vec<_> = core
         .members()
-        .filter(|member| member.status == MemberStatus::Alive && !member.suspended && member.epoch < earliest)
+        .filter(|member| may_answer(member) && member.epoch < earliest)
         .map(|member| (member.epoch, member.node))
         .collect();
     older.sort_unstable();
     older.into_iter().take(OLDER_MEMBERS_MAX).map(|(_, node)| node).collect()
+}
+
+/// Returns whether a member is neither asleep nor known to be gone.
+fn may_answer(member: &MemberView) -> bool {
+    member.status == MemberStatus::Alive && !member.suspended
+}
+
+/// Returns the indices of the sources that joined before this node and all `custodians`. Only they can have
+/// the oldest messages.
+pub(super) fn seniors(core: &Node, sources: &[Source], custodians: &[usize]) -> Vec<usize> {
+    let member = |index: usize| core.member(sources[index].member?);
+    let epochs = custodians.iter().filter_map(|index| Some(member(*index)?.epoch));
+    let earliest = epochs.fold(core.epoch(), Ord::min);
+    let is_senior = |index: &usize| {
+        sources[*index].is_neighbor()
+            && member(*index).is_some_and(|member| may_answer(&member) && member.epoch < earliest)
+    };
+    (0..sources.len()).filter(is_senior).collect()
 }
 
 /// The reply stream of one request.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroU64;
 
+use peerchannel_mesh::Node;
 use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
 use peerchannel_wire::{
     ChannelName, Channels, Growth, Listed, ReplayEnd, ScanEnd, Sequence, SequenceSet, StreamId, Tier,
@@ -11,7 +12,7 @@ use peerchannel_wire::{
 
 use super::awaited::Awaited;
 use super::ledger::ARCHIVES_MAX;
-use super::source::Source;
+use super::source::{Source, seniors};
 
 /// Maximum number of sequence ranges in one survey. At this limit they take 32 MiB.
 const RANGES_MAX: usize = 1 << 21;
@@ -38,6 +39,8 @@ pub(crate) struct Survey {
     ranges: usize,
     /// The indices in `sources` of the custodians that are asked for the messages in their memory.
     custodians: Vec<usize>,
+    /// The indices in `sources` of the members that joined before all custodians, if there is no archive.
+    seniors: Vec<usize>,
     /// Whether a custodian refused the request, because its release does not support replay sessions.
     is_refused: bool,
     /// The channels of the archives that answered.
@@ -76,6 +79,14 @@ impl Survey {
             custodians: (0..sources.len()).filter(|index| is_custodian(&sources[*index])).collect(),
             sources: sources.into_iter().map(|source| (source, None)).collect(),
             ..Self::default()
+        }
+    }
+
+    /// Requires an answer from one of the members that joined before all custodians, if there are any.
+    pub(super) fn await_seniors(&mut self, core: &Node) {
+        let sources: Vec<_> = self.sources.iter().map(|(source, _)| *source).collect();
+        if !self.custodians.is_empty() {
+            self.seniors = seniors(core, &sources, &self.custodians);
         }
     }
 
@@ -272,6 +283,11 @@ impl Survey {
         self.custodians.iter().any(|index| self.sources[*index].1.is_some())
     }
 
+    /// Returns whether members joined before all custodians, and none of them has answered.
+    pub(super) fn lacks_senior(&self) -> bool {
+        !self.seniors.is_empty() && self.seniors.iter().all(|index| self.sources[*index].1.is_none())
+    }
+
     /// Returns whether any archive stores some of the queried channels. An archive that has not answered
     /// counts if it may store them.
     pub(crate) const fn may_be_archived(&self) -> bool {
@@ -300,13 +316,17 @@ impl Survey {
     }
 
     /// Returns whether a subscription's history may be incomplete because the most reliable sources did not
-    /// answer. Those sources are the archives or, if there are no archives, the custodians.
+    /// answer. Those sources are the archives or, if there are no archives, the custodians and the members
+    /// that joined before them.
     pub(super) fn is_unanswered(&self) -> bool {
         // Transient neighbors that hold no messages know no more than this node.
         let has_neighbors = self.sources.iter().any(|(source, _)| source.member.is_some());
         let needs_custodian = !self.custodians.is_empty() || (has_neighbors && self.streams.is_empty());
         !self.is_archived()
-            && (self.lacks_archive() || self.is_refused || (needs_custodian && !self.has_custodian()))
+            && (self.lacks_archive()
+                || self.is_refused
+                || self.lacks_senior()
+                || (needs_custodian && !self.has_custodian()))
     }
 
     /// Returns whether any source in `tier` (memory or archive) holds a message, or held it until it expired.
