@@ -63,6 +63,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Send keep-alives every 27s instead of every 3s, which is one part of the low-power preset"),
     key("intermittent", Switch(|c| &mut c.mesh.intermittent), "true or false",
         "This node may stop at any time, like a browser tab: publishers never wait for it, and it takes no custody"),
+    key("standalone", Switch(|c| &mut c.mesh.standalone), "true or false",
+        "Also work without other members: commit and archive own messages, and serve history, as `mqtt` does"),
     key("full_mesh_members_max", Size(|c| &mut c.mesh.full_mesh_members_max), "1 to 65",
         "Largest mesh in which every member links to every other"),
     key("members_max", Size(|c| &mut c.mesh.members_max), "2 to 1048576",

@@ -58,6 +58,11 @@ pub struct Config {
     /// Such a node is always [transient](crate::Role::Transient), and publishers never wait for it. If it falls
     /// further behind than retention and archives reach, it gets a gap.
     pub intermittent: bool,
+    /// Whether this node also works as a mesh of one, as a broker must. Default off.
+    ///
+    /// While no neighbor is a custodian, the node commits its messages itself instead of holding them. Other
+    /// members then get them only from its retention or its archive.
+    pub standalone: bool,
     /// Bytes of messages retained to serve other members, shared fairly among the origins. Default 64 MiB.
     pub retention_bytes: usize,
     /// Maximum bytes of out-of-order messages that the node buffers. Default 16 MiB. The value must be at
@@ -137,6 +142,7 @@ impl Default for Config {
             echo: false,
             referrals: true,
             intermittent: false,
+            standalone: false,
             retention_bytes: 64 << 20,
             hold_back_bytes: 16 << 20,
             publish_window_bytes: 8 << 20,

@@ -234,6 +234,11 @@ impl Publisher {
     /// Updates the publish window and the custody state after a neighbor has acknowledged messages. If this
     /// node is leaving, also reports that its handoff of messages to a custodian has progressed.
     pub(crate) fn after_acknowledgement(&mut self, env: &mut Env<'_>, now: Time) {
+        if commits_alone(env) {
+            for range in self.uncommitted(env.cx).collect::<Vec<_>>() {
+                self.commit(env, now, &range.stream().channel, range.last());
+            }
+        }
         self.recompute_confirmed(env);
         self.update_custody(env, now);
         if env.cx.leaving != Leaving::No {
@@ -293,6 +298,11 @@ impl Publisher {
             env.cx.timers.set_by(Timer::SlowNeighbors, now + SLOW_CHECK);
         }
     }
+}
+
+/// Returns whether this node commits its own messages: it is standalone, and no neighbor is a custodian.
+pub(super) fn commits_alone(env: &Env<'_>) -> bool {
+    env.cx.config.standalone && !env.links.flooding().any(|link| link.status.is_custodian())
 }
 
 /// Returns the last sequence that a neighbor has acknowledged in one of this node's channels. Returns `None`

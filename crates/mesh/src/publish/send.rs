@@ -10,6 +10,7 @@ use peerchannel_wire::{
     AsideContent, AsideKind, Batch, ChannelName, LoggedBatch, Position, Sequence, Signature, UnsignedAside,
 };
 
+use super::acks::commits_alone;
 use super::budget::Cost;
 use super::hold::Held;
 use super::outgoing::{Unsent, window_cost};
@@ -300,12 +301,16 @@ impl Publisher {
         self.publishing.budget.note_signed(cost);
         env.cx.stats.batches_sent += 1;
         self.publishing.note_flooded(channel, batch.last(), window_cost(&batch));
-        let forwarder = self.choose_forwarder(env, now, channel, &batch);
+        let (forwarder, last) = (self.choose_forwarder(env, now, channel, &batch), batch.last());
         let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch, forwarder);
         self.publishing.budget.note_sent(&flood);
         self.start_slow_check(env, now);
         self.call_after_batch(env, now, channel);
         self.poll_queries(env, now);
+        if commits_alone(env) {
+            self.commit(env, now, channel, last);
+            self.recompute_confirmed(env);
+        }
         self.update_custody(env, now);
         self.sign_next(env, now, channel);
     }

@@ -68,7 +68,8 @@ impl Publisher {
         channel: &ChannelName,
     ) -> Result<(), PublishError> {
         let room = self.publishing.check_room(&env.cx.config, channel);
-        if matches!(room, Err(PublishError::TooManyChannels(_))) && env.links.has_neighbors() {
+        let can_drain = env.links.has_neighbors() || env.cx.config.standalone;
+        if matches!(room, Err(PublishError::TooManyChannels(_))) && can_drain {
             self.start_slow_check(env, now);
             return Err(PublishError::Busy);
         }
@@ -95,7 +96,9 @@ impl Publisher {
             };
             if held + size > limit {
                 self.publishing.rejected.note(priority, size);
-                return Err(PublishError::HeldFull { held, limit });
+                // A standalone node holds only the messages that it has yet to sign.
+                let is_busy = env.cx.config.standalone;
+                return Err(if is_busy { PublishError::Busy } else { PublishError::HeldFull { held, limit } });
             }
             return Ok(());
         }

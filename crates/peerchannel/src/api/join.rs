@@ -64,6 +64,7 @@ pub struct Join {
     filter: Option<Box<dyn Filter>>,
     config: Config,
     echo: Option<bool>,
+    standalone: bool,
     role: Role,
     store: Option<StoreOptions>,
     outbox: Option<StoreOptions>,
@@ -89,6 +90,7 @@ impl Join {
             filter: None,
             config: Config::default(),
             echo: None,
+            standalone: false,
             role: Role::Auto,
             store: None,
             outbox: None,
@@ -431,6 +433,25 @@ impl Join {
         self
     }
 
+    /// Lets the node work as a mesh of one, as a broker must. Default: as in the configuration, where it is off.
+    ///
+    /// While no neighbor is a custodian, the node commits its messages itself, and a [store](Self::store)
+    /// archives them at once instead of queueing them in its outbox. History, latest values and consumer groups
+    /// do not wait for a neighbor, so right after the join they may miss what the mesh has.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use peerchannel::Mesh;
+    /// let mesh = Mesh::join("kitchen").open().listen(loopback).resolver("none").standalone().await?;
+    /// mesh.channel("chat").publish("hello").await?.committed().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn standalone(mut self) -> Self {
+        self.standalone = true;
+        self
+    }
+
     /// Sets whether other members may rely on this node to retain their messages. A short-lived program that
     /// also subscribes should choose [`Role::Transient`]. Default: [`Role::Auto`], which makes the node a
     /// custodian while it subscribes, answers requests or accepts streams.
@@ -504,7 +525,13 @@ impl Join {
         if let Some(echo) = self.echo {
             self.config.mesh.echo = echo;
         }
+        self.config.mesh.standalone |= self.standalone;
         self.config.validate()?;
+        let has_outbox_only = self.outbox.is_some()
+            || self.store.as_ref().is_some_and(|store| !store.archives || self.role == Role::Transient);
+        if self.config.mesh.standalone && has_outbox_only {
+            return Err(JoinError::StandaloneOutbox);
+        }
         if self.config.mesh.intermittent {
             if self.role != Role::Transient && self.store.as_ref().is_some_and(|store| store.archives) {
                 return Err(JoinError::IntermittentArchive);

@@ -215,7 +215,8 @@ fn can_replay(cx: &Context, ReplayStart { channels, history, echo, .. }: &Replay
     let host = cx.durable.host();
     let needs_replay = matches!(history, History::From(cursor)
         if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
-    if needs_replay || *echo || channels.name().is_none() || host.knows_archive(&Channels::All) {
+    let needs_replay = needs_replay || *echo || host.is_standalone();
+    if needs_replay || channels.name().is_none() || host.knows_archive(&Channels::All) {
         return true;
     }
     *history != History::Last(0) && host.knows_members() && !cx.core.with(|core, _| core.has_legacy_member())

@@ -81,6 +81,22 @@ impl Host {
         self.config.max_message
     }
 
+    pub(crate) const fn is_standalone(&self) -> bool {
+        self.config.standalone
+    }
+
+    /// Waits until this node can look for history: it has [settled](Self::settled), or is standalone and offline.
+    pub(super) async fn can_replay(&self) -> Result<(), Left> {
+        let mut readiness = self.readiness.clone();
+        tokio::select! {
+            biased;
+            settled = self.settled() => settled,
+            alone = readiness.wait_for(|readiness| !readiness.online), if self.is_standalone() => {
+                alone.map(drop).map_err(|_| Left)
+            }
+        }
+    }
+
     /// Returns whether any archive may store `channels`: this node, a live archive, or one that may return.
     pub(crate) fn knows_archive(&self, channels: &Channels) -> bool {
         self.keeps(channels) || self.archives().all(channels).next().is_some()

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use peerchannel_mesh::{Input, Node, Priority, PublishError as Rejection, Published, Time, Unsent};
+use peerchannel_mesh::{Config, Input, Node, Priority, PublishError as Rejection, Published, Time, Unsent};
 use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{
     ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, PublisherRecord, Sequence,
@@ -39,6 +39,8 @@ struct State {
     channels: BTreeMap<ChannelName, OwnChannel>,
     // Notified of each message under the core's lock, so that it sees messages in order.
     outbox: Option<Arc<Outbox>>,
+    // Whether new messages bypass the outbox, which then only sends what earlier runs left.
+    is_standalone: bool,
     offers: Offers,
 }
 
@@ -51,7 +53,7 @@ struct OwnChannel {
 }
 
 impl SharedCore {
-    pub(super) fn new(mut core: Node, clock: Clock, outbox: Option<Arc<Outbox>>) -> Self {
+    pub(super) fn new(mut core: Node, clock: Clock, outbox: Option<Arc<Outbox>>, config: &Config) -> Self {
         if outbox.is_some() {
             core.hold_signed();
         }
@@ -61,6 +63,7 @@ impl SharedCore {
             is_notified: false,
             channels: BTreeMap::new(),
             outbox,
+            is_standalone: config.standalone,
             offers: Offers::default(),
         };
         Self { state: CheckedMutex::new(state), clock, published: Notify::new() }
@@ -278,7 +281,9 @@ impl State {
     }
 
     fn publish(&mut self, channel: &ChannelName, mut message: Unsent) -> Result<Accepted, Rejection> {
-        let Some(outbox) = self.outbox.clone() else { return self.accept(channel, message) };
+        let Some(outbox) = self.outbox.clone().filter(|_| !self.is_standalone) else {
+            return self.accept(channel, message);
+        };
         message.stamp_ms =
             (!message.key.is_empty()).then(|| self.core.value_stamp(self.now, channel, &message.key));
         let accepted = self.accept(channel, message.clone())?;

@@ -239,7 +239,8 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         reservation.open(entry.clone());
     }
     let reachability = Reachability::start((&state, &entry), rendezvous, suggested, &span);
-    let core = Arc::new(SharedCore::new(core, clock, store.as_ref().map(|store| store.outbox().clone())));
+    let outbox = store.as_ref().map(|store| store.outbox().clone());
+    let core = Arc::new(SharedCore::new(core, clock, outbox, &plan.config.mesh));
     let host = Host {
         info: info.clone(),
         core: Arc::downgrade(&core),

@@ -213,6 +213,9 @@ pub enum JoinError {
     /// An intermittent node was given a store that archives.
     #[error("an intermittent node cannot be an archive: turn `intermittent` off, or choose only an outbox")]
     IntermittentArchive,
+    /// A [standalone](crate::Join::standalone) node was given an outbox without an archive.
+    #[error("a standalone node does not use an outbox: give it a store instead")]
+    StandaloneOutbox,
 }
 
 /// Why a node was not started. Nothing is left behind, so starting can be retried.

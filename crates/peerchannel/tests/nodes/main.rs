@@ -28,6 +28,7 @@ mod requests;
 mod resolvers;
 mod shutdown;
 mod spellings;
+mod standalone;
 mod streams;
 mod uplinks;
 mod websockets;

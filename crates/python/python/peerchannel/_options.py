@@ -89,6 +89,8 @@ class Config(TypedDict, total=False):
     """Keep-alives every 27 s instead of 3 s, which is one part of that preset. Default false."""
     intermittent: bool
     """Publishers never wait for this node, and it takes no custody. Default false."""
+    standalone: bool
+    """Also work without other members, as `Mesh.serve_mqtt` requires. Default false."""
     subscription_bytes: int
     """Bytes that may wait in one subscription. Default 16 MiB."""
     subscription_items: int

@@ -88,10 +88,15 @@ impl Election {
 
     /// Waits for the mesh, and announces this worker to all members.
     async fn announce(&mut self) {
-        let _ = self.mesh.wait_members().await;
+        let is_alone = self.mesh.is_standalone() && !self.mesh.is_online();
+        if !is_alone {
+            let _ = self.mesh.wait_members().await;
+        }
         self.ledger.serve(self.began.elapsed(), 1);
         while let Some(Action::Publish(news)) = self.ledger.actions.pop_front() {
-            if let Ok(Ok(published)) = timeout(NOTICE_TIMEOUT, self.channel.publish(encode(news))).await {
+            if let Ok(Ok(published)) = timeout(NOTICE_TIMEOUT, self.channel.publish(encode(news))).await
+                && !is_alone
+            {
                 let _ = published.delivered_within(NOTICE_TIMEOUT).await;
             }
         }

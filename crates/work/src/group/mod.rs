@@ -261,6 +261,16 @@ impl Group {
         self
     }
 
+    /// Deletes the group's saved progress, so that its next worker begins at [`start`](Self::start). A running
+    /// group saves its progress again. Dropping the future may leave a part of the progress.
+    ///
+    /// # Errors
+    /// [`GroupError::Left`], or that of an invalid name.
+    pub async fn delete_progress(&self) -> Result<(), GroupError> {
+        let names = Names::new(&self.name, self.selection.as_ref().ok_or(GroupError::NoChannel)?)?;
+        progress::delete(&self.mesh.channel(names.progress())).await
+    }
+
     /// Starts the worker. Must be called within a tokio runtime. Jobs arrive once this node has found the mesh.
     ///
     /// A node can have one worker per group. This function subscribes to the mesh's events, so an application

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel::{History, Incoming, Mesh, Published, Subscription};
+use peerchannel::{Channel, History, Incoming, Mesh, Published, Subscription};
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 
@@ -114,6 +114,20 @@ impl Progress {
             Ok(())
         }
     }
+}
+
+/// Deletes all checkpoints in a group's progress channel.
+pub(super) async fn delete(channel: &Channel) -> Result<(), GroupError> {
+    let mut values = channel.subscribe().history(History::Latest).await.map_err(|_| GroupError::Left)?;
+    let mut keys = BTreeSet::new();
+    while let Some(item) = values.next_in_history().await {
+        keys.extend(item.message().map(|message| message.key).filter(|key| !key.is_empty()));
+    }
+    for key in keys {
+        let deleted = channel.publish_keyed(key, Bytes::new()).await.map_err(|_| GroupError::Left)?;
+        confirm(&deleted, false).await.map_err(|_| GroupError::Left)?;
+    }
+    Ok(())
 }
 
 /// Waits until an archive has stored a message. Without `needs_archive`, it is enough that

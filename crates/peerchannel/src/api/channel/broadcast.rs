@@ -43,7 +43,7 @@ impl Channel {
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let payload = payload.into();
         let channel = self.check_publish(&payload)?;
-        if self.driver.durable().outbox().is_none() {
+        if self.driver.durable().publish_outbox().is_none() {
             cooperate().await;
             if let Some(result) = self.driver.publish_now(channel, Unsent::new(Bytes::new(), payload.clone()))
             {
@@ -181,7 +181,8 @@ impl Channel {
     /// filters of several meshes publish in a cycle at the same time, the call that closes the cycle fails.
     ///
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
-    /// while other publishers wait, and always with an outbox. Fall back to `publish_keyed` in that case.
+    /// while other publishers wait, and with an outbox unless the node is
+    /// [standalone](crate::Join::standalone). Fall back to `publish_keyed` in that case.
     ///
     /// Of two values of a key, the one with the later timestamp wins. This call does not wait to learn the
     /// timestamp of the key's existing value. If that timestamp turns out to be later, the node republishes
@@ -190,15 +191,18 @@ impl Channel {
     /// # Errors
     /// The same errors as [`publish`](Self::publish), and [`PublishError::Reentrant`] inside a filter.
     pub fn publish_now(&self, key: &Bytes, payload: &Bytes) -> Result<Option<Published>, PublishError> {
-        let channel = self.check_publish(payload)?;
-        if self.driver.durable().outbox().is_some() {
+        self.publish_unsent_now(Unsent::new(key.clone(), payload.clone()))
+    }
+
+    pub(super) fn publish_unsent_now(&self, message: Unsent) -> Result<Option<Published>, PublishError> {
+        let channel = self.check_publish(&message.payload)?;
+        if self.driver.durable().publish_outbox().is_some() {
             return Ok(None);
         }
-        let written = if key.is_empty() {
-            let message = Unsent::new(Bytes::new(), payload.clone());
+        let written = if message.key.is_empty() {
             self.driver.publish_now(channel, message).transpose()?.map(|accepted| (accepted, None))
         } else {
-            self.driver.durable().writes().publish_now(&self.driver, (channel, key), payload)?
+            self.driver.durable().writes().publish_now(&self.driver, channel, message)?
         };
         Ok(written.map(|written| Published::new(written, &self.driver)))
     }

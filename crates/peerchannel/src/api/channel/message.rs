@@ -4,6 +4,7 @@ use std::future::IntoFuture;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use peerchannel_mesh::Unsent;
 use peerchannel_wire::{Attributes, HeaderError, Headers, MessageId};
 
 use super::Channel;
@@ -92,6 +93,15 @@ impl Publish {
             }
             headers.iter().try_for_each(|(name, value)| attributes.headers.append(name, value))
         })
+    }
+
+    /// Publishes the message from synchronous code, as [`Channel::publish_now`] does. Returns `None`, and
+    /// publishes nothing, if it cannot be accepted at once.
+    ///
+    /// # Errors
+    /// Those of awaiting the message.
+    pub fn now(self) -> Result<Option<Published>, PublishError> {
+        self.channel.publish_unsent_now(Unsent::new(self.key, self.payload).with_attributes(self.attributes?))
     }
 
     fn change(self, change: impl FnOnce(&mut Attributes) -> Result<(), HeaderError>) -> Self {

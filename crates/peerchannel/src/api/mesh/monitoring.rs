@@ -57,6 +57,18 @@ impl Mesh {
         self.driver.durable().host().knows_archive(channels)
     }
 
+    /// Returns the time by the [clock](crate::Join::wall_clock) with which this node dates its messages.
+    #[must_use]
+    pub fn wall_time(&self) -> std::time::SystemTime {
+        self.driver.registry().clock().now()
+    }
+
+    /// Returns whether this node is [standalone](crate::Join::standalone).
+    #[must_use]
+    pub fn is_standalone(&self) -> bool {
+        self.driver.durable().host().is_standalone()
+    }
+
     /// Returns the size of the largest message that this node can publish, in bytes; see
     /// [`max_message`](crate::MeshConfig::max_message).
     #[must_use]

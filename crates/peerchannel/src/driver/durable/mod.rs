@@ -280,6 +280,11 @@ impl Durable {
         self.local.as_ref().map(Local::outbox)
     }
 
+    /// Returns the outbox that new messages pass through. A standalone node archives them directly.
+    pub(crate) fn publish_outbox(&self) -> Option<&Arc<Outbox>> {
+        self.outbox().filter(|_| !self.host().is_standalone())
+    }
+
     pub(crate) const fn host(&self) -> &Arc<Host> {
         &self.host
     }

@@ -133,7 +133,7 @@ impl Follower {
                 () = sleep(pause.unwrap_or_default()), if pause.is_some() => Duration::ZERO,
             };
             sleep(delay).await;
-            self.host.settled().await?;
+            self.host.can_replay().await?;
             let count = *disruptions.borrow();
             let was_offline =
                 self.covered.replace(count).is_some_and(|before| before.connects != count.connects);

@@ -160,10 +160,10 @@ impl Replay {
     }
 
     async fn replay(&mut self) -> Result<Arc<Inlet>, Left> {
-        if self.host.archive.is_some() && timeout(ALONE_AFTER, self.host.settled()).await.is_err() {
+        if self.host.archive.is_some() && timeout(ALONE_AFTER, self.host.can_replay()).await.is_err() {
             self.replay_alone().await?;
         }
-        self.host.settled().await?;
+        self.host.can_replay().await?;
         let (registry, mut idle_passes, mut is_stalled) = (self.host.registry.clone(), 0, false);
         let (mut lookups, mut value_passes) = (0..LOOKUP_PASSES_MAX, 0..VALUE_PASSES_MAX);
         loop {

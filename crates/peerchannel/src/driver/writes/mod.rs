@@ -108,13 +108,13 @@ impl KeyedWrites {
     pub(crate) fn publish_now(
         &self,
         driver: &DriverHandle,
-        (channel, key): (&ChannelName, &Bytes),
-        payload: &Bytes,
+        channel: &ChannelName,
+        mut message: Unsent,
     ) -> Result<Option<Written>, PublishError> {
-        let (name, slot) = self.slot(channel, key);
+        let (name, slot) = self.slot(channel, &message.key);
         let Ok(_order) = slot.order.try_read() else { return Ok(None) };
         let (write, dating) = self.begin(name, slot.clone())?;
-        let message = Unsent::new(write.key.1.clone(), payload.clone());
+        message.key = write.key.1.clone();
         let result = driver.publish_now(channel, message.clone()).transpose();
         let write = self.finish(write, dating, message, result.as_ref().ok().and_then(Option::as_ref));
         Ok(result?.map(|accepted| (accepted, write)))
