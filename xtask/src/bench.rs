@@ -1,5 +1,5 @@
 //! The `bench` command, which runs the benchmarks: the comparison with other systems, the directory service,
-//! one-shot commands, an idle mesh, and the wire format.
+//! one-shot commands, an idle mesh, the MQTT listener, and the wire format.
 //!
 //! The comparison is a separate workspace, so that no other command builds its several hundred dependencies.
 //! Each benchmark parses its own options, except `--record`.
@@ -29,7 +29,7 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
     let figures = target.join("bench.json");
     let (section, mut command) = match args.as_slice() {
         ["wire", rest @ ..] => return process::run(cargo(&bench("wire")).args(rest)),
-        [name @ ("cursor" | "durable" | "idle" | "one-shot" | "python"), ..] if record => {
+        [name @ ("cursor" | "durable" | "idle" | "mqtt" | "one-shot" | "python"), ..] if record => {
             return Err(format!("`bench {name}` prints its table: leave --record out"));
         }
         // The ratios need no LTO, and `--workspace` selects features that share dependencies with other
@@ -40,6 +40,12 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
             );
         }
         ["idle", rest @ ..] => return idle::run(rest),
+        ["mqtt", rest @ ..] => {
+            process::run(&mut cargo(&["build", "--locked", "--release", "--package", "peerchannel-cli"]))?;
+            let mut command = cargo(&["run", "--release", "--manifest-path", "benches/mqtt/Cargo.toml"]);
+            command.arg("--target-dir").arg(&target).arg("--").arg(target.join("release/peerchannel"));
+            return process::run(command.args(rest));
+        }
         ["one-shot", rest @ ..] => return one_shot::run(rest),
         ["python", rest @ ..] => return python::bench(rest),
         ["durable", rest @ ..] => {

@@ -15,7 +15,8 @@ use crate::root;
 
 // Pinned, so that a new release does not fail an unrelated change.
 const TOOLS: [&str; 4] = ["maturin==1.17.*", "ruff==0.17.*", "mypy==2.5.*", "griffe==2.5.*"];
-const TEST_TOOLS: [&str; 3] = ["pytest==9.2.*", "pytest-timeout==2.4.*", "gevent==26.9.*"];
+const TEST_TOOLS: [&str; 4] =
+    ["pytest==9.2.*", "pytest-timeout==2.4.*", "gevent==26.9.*", "paho-mqtt==2.2.*"];
 const RIVALS: [&str; 2] = ["eclipse-zenoh==1.10.*", "nats-py==2.17.*"];
 
 /// Maturin options that make the wheel reuse the crates compiled for the tests. They repeat the settings of

@@ -3,8 +3,8 @@
 //! The large simulations and soak tests are in modules named `full`, and run only with `--full`.
 //!
 //! A run without a filter includes the tests of the Python package, the dashboard's page and the embedded
-//! build of the npm package, or lists them as skipped if their tools are missing. These suites and the doc
-//! tests run in parallel with the other Rust tests.
+//! build of the npm package, or lists them as skipped if their tools are missing. The doc tests and most of these
+//! suites run in parallel with the other Rust tests.
 //!
 //! The command uses cargo-nextest if it is installed and `cargo test` otherwise. Neither retries a test.
 //!
@@ -43,11 +43,12 @@ type Suite = (&'static str, &'static str, fn() -> Option<String>);
 /// The name and process of a [`Suite`].
 type RunningSuite = (&'static str, Background);
 
-const OTHER_SUITES: [Suite; 3] = [
-    ("Python tests", "python", python::missing),
-    ("browser tests", "web", npm::missing_for_browser),
-    ("JavaScript tests", "js", npm::missing_for_browser),
-];
+const PARALLEL_SUITES: [Suite; 2] =
+    [("Python tests", "python", python::missing), ("browser tests", "web", npm::missing_for_browser)];
+
+/// The suite that runs after the Rust tests. Each of its pages compiles a WebAssembly module, and beside those tests
+/// would get too little of a small machine to stay in its mesh.
+const LAST_SUITE: [Suite; 1] = [("JavaScript tests", "js", npm::missing_for_browser)];
 
 /// The results of a run.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -119,10 +120,13 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     };
     let doc_tests = selecting(cargo_test(&["--workspace", "--locked", "--doc"]));
     let doc_tests = Background::start(doc_tests, &folder.join("doc.log"))?;
-    let (others, unavailable) =
-        if filters.is_empty() { start_other_suites(&folder, &notes.skips)? } else { Default::default() };
+    let start = |suites| start_suites(if filters.is_empty() { suites } else { &[] }, &folder, &notes.skips);
+    let (mut others, mut unavailable) = start(&PARALLEL_SUITES)?;
 
     let mut outcome = run_and_count(selecting(command), runner, &mut totals);
+    let (last, missing) = start(&LAST_SUITE)?;
+    others.extend(last);
+    unavailable += &missing;
     let (output, result) = doc_tests.finish();
     print!("{output}");
     output.lines().for_each(|line| totals.add(line));
@@ -167,10 +171,10 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
 
 /// Starts the test suites that this machine can run. Returns the running suites, and a line `name: reason`
 /// for each skipped suite.
-fn start_other_suites(logs: &Path, skips: &Path) -> Result<(Vec<RunningSuite>, String), String> {
+fn start_suites(suites: &[Suite], logs: &Path, skips: &Path) -> Result<(Vec<RunningSuite>, String), String> {
     let this = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     let (mut started, mut unavailable) = (Vec::new(), String::new());
-    for (name, task, missing) in OTHER_SUITES {
+    for &(name, task, missing) in suites {
         if let Some(reason) = missing() {
             unavailable += &format!("{name}: {reason}\n");
             continue;

@@ -18,6 +18,7 @@ mod layers;
 mod mesh;
 mod mesh_choice;
 mod messages;
+mod mqtt;
 mod operands;
 mod paths;
 mod requests;
@@ -43,6 +44,7 @@ pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
 pub(crate) use mesh_choice::with_ticket;
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
+pub(crate) use mqtt::{MqttArgs, MqttOptions};
 pub(crate) use operands::{Doubt, NO_MESH, Operands, Payload, Resolved, WithoutPayload, channel_hint};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::parse_since;
@@ -134,6 +136,8 @@ pub(crate) enum Command {
     Dashboard(DashboardArgs),
     /// Serve a page with which browsers join a mesh, and print its link
     Web(WebArgs),
+    /// Run an MQTT broker whose topics are the mesh's channels
+    Mqtt(MqttArgs),
     /// Create or revoke a ticket that locates the mesh or admits newcomers
     Invite(InviteArgs),
     /// Run the directory service
@@ -186,6 +190,7 @@ impl Command {
             | Self::Topology(TopologyArgs { mesh, options, .. })
             | Self::Dashboard(DashboardArgs { mesh, options, .. })
             | Self::Web(WebArgs { mesh, options, .. })
+            | Self::Mqtt(MqttArgs { mesh, options, .. })
             | Self::Invite(InviteArgs { mesh, options, .. })
             | Self::Doctor(DoctorArgs { mesh, options, .. }) => Some((mesh.as_deref(), options)),
             Self::Demo(_)
@@ -285,8 +290,10 @@ pub(crate) struct NodeArgs {
     #[arg(long)]
     pub(crate) lossless: bool,
     /// This node is short-lived: its acknowledgements do not commit other members' messages
-    #[arg(long)]
+    #[arg(long, conflicts_with = "mqtt_listen")]
     pub(crate) transient: bool,
+    #[command(flatten)]
+    pub(crate) mqtt: MqttOptions,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
 }

@@ -14,6 +14,7 @@ mod groups;
 mod invite;
 mod key;
 mod manual;
+mod mqtt;
 mod node;
 mod publish;
 mod reply;
@@ -66,6 +67,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Topology(args) => topology::run(args, settings, stop).await,
         Command::Dashboard(args) => dashboard::run(args, settings, stop).await,
         Command::Web(args) => web::run(args, settings, stop).await,
+        Command::Mqtt(args) => mqtt::run(args, settings, stop).await,
         Command::Invite(args) => invite::run(args, settings, stop).await,
         Command::Resolver(ResolverCommand::Serve(args)) => resolver::serve(args, settings, stop).await,
         Command::Key(KeyCommand::New { file }) => key::new(&file),

@@ -8,6 +8,7 @@
 mod documented;
 mod groups;
 mod message;
+mod mqtt;
 mod requests;
 mod stats;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use serde_json::Value;
 pub(crate) use groups::GroupLine;
 use message::MessageLine;
 pub(crate) use message::{Attributes, headers_text};
+pub(crate) use mqtt::MqttLine;
 pub(crate) use requests::{MemberFailure, MemberReply, RequestLine};
 use stats::StatsLine;
 use words::{

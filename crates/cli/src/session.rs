@@ -93,7 +93,7 @@ pub(crate) async fn visit(
 ) -> Result<Option<Mesh>, Failure> {
     if options.store.is_some() {
         return Err(Failure::usage(
-            "--store is for `archive`, `publish`, `subscribe`, `consume`, `node`, `chat` and `receive-files`",
+            "--store is for `archive`, `publish`, `subscribe`, `consume`, `node`, `chat`, `web`, `mqtt` and `receive-files`",
         ));
     }
     if options.outbox.is_some() {

@@ -33,6 +33,7 @@ pub(crate) const ASSETS: &[Asset] = assets![
     "src/graph.js",
     "src/groups.css",
     "src/groups.js",
+    "src/mqtt.js",
     "src/header.js",
     "src/history.js",
     "src/icon.svg",

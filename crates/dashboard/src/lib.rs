@@ -43,6 +43,7 @@ mod groups;
 mod history;
 mod journal;
 mod monitor;
+mod mqtt;
 mod traffic;
 
 mod assets;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::clock::unix_ms;
 use crate::groups::GroupList;
 use crate::journal::{Event, Journal};
+use crate::mqtt::Listener;
 use crate::poll::INTERVAL;
 use crate::survey::Survey;
 use crate::topology::Topology;
@@ -39,6 +40,7 @@ impl Update {
         &self,
         seen: &mut Seen,
         groups: &GroupList,
+        mqtt: &[Listener],
         demo: bool,
     ) -> serde_json::Result<String> {
         #[derive(Serialize)]
@@ -47,6 +49,7 @@ impl Update {
             demo: bool,
             topology: &'a Topology,
             groups: &'a GroupList,
+            mqtt: &'a [Listener],
             #[serde(flatten)]
             traffic: &'a Summary,
             events: &'a [Event],
@@ -57,7 +60,7 @@ impl Update {
         seen.event = events.last().map_or(seen.event, |event| event.id);
         seen.message = messages.last().map_or(seen.message, |message| message.id);
         let Self { time, ref topology, ref traffic, .. } = *self;
-        serde_json::to_string(&Json { time, demo, topology, groups, traffic, events, messages })
+        serde_json::to_string(&Json { time, demo, topology, groups, mqtt, traffic, events, messages })
     }
 }
 

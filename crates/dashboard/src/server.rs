@@ -28,6 +28,7 @@ use crate::groups::Groups;
 use crate::guard::{Access, guard};
 use crate::history::{Page, Query};
 use crate::monitor::{Seen, Update, monitor};
+use crate::mqtt::Listeners;
 use crate::public_url::PublicUrl;
 
 /// Maximum number of browser pages that receive updates concurrently. The server serializes one update per
@@ -158,11 +159,12 @@ impl Dashboard {
         // Further requests wait in their connections.
         let (dismiss, dismissals) = mpsc::channel(1);
         let reads = Semaphore::new(READS_MAX);
-        let groups = Arc::new(Groups::default());
+        let (groups, mqtt) = (Arc::new(Groups::default()), Arc::new(Listeners::default()));
         let shared = Arc::new(Shared {
             mesh: mesh.clone(),
             updates,
             groups: groups.clone(),
+            mqtt: mqtt.clone(),
             pages,
             reads,
             dismiss,
@@ -171,6 +173,7 @@ impl Dashboard {
         tokio::select! {
             _left = monitor(mesh.clone(), sender, dismissals) => {}
             never = groups.refresh(&mesh) => match never {},
+            never = mqtt.refresh(&mesh) => match never {},
             never = connections::serve(self.listener, router(self.access, shared)) => match never {},
         }
     }
@@ -186,6 +189,7 @@ struct Shared {
     mesh: Mesh,
     updates: watch::Receiver<Option<Arc<Update>>>,
     groups: Arc<Groups>,
+    mqtt: Arc<Listeners>,
     pages: Arc<Semaphore>,
     reads: Semaphore,
     dismiss: mpsc::Sender<String>,
@@ -229,15 +233,16 @@ async fn updates(State(shared): State<Arc<Shared>>) -> Result<impl IntoResponse,
         permit.map_err(|_| Failure::new(StatusCode::TOO_MANY_REQUESTS, "too many pages are open"))?;
     let (mut updates, demo) = (shared.updates.clone(), shared.demo.is_some());
     updates.mark_changed();
-    let state = (updates, shared.groups.clone(), Seen::default(), permit);
+    let state = (updates, shared.groups.clone(), shared.mqtt.clone(), Seen::default(), permit);
     Ok(Sse::new(futures_util::stream::unfold(
         state,
-        move |(mut updates, groups, mut seen, permit)| async move {
+        move |(mut updates, groups, mqtt, mut seen, permit)| async move {
             updates.changed().await.ok()?;
             let update = updates.wait_for(Option::is_some).await.ok()?.clone()?;
-            let event =
-                update.json_after(&mut seen, &groups.read(), demo).map(|json| Event::default().data(json));
-            Some((event, (updates, groups, seen, permit)))
+            let event = update
+                .json_after(&mut seen, &groups.read(), &mqtt.read(), demo)
+                .map(|json| Event::default().data(json));
+            Some((event, (updates, groups, mqtt, seen, permit)))
         },
     )))
 }

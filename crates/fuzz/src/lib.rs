@@ -108,6 +108,13 @@ impl Target {
             seeds: relay::seeds,
         },
         Self {
+            name: "mqtt",
+            about: "MQTT sessions: any bytes and packets of clients that move between two listeners",
+            length_max: 1024,
+            run: peerchannel_mqtt::fuzz::run,
+            seeds: peerchannel_mqtt::fuzz::seeds,
+        },
+        Self {
             name: "dns",
             about: "records that a name server answers with",
             length_max: 1024,

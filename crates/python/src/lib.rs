@@ -32,6 +32,7 @@ mod leave;
 mod log;
 mod members;
 mod mesh;
+mod mqtt;
 mod receiver;
 mod request;
 mod secrets;
@@ -55,6 +56,7 @@ mod _native {
         log::Log,
         mesh::Mesh,
         message::Message,
+        mqtt::MqttListener,
         pending::Pending,
         receiver::{Burst, Reading, Receiver},
         request::Request,

@@ -22,6 +22,7 @@ use crate::group::{Consumer, Consumers};
 use crate::leave::Ledger;
 use crate::lock;
 use crate::members::{self, Recipient};
+use crate::mqtt;
 use crate::pending::{Pending, within};
 use crate::receiver::{Receiver, Source};
 use crate::runtime::{Local, Runtime};
@@ -57,6 +58,7 @@ pub(crate) struct Joined {
     pub(crate) consumers: Consumers,
     pub(crate) exchanges: Exchanges,
     pub(crate) queues: Queues,
+    pub(crate) mqtt: mqtt::Slot,
     /// The event subscription that began at the join. The first call of `events` takes it.
     first_events: Mutex<Option<Events>>,
     members_known: OnceCell<()>,
@@ -77,9 +79,10 @@ impl Joined {
         if self.is_left.load(Ordering::Relaxed) { Err(Failure::Left) } else { Ok(()) }
     }
 
-    /// Waits until requesters have their answers, and closes the workers of consumer groups. Cancel safe.
+    /// Waits until requesters have their answers, and closes the workers of consumer groups and the MQTT
+    /// listener. Cancel safe.
     async fn settle(&self) {
-        tokio::join!(self.answers.flush(), self.consumers.close());
+        tokio::join!(self.answers.flush(), self.consumers.close(), self.mqtt.stop());
     }
 
     /// Leaves within 3 s, and returns the number of messages that may be lost.
@@ -118,6 +121,7 @@ impl Mesh {
                     consumers: Consumers::default(),
                     exchanges: Exchanges::default(),
                     queues: Queues::default(),
+                    mqtt: mqtt::Slot::default(),
                     first_events,
                     members_known: OnceCell::new(),
                     is_left: AtomicBool::new(false),
@@ -196,6 +200,11 @@ impl Mesh {
         (options.folder, options.size_max, options.accept_folders) = (folder, max_size.0, true);
         options.replace = replace;
         Files::open(py, self.joined.runtime(), joined, channel, options)
+    }
+
+    fn serve_mqtt(&self, options: mqtt::Options) -> PyResult<Pending> {
+        let runtime = self.joined.runtime();
+        self.spawn(move |joined| mqtt::MqttListener::start(runtime, joined, options))
     }
 
     fn work_queue(&self, channel: &str) -> PyResult<WorkQueue> {

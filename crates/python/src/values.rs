@@ -66,7 +66,7 @@ macro_rules! converted_by_pyo3 {
 
 converted_by_pyo3!(bool, u64, String);
 converted_by_pyo3!(crate::mesh::Mesh, crate::channel::Published, crate::receiver::Receiver);
-converted_by_pyo3!(crate::request::Request, crate::work::Claim, crate::group::Job);
+converted_by_pyo3!(crate::request::Request, crate::work::Claim, crate::group::Job, crate::mqtt::MqttListener);
 
 impl ToPython for Bytes {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {

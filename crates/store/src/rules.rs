@@ -29,6 +29,11 @@ const OVERHEAD_BYTES: u64 = 512 << 10;
 const GROUP_PROGRESS: (&str, Limits) =
     ("$groups/#", Limits { bytes: 128 << 20, age: Some(Duration::from_mins(10)) });
 
+/// The pattern and limits for the sessions of MQTT listeners. Only their latest values matter. They get 128 MiB,
+/// which holds 100,000 sessions (a guess).
+const MQTT_RECORDS: (&str, Limits) =
+    ("$mqtt/#", Limits { bytes: 1 << 30, age: Some(Duration::from_mins(10)) });
+
 /// The pattern and limits for the dead letters of consumer groups (a guess).
 const DEAD_LETTERS: (&str, Limits) = ("$dead/#", Limits { bytes: 256 << 20, age: None });
 
@@ -110,18 +115,21 @@ impl Rules {
         self
     }
 
-    /// Adds the rules that every archive has for consumer groups, unless a rule for their patterns exists:
-    /// `$groups/#` up to 128 MiB and 10 minutes, and `$dead/#` up to 256 MiB. A rule for all channels keeps
-    /// the dead letters, but must not fill up with outdated progress. Default: no such rules.
+    /// Adds the rules that every archive has for consumer groups and MQTT listeners, unless a rule for their
+    /// patterns exists: `$groups/#` up to 128 MiB and `$mqtt/#` up to 1 GiB, both for 10 minutes, and `$dead/#` up
+    /// to 256 MiB. A rule for all channels keeps the dead letters, but must not fill up with outdated values.
+    /// Default: no such rules.
     #[must_use]
     pub fn with_built_in(mut self) -> Self {
-        let [progress, dead_letters] = built_in();
+        let [progress, sessions, dead_letters] = built_in();
         let covering =
             |rules: &Self, wanted: &Channels| rules.0.iter().position(|(kept, _)| kept.covers(wanted));
-        match covering(&self, &progress.0) {
-            Some(index) if self.0[index].0 == Channels::All => self.0.insert(index, progress),
-            Some(_) => {}
-            None => self.0.push(progress),
+        for values in [progress, sessions] {
+            match covering(&self, &values.0) {
+                Some(index) if self.0[index].0 == Channels::All => self.0.insert(index, values),
+                Some(_) => {}
+                None => self.0.push(values),
+            }
         }
         if covering(&self, &dead_letters.0).is_none() {
             self.0.push(dead_letters);
@@ -190,8 +198,8 @@ impl Rules {
 }
 
 /// Returns the rules of [`Rules::with_built_in`].
-pub(crate) fn built_in() -> [(Channels, Limits); 2] {
-    [GROUP_PROGRESS, DEAD_LETTERS].map(|(pattern, limits)| {
+pub(crate) fn built_in() -> [(Channels, Limits); 3] {
+    [GROUP_PROGRESS, MQTT_RECORDS, DEAD_LETTERS].map(|(pattern, limits)| {
         (Channels::Matching(ChannelPattern::new(pattern).expect("a valid pattern")), limits)
     })
 }

@@ -90,8 +90,14 @@ const TABLE: &[Allowed] = &[
             "peerchannel-transport",
             "peerchannel-wire",
         ],
-        // Tests compare the full stack with the model of the simulator, and cross consumer groups with all faults.
-        dev: &["peerchannel-resolver-service", "peerchannel-sim", "peerchannel-simnet", "peerchannel-work"],
+        // Tests compare the full stack with the model of the simulator, and cross consumer groups and MQTT with all faults.
+        dev: &[
+            "peerchannel-resolver-service",
+            "peerchannel-sim",
+            "peerchannel-simnet",
+            "peerchannel-work",
+            "peerchannel-mqtt",
+        ],
         never: &[],
     },
     // It uses only the facade, like any application, so every application has what it needs.
@@ -102,6 +108,7 @@ const TABLE: &[Allowed] = &[
         normal: &[
             "peerchannel",
             "peerchannel-content",
+            "peerchannel-mqtt",
             "peerchannel-work",
             "peerchannel-dashboard",
             "peerchannel-resolver-service",
@@ -136,8 +143,14 @@ const TABLE: &[Allowed] = &[
         never: &["quinn"],
     },
     Allowed {
-        package: "peerchannel-dashboard",
+        package: "peerchannel-mqtt",
         normal: &["peerchannel", "peerchannel-work"],
+        dev: &["peerchannel-simnet"],
+        never: &["quinn"],
+    },
+    Allowed {
+        package: "peerchannel-dashboard",
+        normal: &["peerchannel", "peerchannel-mqtt", "peerchannel-work"],
         dev: &["peerchannel-simnet"],
         never: &["quinn"],
     },
@@ -147,6 +160,7 @@ const TABLE: &[Allowed] = &[
             "peerchannel",
             "peerchannel-content",
             "peerchannel-dashboard",
+            "peerchannel-mqtt",
             "peerchannel-resolver-service",
             "peerchannel-work",
         ],
@@ -187,6 +201,7 @@ const TABLE: &[Allowed] = &[
         normal: &[
             "peerchannel",
             "peerchannel-mesh",
+            "peerchannel-mqtt",
             "peerchannel-resolver",
             "peerchannel-resolver-service",
             "peerchannel-security",

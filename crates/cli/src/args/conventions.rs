@@ -35,9 +35,14 @@ const OF_ARCHIVE: [&str; 2] = ["store", "keep"];
 
 /// Applies the conventions to a command and its subcommands.
 pub(super) fn command(command: Command) -> Command {
-    let own: &[&str] = if command.get_name() == "archive" { &OF_ARCHIVE } else { &[] };
+    let name = command.get_name().to_owned();
+    let is_own = |long: &str| match name.as_str() {
+        "archive" => OF_ARCHIVE.contains(&long),
+        "mqtt" => long.starts_with("mqtt-") || long == "store",
+        _ => false,
+    };
     let adopt = |option: Arg| match option.get_long() {
-        Some(long) if own.contains(&long) => option.help_heading(None),
+        Some(long) if is_own(long) => option.help_heading(None),
         _ => option,
     };
     command.mut_args(adopt).mut_args(argument).mut_subcommands(self::command)

@@ -21,6 +21,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use peerchannel::{Directs, Events, Incoming, Mesh, MeshEvent, MetadataError, NodeId, ReloadError};
+use peerchannel_mqtt::Broker;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
@@ -33,10 +34,11 @@ use self::inbox::Inbox;
 use self::publisher::PublishRequest;
 use self::responder::Responder;
 use self::workers::Workers;
+use super::mqtt;
 use crate::args::{NodeArgs, Settings};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
-use crate::json::{Line, direct_error_word};
+use crate::json::{Line, MqttLine, direct_error_word};
 use crate::losses::{DRAIN_TIMEOUT, Losses};
 use crate::output::{Closed, Lines};
 use crate::session;
@@ -63,8 +65,11 @@ const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Runs the node until a `leave` command or a signal.
 pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let role = if args.transient { peerchannel::Role::Transient } else { peerchannel::Role::Custodian };
-    let Some(mesh) = session::join_as(role, args.mesh.as_deref(), args.options, settings, &mut stop).await?
-    else {
+    let (broker, mut options) = (args.mqtt.build(None)?, args.options);
+    if broker.is_some() {
+        mqtt::prepare(&mut options, settings)?;
+    }
+    let Some(mesh) = session::join_as(role, args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());
     };
     let (lines, written) = Lines::stdout();
@@ -87,8 +92,13 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         losses: Losses::default(),
         unwritten: None,
         lines: lines.clone(),
+        broker: None,
         mesh,
     };
+    if let Some(options) = broker {
+        let Some(broker) = mqtt::start(&node.mesh, options, &mut stop).await? else { return Ok(()) };
+        node.broker = Some(broker);
+    }
     let work = async {
         node.work().await?;
         if args.lossless { node.drain().await } else { Ok(()) }
@@ -102,6 +112,9 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         node.losses.note_unprinted();
     }
     let complete = if args.lossless { node.losses.verdict() } else { Ok(()) };
+    if let Some(broker) = node.broker.take() {
+        broker.stop().await;
+    }
     let saved = node.workers.close().await;
     let result = node.end(ended, publisher).await.and(saved).and(complete);
     drop(lines);
@@ -130,6 +143,7 @@ struct Node {
     losses: Losses,
     // A line taken from the inbox but not yet queued for stdout.
     unwritten: Option<String>,
+    broker: Option<Broker>,
     lines: Lines,
 }
 
@@ -143,6 +157,9 @@ impl Node {
             epoch: self.mesh.epoch().get(),
         };
         self.say(listening).await?;
+        if let Some(broker) = &self.broker {
+            self.lines.line(MqttLine::listening(broker).text()).await?;
+        }
         let publish = self.publish.clone();
         let mesh = self.mesh.clone();
         // The flag prevents polling `alone` again after it has completed.
@@ -318,7 +335,12 @@ impl Node {
                 Err(left) => self.fail(reference, "left", &left).await?,
             },
             Command::Stats => match self.mesh.stats().await {
-                Ok(stats) => self.say(Line::stats(reference, &stats)).await?,
+                Ok(stats) => {
+                    if let Some(broker) = &self.broker {
+                        self.lines.line(MqttLine::stats(&broker.stats()).text()).await?;
+                    }
+                    self.say(Line::stats(reference, &stats)).await?;
+                }
                 Err(left) => self.fail(reference, "left", &left).await?,
             },
             Command::Filter(rule) => self.filter(reference, rule).await?,

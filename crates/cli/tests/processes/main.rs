@@ -36,6 +36,7 @@ mod manual;
 mod messages;
 #[cfg(target_os = "linux")]
 mod moving;
+mod mqtt;
 #[cfg(target_os = "linux")]
 mod nat;
 mod node;

@@ -182,8 +182,10 @@ async fn busy_channels_do_not_push_a_quiet_one_out_of_the_message_sample() {
 
     let mut seen = Seen::default();
     let mut next_page = || {
-        serde_json::from_str::<Value>(&update.json_after(&mut seen, &GroupList::default(), false).unwrap())
-            .unwrap()
+        serde_json::from_str::<Value>(
+            &update.json_after(&mut seen, &GroupList::default(), &[], false).unwrap(),
+        )
+        .unwrap()
     };
     assert_eq!(next_page()["messages"].as_array().unwrap().len(), 200);
     let again = next_page();

@@ -15,10 +15,10 @@ const CHANNELS_MAX = 256;
 const SAMPLE_PER_CHANNEL = 20;
 
 /**
- * Consumer groups publish binary checkpoints several times a second, which would bury other messages.
+ * Consumer groups and MQTT listeners publish binary records all the time, which would bury other messages.
  * @type {(message: Message) => boolean}
  */
-const isShownUnselected = ({ channel }) => !channel.startsWith("$groups/");
+const isShownUnselected = ({ channel }) => !/^\$(groups|mqtt)\//.test(channel);
 
 export class Tail {
   #log = new Log(byId("tail-rows"), byId("tail-newer"), (/** @type {Message} */ message) =>

@@ -208,6 +208,16 @@ test("an archive can be browsed, and is a problem while its store is absent", as
   await page.locator("#archives").waitFor({ state: "hidden" });
 });
 
+test("an MQTT listener is listed while it runs", async (t) => {
+  const { dashboard, page, startNode } = await open(t);
+  const { command } = await startNode("<u>site", "--mqtt-listen", "127.0.0.1:0");
+  await dashboard.shows("#mqtt-rows td:first-child", "<u>site");
+  const endpoints = await page.locator("#mqtt-rows td").first().getAttribute("title");
+  assert.match(endpoints, /^mqtt:\/\/127\.0\.0\.1:[1-9]/);
+  command.send({ cmd: "leave" });
+  await page.locator("#mqtt").waitFor({ state: "hidden" });
+});
+
 test("a consumer group shows its backlog, workers and dead letters as text", async (t) => {
   const [group, channel] = ["<img src=x onerror=alert(1)>", "<b>orders"];
   const { dashboard, page, ann, startNode } = await open(t);

@@ -8,6 +8,8 @@ interface Update {
   demo: boolean;
   topology: Topology;
   groups: GroupList;
+  /** By name. */
+  mqtt: MqttListener[];
   /** At most 256, by name. */
   channels: Channel[];
   /** Messages/s in channels beyond those. */
@@ -152,6 +154,18 @@ interface ArchiveRule {
   bytes: number;
   bytes_max: number;
   age_max_ms: number | null;
+}
+
+/** A running MQTT listener, with its counters since it started. */
+interface MqttListener {
+  node: string;
+  name: string;
+  endpoints: string[];
+  clients: number;
+  sessions: number;
+  received: number;
+  sent: number;
+  lost: number;
 }
 
 /** The result of the last successful query of the consumer groups. */

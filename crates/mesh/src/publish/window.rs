@@ -98,7 +98,11 @@ impl Publisher {
                 self.publishing.rejected.note(priority, size);
                 // A standalone node holds only the messages that it has yet to sign.
                 let is_busy = env.cx.config.standalone;
-                return Err(if is_busy { PublishError::Busy } else { PublishError::HeldFull { held, limit } });
+                return Err(if is_busy {
+                    PublishError::Busy
+                } else {
+                    PublishError::HeldFull { held, limit }
+                });
             }
             return Ok(());
         }

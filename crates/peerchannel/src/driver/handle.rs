@@ -110,7 +110,8 @@ impl DriverHandle {
         lane: PublishLane,
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
-        let (Some(outbox), PublishLane::Reliable { key, attributes }) = (self.durable().publish_outbox(), &lane)
+        let (Some(outbox), PublishLane::Reliable { key, attributes }) =
+            (self.durable().publish_outbox(), &lane)
         else {
             return self.publish_live(channel, payload, lane, when_busy).await;
         };

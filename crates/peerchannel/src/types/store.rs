@@ -78,7 +78,8 @@ impl StoreOptions {
     /// all others. A rule that may match less than was meant, or that an earlier rule covers, logs a warning.
     ///
     /// Every archive also keeps the progress of consumer groups (`$groups/#`, up to 128 MiB) and their dead
-    /// letters (`$dead/#`, up to 256 MiB). A rule for one of these patterns replaces its limits.
+    /// letters (`$dead/#`, up to 256 MiB), and the sessions of MQTT listeners (`$mqtt/#`, up to 1 GiB). A rule for
+    /// one of these patterns replaces its limits.
     pub fn keep(mut self, pattern: ChannelPattern, limits: Limits) -> Self {
         let meant = pattern_hint::translate_rule(&pattern);
         self.warn_of_precedence(meant.as_ref().unwrap_or(&pattern), meant.is_none());

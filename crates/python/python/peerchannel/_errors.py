@@ -30,6 +30,10 @@ class FileError(Error):
     """A file or folder cannot be read or created, or its recipient declined it."""
 
 
+class MqttError(Error):
+    """An MQTT listener cannot bind an endpoint, or cannot use one of its files."""
+
+
 class WorkError(Error):
     """A task has no result, for example because too many tasks are open."""
 

@@ -25,6 +25,7 @@ from ._files import Files
 from ._groups import Consumer, Job
 from ._listener import Listener
 from ._mesh import Mesh, join
+from ._mqtt import MqttListener
 from ._receiver import Receiver, Subscription
 from ._requests import Request
 from ._work import WorkQueue
@@ -36,6 +37,7 @@ __all__ = [
     "Job",
     "Listener",
     "Mesh",
+    "MqttListener",
     "Published",
     "Receiver",
     "Request",

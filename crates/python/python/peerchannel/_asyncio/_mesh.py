@@ -16,6 +16,7 @@ from .._values import Direct, Event, GroupStatus, Loss, Member, Status, StoreSta
 from ._channel import Channel
 from ._files import Files
 from ._groups import Consumer
+from ._mqtt import MqttListener
 from ._receiver import Receiver, Subscription
 from ._work import WorkQueue
 
@@ -258,6 +259,46 @@ class Mesh:
             _process.descriptors().add_download_folder(folder)
         native = self._native.files(channel, folder, max_size, replace)
         return Files(native, channel, has_folder=folder is not None)
+
+    async def serve_mqtt(
+        self,
+        listen: str | Sequence[str] = "127.0.0.1:1883",
+        *,
+        password_file: Path | None = None,
+        acl_file: Path | None = None,
+        allow_anonymous: bool = False,
+        cert: Path | None = None,
+        key: Path | None = None,
+        client_ca: Path | None = None,
+        crl: Path | None = None,
+        copies: int | None = None,
+        max_sessions: int = 100_000,
+    ) -> MqttListener:
+        """Starts an MQTT broker whose topics are the mesh's channels.
+
+        The node must have joined with `config={"standalone": True}`. The files are read again when
+        they change.
+
+        Args:
+            listen: `ADDR:PORT`, optionally after `mqtts://`, `ws://` or `wss://`.
+            password_file: Users and their passwords, as `mosquitto_passwd` writes them.
+            acl_file: What clients may read and write, in Mosquitto's format.
+            allow_anonymous: Whether to accept clients without a login, also beyond loopback.
+            cert: The certificate chain for TLS.
+            key: Its unencrypted key, unless `cert` contains it.
+            client_ca: Authorities whose client certificates replace a password.
+            crl: Revocation lists for those certificates.
+            copies: How many archives must have a message before it is acknowledged. By default
+                one if the node has a store.
+            max_sessions: The limit on sessions, connected or not.
+
+        Raises:
+            MqttError: An endpoint or a file cannot be used.
+            ValueError: The options conflict, or the node is not standalone or has a listener.
+        """
+        listen = [listen] if isinstance(listen, str) else list(listen)
+        options = dict(locals())
+        return MqttListener(await finish(self._native.serve_mqtt(options)))
 
     def work_queue(self, channel: str) -> WorkQueue:
         """Returns the work queue in a channel, to submit tasks or to run them."""

@@ -4,6 +4,7 @@
 mod clients;
 mod faults;
 mod groups;
+mod mqtt;
 mod oracle;
 mod requests;
 mod values;
@@ -34,7 +35,7 @@ const PROCESSES_MAX: u16 = 400;
 /// Maximum clock skew in either direction, in seconds.
 const SKEW_MAX_S: u64 = 3 * 24 * 3600;
 
-const FAULTS_FOR: Duration = Duration::from_secs(45);
+const FAULTS_FOR: Duration = Duration::from_secs(50);
 
 /// Maximum wait for outstanding deliveries at the end of a test run, in seconds. It exceeds the time for
 /// which readers wait for an archive whose store was wiped.
@@ -79,6 +80,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         end: Instant::now() + FAULTS_FOR,
     };
     let mut archives = Archives::start(&site, if seed % 32 == 7 { 17 } else { 0 }).await;
+    let mqtt = mqtt::Clients::start(&site, seed).await;
     let burst = match seed % 64 {
         5 => 1100,
         0 | 17 | 34 | 51 => 280,
@@ -101,6 +103,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         values::identity_runs(&site),
         values::resuming_reader(&site),
         jobs.run(&site),
+        mqtt.run(&site),
         workers.run(&site),
         archives.inject_faults(),
         faults::step_clocks(&site, seed % 2 == 1),
@@ -119,7 +122,9 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         }
         sleep(ms(1000)).await;
     }
+    let mqtt_violations = mqtt.settle(SETTLE_MAX).await;
     let mut verdict = site.oracle.verdict();
+    verdict.violations.extend(mqtt_violations);
     verdict.violations.extend(jobs.violations(&site));
     verdict.violations.extend(workers.violations(&site));
     verdict

@@ -1,0 +1,125 @@
+//! Compares `peerchannel mqtt` with Mosquitto: throughput on one listener and across two, and idle memory.
+//!
+//! Usage: `peerchannel-mqtt-bench PEERCHANNEL [--runs N] [--window N] [--store] [WORD...]`. Words select the rows
+//! that contain them. The systems take turns, and each run has new processes. Linux only.
+
+mod client;
+mod load;
+mod systems;
+
+use std::path::PathBuf;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use self::load::Workload;
+use self::systems::{Running, System};
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+const IDLE_CLIENTS: usize = 10_000;
+
+struct Options {
+    binary: PathBuf,
+    runs: usize,
+    /// The number of messages that a publisher sends at a time, and may leave unacknowledged.
+    window: usize,
+    has_store: bool,
+    words: Vec<String>,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let options = Options::parse()?;
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    println!(
+        "| Workload, deliveries/s | Mosquitto | One listener | Ratio (≥ 1) | Two listeners | Ratio (≥ 0.7) |"
+    );
+    println!("|---|---:|---:|---:|---:|---:|");
+    for (publishers, subscribers, messages) in [(1, 100, 10_000), (1000, 1, 300)] {
+        for qos in [0, 1] {
+            let name = format!("{publishers} to {subscribers}, QoS {qos}");
+            if options.selects(&name) {
+                let workload = Workload { publishers, subscribers, messages, qos, window: options.window };
+                let [theirs, one, two] = throughput(&options, workload).await?;
+                println!(
+                    "| {name} | {theirs:.0} | {one:.0} | {:.2} | {two:.0} | {:.2} |",
+                    one / theirs,
+                    two / theirs
+                );
+            }
+        }
+    }
+    if options.selects("memory") {
+        let (theirs, ours) =
+            (memory(&options, System::Mosquitto).await?, memory(&options, System::Listeners(1)).await?);
+        println!(
+            "\n{IDLE_CLIENTS} idle clients: Mosquitto {theirs:.1} MB, one listener {ours:.1} MB, ratio {:.2} (≤ 3)",
+            ours / theirs
+        );
+    }
+    Ok(())
+}
+
+/// Returns the median rate of each system.
+async fn throughput(options: &Options, workload: Workload) -> Result<[f64; 3]> {
+    let mut rates = [const { Vec::new() }; 3];
+    for _ in 0..options.runs {
+        for (rates, system) in
+            rates.iter_mut().zip([System::Mosquitto, System::Listeners(1), System::Listeners(2)])
+        {
+            let running = Running::start(system, &options.binary, options.has_store).await?;
+            rates.push(workload.run(running.first(), running.last()).await?);
+        }
+    }
+    Ok(rates.map(|mut rates| {
+        rates.sort_by(f64::total_cmp);
+        rates[rates.len() / 2]
+    }))
+}
+
+/// Returns the resident memory in MB with idle clients, each of which has one subscription.
+async fn memory(options: &Options, system: System) -> Result<f64> {
+    let (running, mut clients) =
+        (Running::start(system, &options.binary, options.has_store).await?, Vec::new());
+    for index in 0..IDLE_CLIENTS {
+        let mut client = client::Client::connect(running.first(), &format!("idle-{index}")).await?;
+        client.subscribe(&format!("devices/{index}/commands"), 1).await?;
+        clients.push(client);
+    }
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    Ok(running.resident_bytes()? / 1e6)
+}
+
+impl Options {
+    fn parse() -> Result<Self> {
+        let mut args = std::env::args().skip(1);
+        let binary = args.next().ok_or("expected the path of the peerchannel command")?.into();
+        let mut options = Self { binary, runs: 3, window: 20, has_store: false, words: Vec::new() };
+        while let Some(arg) = args.next() {
+            let mut count = || args.next().and_then(|text| text.parse().ok()).filter(|count| *count > 0);
+            match arg.as_str() {
+                "--runs" => options.runs = count().ok_or("--runs needs a positive number")?,
+                "--window" => options.window = count().ok_or("--window needs a positive number")?,
+                "--store" => options.has_store = true,
+                word if ["1 to 100, QoS 0 QoS 1", "1000 to 1, QoS 0", "memory"]
+                    .iter()
+                    .any(|row| row.contains(word)) =>
+                {
+                    options.words.push(arg);
+                }
+                _ => {
+                    return Err(format!(
+                        "unknown argument {arg:?}: use --runs, --window, --store or a part of a row's name"
+                    )
+                    .into());
+                }
+            }
+        }
+        Ok(options)
+    }
+
+    fn selects(&self, row: &str) -> bool {
+        self.words.iter().all(|word| row.contains(word))
+    }
+}

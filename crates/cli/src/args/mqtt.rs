@@ -1,0 +1,106 @@
+//! The options of an MQTT listener, and of `mqtt`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use peerchannel_mqtt::{BrokerOptions, Endpoint, StartError};
+
+use super::MeshOptions;
+use super::paths::path;
+use crate::failure::Failure;
+
+const MQTT: &str = "MQTT";
+
+/// Arguments of `mqtt`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Serves MQTT 3.1.1 and 5. Topics are the mesh's channels, so clients reach native members and the clients of
+every other listener. With --store, acknowledged messages, retained messages and sessions survive a crash.
+The --mqtt-* options concern MQTT clients; --password-file and --cert are the mesh's own credentials.
+
+Examples:
+  peerchannel mqtt home --password-file home.pass
+
+For the LAN, with the users and rights of an existing Mosquitto:
+  peerchannel mqtt home --password-file home.pass --store home.store --mqtt-listen :1883 \\
+    --mqtt-password-file /etc/mosquitto/passwd --mqtt-acl-file /etc/mosquitto/acl")]
+pub(crate) struct MqttArgs {
+    /// Mesh name or ticket; default: the configured mesh
+    pub(crate) mesh: Option<String>,
+    /// Print the endpoints and the counters as JSON lines
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) mqtt: MqttOptions,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// The options of an MQTT listener.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+pub(crate) struct MqttOptions {
+    /// Accept MQTT clients here; mqtts://, ws:// or wss:// before it selects TLS or WebSocket (repeatable); default
+    /// of `mqtt`: 127.0.0.1:1883
+    #[arg(long, value_name = "ADDR:PORT", help_heading = MQTT)]
+    mqtt_listen: Vec<Endpoint>,
+    /// Require a user and a password from this file of mosquitto_passwd, which is read again when it changes
+    #[arg(long, value_name = "FILE", help_heading = MQTT, value_parser = path())]
+    mqtt_password_file: Option<PathBuf>,
+    /// Limit what clients read and write by this ACL file of Mosquitto, which is read again when it changes
+    #[arg(long, value_name = "FILE", help_heading = MQTT, value_parser = path())]
+    mqtt_acl_file: Option<PathBuf>,
+    /// Accept clients without a password or a certificate, also beyond loopback
+    #[arg(long, help_heading = MQTT)]
+    mqtt_allow_anonymous: bool,
+    /// Certificate chain for mqtts:// and wss://, which is read again when it changes
+    #[arg(long, value_name = "FILE", help_heading = MQTT, value_parser = path())]
+    mqtt_cert: Option<PathBuf>,
+    /// Unencrypted private key for --mqtt-cert, unless that file contains it
+    #[arg(long, value_name = "FILE", help_heading = MQTT, value_parser = path(), requires = "mqtt_cert")]
+    mqtt_key: Option<PathBuf>,
+    /// Accept client certificates of these authorities; the common name is the user name
+    #[arg(long, value_name = "FILE", help_heading = MQTT, value_parser = path())]
+    mqtt_client_ca: Option<PathBuf>,
+    /// Refuse the client certificates that this file revokes
+    #[arg(long, value_name = "FILE", help_heading = MQTT, value_parser = path(), requires = "mqtt_client_ca")]
+    mqtt_crl: Option<PathBuf>,
+    /// Acknowledge a message only once this many archives have it on disk; default: 1 with --store, else 0
+    #[arg(long, value_name = "N", help_heading = MQTT)]
+    mqtt_copies: Option<usize>,
+    /// Maximum number of sessions, connected or not; default: 100000
+    #[arg(long, value_name = "N", help_heading = MQTT)]
+    mqtt_max_sessions: Option<usize>,
+}
+
+impl MqttOptions {
+    /// Returns the library's options, or `None` if there is neither an endpoint nor a `default` for it.
+    pub(crate) fn build(mut self, default: Option<&str>) -> Result<Option<BrokerOptions>, Failure> {
+        if self.mqtt_listen.is_empty() {
+            self.mqtt_listen.extend(default.and_then(|text| text.parse::<Endpoint>().ok()));
+        }
+        if self.mqtt_listen.is_empty() {
+            let needs = "the --mqtt-* options need --mqtt-listen ADDR:PORT";
+            return if self == Self::default() { Ok(None) } else { Err(Failure::usage(needs)) };
+        }
+        let mut options = self.mqtt_listen.into_iter().fold(BrokerOptions::default(), BrokerOptions::listen);
+        options = self.mqtt_password_file.into_iter().fold(options, BrokerOptions::password_file);
+        options = self.mqtt_acl_file.into_iter().fold(options, BrokerOptions::acl_file);
+        options = self.mqtt_client_ca.into_iter().fold(options, BrokerOptions::client_ca);
+        options = self.mqtt_crl.into_iter().fold(options, BrokerOptions::crl);
+        options = self.mqtt_copies.into_iter().fold(options, BrokerOptions::copies);
+        options = self.mqtt_max_sessions.into_iter().fold(options, BrokerOptions::max_sessions);
+        if let Some(chain) = self.mqtt_cert {
+            options = options.certificate(&chain, self.mqtt_key.as_ref().unwrap_or(&chain));
+        }
+        if self.mqtt_allow_anonymous {
+            options = options.allow_anonymous();
+        }
+        match options.validate() {
+            Ok(()) => Ok(Some(options)),
+            Err(error @ StartError::Unauthenticated(_)) => Err(Failure::usage(format!(
+                "{error}: give --mqtt-password-file or --mqtt-client-ca, or else --mqtt-allow-anonymous"
+            ))),
+            Err(error) => Err(Failure::usage(format!("{error}; `peerchannel mqtt -h` lists the options"))),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The `mqtt` command, which runs a member with an MQTT listener.
+
+use std::time::Duration;
+
+use peerchannel::Mesh;
+use peerchannel_mqtt::{Broker, BrokerOptions, BrokerStats, StartError};
+use tokio::time::sleep;
+
+use crate::args::{MeshOptions, MqttArgs, Settings};
+use crate::commands::dashboard::named;
+use crate::failure::{Failure, with_causes};
+use crate::json::MqttLine;
+use crate::output::say;
+use crate::session;
+use crate::signals::Stop;
+use crate::tuning::Tuned;
+use crate::watch::watch;
+
+/// The default member name of the command's node.
+const NAME: &str = "mqtt";
+
+/// The default endpoint: MQTT's registered port, on loopback.
+const ENDPOINT: &str = "127.0.0.1:1883";
+
+/// Minimum interval between two `mqtt_stats` lines.
+const STATS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs until a signal, or until the mesh refuses the credential.
+pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let broker = args.mqtt.build(Some(ENDPOINT))?.unwrap_or_default();
+    let mut options = named(NAME, args.options, settings);
+    prepare(&mut options, settings)?;
+    let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
+        return Ok(());
+    };
+    let events = mesh.events();
+    let Some(broker) = start(&mesh, broker, &mut stop).await? else { return Ok(()) };
+    let mut result = tokio::select! {
+        () = stop.requested() => Ok(()),
+        failure = watch(&mesh, events, None) => Err(failure),
+        result = report(&mesh, &broker, args.json) => result,
+    };
+    if args.json {
+        result = result.and(say(&MqttLine::stats(&broker.stats()).text()));
+    }
+    broker.stop().await;
+    // With a store, messages that no other member takes over are on disk.
+    if mesh.store_status().is_some() {
+        mesh.leave().await;
+    } else {
+        session::leave(&mesh).await;
+    }
+    result
+}
+
+/// Amends the options of a node that is to have a listener.
+pub(super) fn prepare(options: &mut MeshOptions, settings: &Settings) -> Result<(), Failure> {
+    if settings.complete(options.clone()).outbox.is_some() {
+        return Err(Failure::usage("an MQTT listener does not use --outbox: give --store DIR instead"));
+    }
+    options.tuning.extend("standalone=true".parse::<Tuned>());
+    raise_file_limit();
+    Ok(())
+}
+
+/// Starts a listener. Leaves the mesh if that fails, or if a signal interrupts it, which gives `None`.
+pub(super) async fn start(
+    mesh: &Mesh,
+    options: BrokerOptions,
+    stop: &mut Stop,
+) -> Result<Option<Broker>, Failure> {
+    let result = tokio::select! {
+        started = Broker::start(mesh, options) => match started {
+            Ok(broker) => return Ok(Some(broker)),
+            Err(error) => Err(error),
+        },
+        () = stop.requested() => Ok(None),
+    };
+    mesh.leave().await;
+    result.map_err(|error| {
+        let advice = match error {
+            StartError::Bind { .. } => {
+                "; is another broker running? Stop it, or choose another --mqtt-listen"
+            }
+            _ => "",
+        };
+        Failure::runtime(format!("{}{advice}", with_causes(&error)))
+    })
+}
+
+/// Prints the endpoints, and with `json` the counters whenever they have changed.
+async fn report(mesh: &Mesh, broker: &Broker, json: bool) -> Result<(), Failure> {
+    if !json {
+        let endpoints: Vec<_> = broker.endpoints().iter().map(ToString::to_string).collect();
+        let (name, address) = (mesh.mesh_name().as_str(), mesh.local_address());
+        say(&format!(
+            "serving MQTT for {name:?} at {}; members connect at {address}",
+            endpoints.join(" and ")
+        ))?;
+        return std::future::pending().await;
+    }
+    say(&MqttLine::listening(broker).text())?;
+    let mut printed = BrokerStats::default();
+    loop {
+        sleep(STATS_INTERVAL).await;
+        if std::mem::replace(&mut printed, broker.stats()) != printed {
+            say(&MqttLine::stats(&printed).text())?;
+        }
+    }
+}
+
+/// Raises the limit of open files to its maximum, because each client takes one and the default is often 1,024.
+fn raise_file_limit() {
+    #[cfg(unix)]
+    {
+        use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        // macOS reports no maximum, but refuses more than this.
+        let wanted = maximum.unwrap_or(10_240);
+        if current.is_some_and(|current| current < wanted) {
+            // The listener warns if it runs out of files.
+            let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
+        }
+    }
+}

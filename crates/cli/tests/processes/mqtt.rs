@@ -1,0 +1,166 @@
+//! The `mqtt` command with Mosquitto's clients and files. `crates/js/tests/mqtt.test.js` has the other clients.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::common::{ONLINE, Place, Proc, Ran, eventually, peerchannel, run, skip};
+
+/// Returns whether Mosquitto's tools are installed, and reports the test as skipped otherwise.
+fn has_mosquitto(test: &str) -> bool {
+    let is_installed =
+        ["mosquitto_pub", "mosquitto_passwd"].iter().all(|tool| Command::new(tool).output().is_ok());
+    if !is_installed {
+        skip(test, "mosquitto and its clients are not installed");
+    }
+    is_installed
+}
+
+fn command(more: &[&str]) -> Command {
+    let mut command =
+        peerchannel(["mqtt", "m", "--open", "--json", "--resolver=none", "--listen=127.0.0.1:0"]);
+    command.args(more);
+    command
+}
+
+/// Returns the ports of a listener's endpoints.
+fn ports(listener: &Proc) -> Vec<String> {
+    let listening = listener.wait("mqtt_listening", ONLINE).event;
+    let port = |url: &serde_json::Value| url.as_str().unwrap().rsplit(':').next().unwrap().to_owned();
+    listening["endpoints"].as_array().unwrap().iter().map(port).collect()
+}
+
+fn client(tool: &str, port: &str, args: &[&str]) -> Command {
+    let mut command = Command::new(tool);
+    command.args(["-h", "127.0.0.1", "-p", port]).args(args);
+    command
+}
+
+/// Publishes a retained message with MQTT 5, which reports a refusal on stderr.
+fn retain(port: &str, topic: &str, args: &[&str]) -> Ran {
+    let mut command = client("mosquitto_pub", port, &["-V5", "-q1", "-r", "-t", topic, "-m", topic]);
+    command.args(args);
+    run(command, "", ONLINE)
+}
+
+fn is_accepted(ran: &Ran) -> bool {
+    ran.status.success() && ran.stderr.is_empty()
+}
+
+fn set_password(file: &Path, user: &str) {
+    let mut command = Command::new("mosquitto_passwd");
+    command.args((!file.exists()).then_some("-c")).arg("-b").arg(file).args([user, "tea"]);
+    run(command, "", ONLINE).expect(0, &[]);
+}
+
+#[test]
+fn clients_of_each_mqtt_version_and_a_json_node_hear_each_other() {
+    if !has_mosquitto("clients_of_each_mqtt_version_and_a_json_node_hear_each_other") {
+        return;
+    }
+    let place = Place::open();
+    let mut node = place.node_with("ann", &[], &["--mqtt-listen", "127.0.0.1:0"]);
+    let port = &ports(&node)[0];
+    for version in ["31", "311", "5"] {
+        let topic = format!("native/{version}");
+        node.send(&json!({"cmd": "publish", "channel": topic, "key": "retained", "payload": version}));
+        let ran =
+            run(client("mosquitto_sub", port, &["-V", version, "-q2", "-C1", "-t", &topic]), "", ONLINE);
+        assert_eq!(ran.stdout.trim(), version);
+    }
+    let bob = place.node("bob", &[&node.addr()]);
+    bob.wait("online", ONLINE);
+    let args = ["-V5", "-q2", "-t", "a/b", "-m", "21", "-D", "publish", "user-property", "unit", "K"];
+    run(client("mosquitto_pub", port, &args), "", ONLINE).expect(0, &[]);
+    let message = bob.wait_from(0, "message", ONLINE, |event| event["channel"] == "a/b").event;
+    assert_eq!((&message["payload"], message["headers"].to_string().contains("unit")), (&json!("21"), true));
+    node.stats();
+    assert_eq!(node.wait("mqtt_stats", ONLINE).event["received"], 1);
+}
+
+#[test]
+fn password_and_acl_files_apply_and_are_read_again() {
+    if !has_mosquitto("password_and_acl_files_apply_and_are_read_again") {
+        return;
+    }
+    let place = Place::open();
+    let (users, acl) = (place.path("users"), place.secret("acl", "pattern readwrite home/%u/#\n"));
+    set_password(&users, "ann");
+    let files = ["--mqtt-password-file", users.to_str().unwrap(), "--mqtt-acl-file", acl.to_str().unwrap()];
+    let listener = Proc::start("mqtt", command(&[&files[..], &["--mqtt-listen=127.0.0.1:0"]].concat()));
+    let (port, ann, bob) = (&ports(&listener)[0], ["-u", "ann", "-P", "tea"], ["-u", "bob", "-P", "tea"]);
+    retain(port, "home/ann/a", &[]).expect(0x87, &[]);
+    retain(port, "home/ann/a", &["-u", "ann", "-P", "coffee"]).expect(0x86, &[]);
+    retain(port, "home/bob/a", &ann).expect(0, &["Not authorized"]);
+    assert!(is_accepted(&retain(port, "home/ann/a", &ann)));
+
+    set_password(&users, "bob");
+    eventually("bob is let in", ONLINE, || is_accepted(&retain(port, "home/bob/a", &bob)));
+    let mut reader = client("mosquitto_sub", port, &["-t#", "-F", r#"{"event":"%t"}"#]);
+    reader.args(bob);
+    let reader = Proc::start("mosquitto_sub", reader);
+    reader.wait("home/bob/a", ONLINE);
+    assert!(reader.all("home/ann/a").is_empty());
+
+    fs::write(&acl, "topic reed #\n").unwrap();
+    listener.wait_stderr("line 1: \"reed\" is not", ONLINE);
+    assert!(is_accepted(&retain(port, "home/ann/a", &ann)));
+    fs::write(&users, "").unwrap();
+    listener.wait_stderr("password was changed or removed", ONLINE);
+    retain(port, "home/ann/a", &ann).expect(0x86, &[]);
+}
+
+#[test]
+fn client_certificate_names_the_user_until_it_is_revoked() {
+    if !has_mosquitto("client_certificate_names_the_user_until_it_is_revoked") {
+        return;
+    }
+    let place = Place::open();
+    let path = |name: &str| place.path(name).to_str().unwrap().to_owned();
+    let cert = |args: &[&str]| run(peerchannel([&["cert"], args].concat()), "", ONLINE).expect(0, &[]);
+    cert(&["ca", &path("ca")]);
+    cert(&["issue", &path("ca"), "ann"]);
+    let server = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    place.secret("server.pem", &(server.cert.pem() + &server.signing_key.serialize_pem()));
+    place.secret("acl", "user ann\ntopic ann/#\n");
+    let mut command = command(&["--mqtt-listen=mqtts://127.0.0.1:0"]);
+    for (option, file) in
+        [("cert", "server.pem"), ("client-ca", "ca/ca.pem"), ("crl", "ca/crl.pem"), ("acl-file", "acl")]
+    {
+        command.arg(format!("--mqtt-{option}={}", path(file)));
+    }
+    let listener = Proc::start("mqtt", command);
+    let port = &ports(&listener)[0];
+    let tls = ["--cafile", &path("server.pem")];
+    let ann = [tls[0], tls[1], "--cert", &path("ca/ann.pem"), "--key", &path("ca/ann.key")];
+    retain(port, "ann/a", &[tls[0], tls[1], "-u", "ann"]).expect(0x87, &[]);
+    retain(port, "bob/a", &ann).expect(0, &["Not authorized"]);
+    assert!(is_accepted(&retain(port, "ann/a", &ann)));
+
+    let mut reader = client("mosquitto_sub", port, &["-t#", "-F", r#"{"event":"%t"}"#]);
+    reader.args(ann);
+    let reader = Proc::start("mosquitto_sub", reader);
+    reader.wait("ann/a", ONLINE);
+    cert(&["revoke", &path("ca"), "ann"]);
+    listener.wait_stderr("certificate is no longer valid", ONLINE);
+    assert!(!retain(port, "ann/a", &ann).status.success());
+}
+
+#[test]
+fn listener_that_cannot_start_names_the_cause_and_the_remedy() {
+    let place = Place::open();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (taken, plain) = (taken.local_addr().unwrap().to_string(), place.secret("users", "ann:tea\n"));
+    for (args, status, text) in [
+        (&["--mqtt-listen", "192.0.2.1:1883"][..], 2, "--mqtt-allow-anonymous"),
+        (&["--mqtt-listen", "mqtts://127.0.0.1:0"], 2, "needs a certificate"),
+        (&["--mqtt-listen", "http://127.0.0.1:0"], 2, "ws://"),
+        (&["--outbox", place.path("outbox").to_str().unwrap()], 2, "--store"),
+        (&["--mqtt-listen", &taken], 1, "another broker"),
+        (&["--mqtt-password-file", plain.to_str().unwrap()], 1, "line 1: the password is not hashed"),
+    ] {
+        run(command(args), "", ONLINE).expect(status, &[text]);
+    }
+}

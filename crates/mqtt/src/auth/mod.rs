@@ -1,0 +1,36 @@
+//! Users and their rights, from the password and ACL files of Mosquitto.
+
+mod acl;
+mod passwords;
+
+use std::sync::Arc;
+
+pub(crate) use self::acl::{Access, Acl, Client};
+pub(crate) use self::passwords::{PasswordHash, Passwords};
+
+/// How a client has proved who it is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Login {
+    /// It has not. The user name, if any, is what the client claims.
+    Anonymous(Option<Arc<str>>),
+    Password(Arc<str>, Arc<PasswordHash>),
+    /// By a certificate with this common name.
+    Certificate(Arc<str>),
+}
+
+impl Login {
+    pub(crate) fn user(&self) -> Option<&str> {
+        match self {
+            Self::Anonymous(user) => user.as_deref(),
+            Self::Password(user, _) | Self::Certificate(user) => Some(user),
+        }
+    }
+}
+
+/// Parses each line that is neither blank nor a comment, and adds its number to an error.
+fn parse_lines(text: &str, mut parse: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
+    let lines = (1..).zip(text.lines().map(str::trim));
+    lines
+        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+        .try_for_each(|(number, line)| parse(line).map_err(|problem| format!("line {number}: {problem}")))
+}

@@ -1,0 +1,98 @@
+//! [`Broker`], the handle of a running listener.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel::Mesh;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::driver::{self, Gate, Shared};
+use crate::options::{BrokerOptions, Endpoint, StartError};
+use crate::stats::BrokerStats;
+
+/// How long [`Broker::stop`] waits until the sessions are saved and the clients are told.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An MQTT listener on a node. A node should have only one. Like every handle, it keeps the node in the mesh.
+///
+/// Stop it with [`stop`](Self::stop). Dropping it is like a crash, except that the other listeners notice at once.
+#[must_use = "the listener stops when it is dropped"]
+pub struct Broker {
+    shared: Arc<Shared>,
+    endpoints: Vec<Endpoint>,
+    _tasks: JoinSet<()>,
+}
+
+impl Broker {
+    /// Binds the endpoints, loads the mesh's sessions and retained messages, and begins to accept clients.
+    ///
+    /// The node must be [standalone](peerchannel::Join::standalone). If it has no neighbor, the call first waits up
+    /// to 2 s for one. Cancel safe.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub async fn start(mesh: &Mesh, options: BrokerOptions) -> Result<Self, StartError> {
+        options.validate()?;
+        if !mesh.is_standalone() {
+            return Err(StartError::NotStandalone);
+        }
+        let gate = Gate::load(&options).await?;
+        let sockets = options
+            .endpoints
+            .iter()
+            .map(|endpoint| driver::bind(*endpoint))
+            .collect::<Result<Vec<_>, _>>()?;
+        let endpoints: Vec<_> = sockets.iter().map(|(endpoint, _)| *endpoint).collect();
+        let mut tasks = JoinSet::new();
+        let shared = driver::start(mesh, (&options, &endpoints), gate, &mut tasks).await?;
+        for (endpoint, socket) in sockets {
+            tasks.spawn(driver::accept(shared.clone(), endpoint, socket));
+        }
+        Ok(Self { shared, endpoints, _tasks: tasks })
+    }
+
+    /// Serves a client on a stream that the application has accepted, such as a Unix socket. `address` names the
+    /// client in the log. Must be called within a tokio runtime.
+    pub fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, address: &str) {
+        driver::serve(&self.shared, stream, address);
+    }
+
+    /// Returns the endpoints, with the ports that were picked.
+    #[must_use]
+    pub fn endpoints(&self) -> &[Endpoint] {
+        &self.endpoints
+    }
+
+    /// Returns the listener's counters.
+    #[must_use]
+    pub fn stats(&self) -> BrokerStats {
+        self.shared.with(|engine| engine.stats())
+    }
+
+    /// Disconnects the clients, publishes their wills, and waits up to 5 s until their sessions are saved. Call it
+    /// before leaving the mesh. Dropping the future drops the listener.
+    pub async fn stop(self) {
+        self.shared.with(|engine| engine.stop());
+        let stopped = async {
+            while !self.shared.is_idle() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let _ = timeout(STOP_TIMEOUT, stopped).await;
+    }
+}
+
+impl Drop for Broker {
+    fn drop(&mut self) {
+        self.shared.abandon();
+    }
+}
+
+impl fmt::Debug for Broker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Broker").field("endpoints", &self.endpoints).finish_non_exhaustive()
+    }
+}

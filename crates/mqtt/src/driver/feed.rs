@@ -1,0 +1,169 @@
+//! The task that passes the mesh's messages and retained values to the engine, and takes its checkpoints.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel::error::{HistoryError, Left};
+use peerchannel::{History, Incoming, Mesh, Subscription};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::records::Relisting;
+use super::shared::Shared;
+use super::uplink::MeshUplink;
+use crate::engine::Engine;
+use crate::message::{Message, RETAINED_KEY};
+
+/// Interval between checkpoints. After a crash, a client can get again what it has acknowledged in this time.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Bytes per second of checkpoints. Larger cursors are saved less often.
+const CHECKPOINT_RATE: usize = 64 << 10;
+
+/// Maximum number of items for one call of the engine.
+const BATCH_MAX: usize = 256;
+
+/// Interval at which a congested session is checked.
+const CONGESTION_POLL: Duration = Duration::from_millis(1);
+
+pub(super) struct Feed {
+    /// Every message, with a cursor. It includes this node's own, so that the cursor passes them.
+    messages: Subscription,
+    /// The same channels without superseded values.
+    values: Subscription,
+}
+
+/// Subscribes to the channels of all topics.
+pub(super) async fn subscribe(mesh: &Mesh, history: History) -> Result<Subscription, HistoryError> {
+    let all = mesh.subscribe_matching("#").map_err(|_| Left)?;
+    all.lossless().history_with_echo(history).await
+}
+
+/// Counts and logs a loss report.
+pub(super) fn report(engine: &mut Engine<MeshUplink>, loss: &Incoming) {
+    let count = match loss {
+        Incoming::Gap(gap) => gap.count(),
+        Incoming::Lagged(count) => *count,
+        _ => 1,
+    };
+    engine.on_loss(count, loss);
+}
+
+impl Feed {
+    pub(super) async fn open(mesh: &Mesh) -> Result<Self, HistoryError> {
+        // In this order, a value is retained by the time that its message is routed.
+        let values = subscribe(mesh, History::Latest).await?;
+        Ok(Self { values, messages: subscribe(mesh, History::Last(0)).await? })
+    }
+
+    /// Reads the retained messages, and takes the first checkpoints. Cancel safe.
+    pub(super) async fn load(&mut self, shared: &Shared) {
+        while let Some(item) = self.values.next_in_history().await {
+            self.read_values(shared, Some(item));
+        }
+        while let Some(item) = self.messages.next_in_history().await {
+            self.read_messages(shared, item);
+        }
+        // The second one makes the first the floor.
+        self.checkpoint(shared);
+        self.checkpoint(shared);
+    }
+
+    /// Runs until the node leaves the mesh, and then stops the listener.
+    pub(super) async fn run(mut self, shared: Arc<Shared>) {
+        let (mut relisting, mut checkpoint_at) = (Relisting::new(&shared), Instant::now());
+        loop {
+            if Instant::now() >= checkpoint_at {
+                checkpoint_at = Instant::now() + self.checkpoint(&shared);
+            }
+            tokio::select! {
+                biased;
+                item = self.messages.next() => {
+                    let Some(item) = item else { break };
+                    if let Some(session) = self.read_messages(&shared, item) {
+                        while shared.with(|engine| engine.is_draining(session)) {
+                            sleep(CONGESTION_POLL).await;
+                        }
+                    }
+                }
+                Some(item) = self.values.next() => self.read_values(&shared, Some(item)),
+                () = sleep_until(checkpoint_at) => {}
+            }
+            if relisting.is_due() {
+                let Ok(values) = subscribe(shared.mesh(), History::Latest).await else { break };
+                self.read_values(&shared, None);
+                self.values = values;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        shared.with(Engine::stop);
+    }
+
+    /// Routes `first` and the items that are ready behind it. Returns a session to wait for.
+    fn read_messages(&mut self, shared: &Shared, first: Incoming) -> Option<crate::engine::SessionId> {
+        let (mut messages, mut ids, mut losses) = (Vec::new(), Vec::new(), Vec::new());
+        let ready = std::iter::from_fn(|| self.messages.try_next()).take(BATCH_MAX);
+        for item in std::iter::once(first).chain(ready) {
+            match item {
+                // The engine has routed the messages of its own clients. Earlier runs' messages count as history.
+                Incoming::Message(message)
+                    if message.own && !message.history && super::is_from_listener(&message.headers) => {}
+                Incoming::Message(message) => {
+                    ids.extend(message.id().map(str::to_owned));
+                    messages.extend(convert(&message));
+                }
+                loss => losses.push(loss),
+            }
+        }
+        self.read_values(shared, None);
+        if messages.is_empty() && losses.is_empty() {
+            return None;
+        }
+        shared.with(|engine| {
+            losses.iter().for_each(|loss| report(engine, loss));
+            ids.iter().for_each(|id| engine.on_message_id(id));
+            messages.into_iter().filter_map(|message| engine.on_message(message)).last()
+        })
+    }
+
+    /// Applies `first` and the values that are ready. Losses are left to the other subscription, which has them too.
+    fn read_values(&mut self, shared: &Shared, first: Option<Incoming>) {
+        let ready = std::iter::from_fn(|| self.values.try_next()).take(16 * BATCH_MAX);
+        let mut values = Vec::new();
+        for item in first.into_iter().chain(ready) {
+            match item {
+                Incoming::Message(message) if message.key == RETAINED_KEY => values.extend(convert(&message)),
+                Incoming::Incomplete(report) => {
+                    tracing::warn!("retained MQTT messages may be missing: {report}");
+                }
+                _ => {}
+            }
+        }
+        values.retain(|message| message.retain);
+        if !values.is_empty() {
+            shared.with(|engine| values.into_iter().for_each(|message| engine.on_retained(message)));
+        }
+    }
+
+    /// Takes a checkpoint, and returns the time until the next one.
+    fn checkpoint(&self, shared: &Shared) -> Duration {
+        let mut size = 0;
+        let cursor = || {
+            let cursor =
+                self.messages.cursor().map(|cursor| Bytes::from(cursor.to_bytes())).unwrap_or_default();
+            size = cursor.len();
+            // Without its cursor, a checkpoint has only its time.
+            Some(cursor).filter(|cursor| cursor.len() + 64 <= shared.mesh().max_message()).unwrap_or_default()
+        };
+        shared.with(|engine| engine.checkpoint(cursor));
+        CHECKPOINT_INTERVAL * (size / CHECKPOINT_RATE).clamp(1, 16) as u32
+    }
+}
+
+fn convert(message: &peerchannel::Message) -> Option<Message> {
+    let converted = Message::from_mesh(message);
+    if converted.is_none() {
+        tracing::debug!(channel = ?message.channel, "MQTT clients cannot get a channel with + or # in its name");
+    }
+    converted
+}

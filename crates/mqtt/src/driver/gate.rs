@@ -1,0 +1,245 @@
+//! Authentication of clients, by files that are read again when they change.
+
+use std::fmt::Display;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use mqtt_proto::v5::ConnectReasonCode;
+use peerchannel::security::Text;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::shared::Shared;
+use super::tls::{ClientChain, Tls};
+use super::websocket::Origins;
+use crate::auth::{Acl, Login, Passwords};
+use crate::options::{BrokerOptions, Files, StartError};
+
+/// Maximum size of a file in bytes. It fits the passwords of 400,000 users.
+const FILE_MAX: u64 = 64 << 20;
+
+/// Interval at which the files are checked. One is read once it is the same in two checks, so not while it is written.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Maximum number of passwords that are hashed at a time, so that wrong guesses cannot take all cores.
+const HASHES_MAX: usize = 2;
+
+type Refusal = (ConnectReasonCode, String);
+
+/// The size and the modification time of each file of one setting, or `None` for one that is missing.
+type Stamps = Vec<Option<(u64, Option<SystemTime>)>>;
+
+pub(crate) struct Gate {
+    files: Files,
+    allows_anonymous: bool,
+    origins: Origins,
+    passwords: watch::Sender<Option<Arc<Passwords>>>,
+    acl: watch::Sender<Option<Arc<Acl>>>,
+    tls: watch::Sender<Option<Tls>>,
+    /// The files of each [`Setting`] as they were before they were first read.
+    stamps: [Stamps; 3],
+    hashing: Arc<Semaphore>,
+}
+
+/// A group of files that is reloaded together.
+#[derive(Debug, Clone, Copy)]
+enum Setting {
+    Passwords,
+    Acl,
+    Tls,
+}
+
+impl Setting {
+    const ALL: [Self; 3] = [Self::Passwords, Self::Acl, Self::Tls];
+
+    fn paths(self, files: &Files) -> Vec<&PathBuf> {
+        match self {
+            Self::Passwords => files.passwords.iter().collect(),
+            Self::Acl => files.acl.iter().collect(),
+            Self::Tls => files
+                .identity
+                .iter()
+                .flat_map(|(chain, key)| [chain, key])
+                .chain(&files.client_ca)
+                .chain(&files.crl)
+                .collect(),
+        }
+    }
+
+    fn stamps(self, files: &Files) -> Stamps {
+        let stamp = |path: &PathBuf| path.metadata().ok().map(|file| (file.len(), file.modified().ok()));
+        self.paths(files).into_iter().map(stamp).collect()
+    }
+}
+
+impl Gate {
+    pub(crate) async fn load(options: &BrokerOptions) -> Result<Self, StartError> {
+        let mut gate = Self {
+            files: options.files.clone(),
+            allows_anonymous: options.allows_anonymous || !options.files.has_logins(),
+            origins: if options.is_open_by_default() { Origins::Local } else { Origins::Any },
+            passwords: watch::Sender::default(),
+            acl: watch::Sender::default(),
+            tls: watch::Sender::default(),
+            stamps: Default::default(),
+            hashing: Arc::new(Semaphore::new(HASHES_MAX)),
+        };
+        if gate.files.acl.is_some() && !gate.files.has_logins() {
+            tracing::warn!(
+                "without a password file or a client CA, MQTT clients can claim any user of the ACL"
+            );
+        }
+        if !gate.has_files() {
+            return Ok(gate);
+        }
+        let load = move || {
+            gate.stamps = Setting::ALL.map(|setting| setting.stamps(&gate.files));
+            Setting::ALL.into_iter().try_for_each(|setting| gate.read(setting)).map(|()| gate)
+        };
+        spawn_blocking(load).await.map_err(|_| StartError::Left)?
+    }
+
+    fn has_files(&self) -> bool {
+        Setting::ALL.iter().any(|setting| !setting.paths(&self.files).is_empty())
+    }
+
+    /// Reads the files of a setting, which blocks. After an error, the setting is unchanged.
+    fn read(&self, setting: Setting) -> Result<(), StartError> {
+        match setting {
+            Setting::Passwords => {
+                _ = self.passwords.send_replace(parse(self.files.passwords.as_deref(), Passwords::parse)?);
+            }
+            Setting::Acl => _ = self.acl.send_replace(parse(self.files.acl.as_deref(), Acl::parse)?),
+            Setting::Tls => _ = self.tls.send_replace(Tls::load(&self.files)?),
+        }
+        Ok(())
+    }
+
+    /// Applies the current files to the sessions.
+    pub(super) fn apply(&self, shared: &Shared) {
+        let acl = self.acl.borrow().clone();
+        shared.with(|engine| {
+            engine.check_logins(|login| self.is_current(login));
+            engine.set_acl(acl);
+        });
+    }
+
+    /// Checks a client's credentials. `certified` is the name in its certificate.
+    pub(super) async fn authenticate(
+        &self,
+        certified: Option<Arc<str>>,
+        user: Option<Arc<str>>,
+        password: Option<Bytes>,
+    ) -> Result<Login, Refusal> {
+        let passwords = self.passwords.borrow().clone();
+        match (certified, user, passwords) {
+            (Some(name), ..) => Ok(Login::Certificate(name)),
+            (None, Some(user), Some(passwords)) => {
+                let (permit, name) = (self.hashing.clone().acquire_owned().await, user.clone());
+                let verify = move || {
+                    let _permit = permit;
+                    passwords.verify(&name, &password.unwrap_or_default())
+                };
+                let hash =
+                    spawn_blocking(verify).await.ok().flatten().ok_or_else(|| wrong_password(&user))?;
+                Ok(Login::Password(user, hash))
+            }
+            // Where some clients prove their names, others cannot just claim one.
+            (None, user, _) if self.allows_anonymous => {
+                Ok(Login::Anonymous(user.filter(|_| !self.files.has_logins())))
+            }
+            (None, _, Some(_)) => {
+                Err((ConnectReasonCode::NotAuthorized, "a user name and a password are required".into()))
+            }
+            (None, _, None) => {
+                Err((ConnectReasonCode::NotAuthorized, "a client certificate is required".into()))
+            }
+        }
+    }
+
+    /// Fails if a login has become invalid since it was checked.
+    pub(super) fn confirm(&self, login: Login) -> Result<Login, Refusal> {
+        if self.is_current(&login) {
+            Ok(login)
+        } else {
+            Err(wrong_password(login.user().unwrap_or_default()))
+        }
+    }
+
+    fn is_current(&self, login: &Login) -> bool {
+        let Login::Password(user, hash) = login else { return true };
+        self.passwords.borrow().as_ref().is_some_and(|passwords| passwords.hash_of(user) == Some(hash))
+    }
+
+    /// Waits until the authorities or the revocation lists no longer accept a client's certificates.
+    pub(super) async fn revoked(&self, chain: &ClientChain) {
+        let _ =
+            self.tls.subscribe().wait_for(|tls| !tls.as_ref().is_some_and(|tls| tls.accepts(chain))).await;
+    }
+
+    pub(super) fn tls(&self) -> Option<Arc<rustls::ServerConfig>> {
+        self.tls.borrow().as_ref().map(|tls| tls.config.clone())
+    }
+
+    pub(super) const fn origins(&self) -> Origins {
+        self.origins
+    }
+}
+
+/// Reads the files again whenever they have changed.
+pub(super) async fn reload(shared: Arc<Shared>) {
+    // For each setting, the files as they were last read, and at the last check.
+    let mut known = shared.gate().stamps.clone().map(|stamps| (stamps.clone(), stamps));
+    while shared.gate().has_files() {
+        sleep(CHECK_INTERVAL).await;
+        let shared = shared.clone();
+        let check = move || {
+            let gate = shared.gate();
+            for (setting, (read, seen)) in Setting::ALL.into_iter().zip(&mut known) {
+                let stamps = setting.stamps(&gate.files);
+                if std::mem::replace(seen, stamps.clone()) == stamps
+                    && std::mem::replace(read, stamps.clone()) != stamps
+                {
+                    match gate.read(setting) {
+                        Ok(()) => tracing::info!(files = ?setting.paths(&gate.files), "reloaded"),
+                        Err(error) => tracing::warn!("{error}; the previous contents still apply"),
+                    }
+                    gate.apply(&shared);
+                }
+            }
+            known
+        };
+        let Ok(checked) = spawn_blocking(check).await else { return };
+        known = checked;
+    }
+}
+
+fn wrong_password(user: &str) -> Refusal {
+    let user = &user[..user.floor_char_boundary(64)];
+    (
+        ConnectReasonCode::BadUserNameOrPassword,
+        format!("the user {user:?} is unknown, or the password is wrong"),
+    )
+}
+
+fn parse<T>(path: Option<&Path>, parse: fn(&str) -> Result<T, String>) -> Result<Option<Arc<T>>, StartError> {
+    let Some(path) = path else { return Ok(None) };
+    let text = Text::decode(&read(path)?).map_err(invalid(path))?;
+    parse(text.as_str()).map(|parsed| Some(Arc::new(parsed))).map_err(invalid(path))
+}
+
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, StartError> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_MAX + 1).read_to_end(&mut bytes))
+        .map_err(invalid(path))?;
+    if bytes.len() as u64 > FILE_MAX { Err(invalid(path)("it is larger than 64 MiB")) } else { Ok(bytes) }
+}
+
+pub(super) fn invalid<E: Display>(path: &Path) -> impl Fn(E) -> StartError {
+    |problem| StartError::File { path: path.to_owned(), problem: problem.to_string() }
+}

@@ -1,0 +1,112 @@
+//! The tasks that connect the [`Engine`](crate::engine::Engine) to sockets, the mesh and the clock.
+//!
+//! All of them call the engine under one lock, through [`Shared::with`]. There is one task for each connection,
+//! endpoint, shared subscription and running replay, and a fixed number of others.
+
+mod shared;
+mod uplink;
+
+mod accept;
+mod connection;
+mod gate;
+mod tls;
+mod websocket;
+
+mod commit;
+mod feed;
+mod records;
+mod replay;
+mod shares;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel::Mesh;
+use peerchannel::channel::Headers;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+pub(crate) use self::accept::{accept, bind, serve};
+use self::feed::Feed;
+pub(crate) use self::gate::Gate;
+use self::records::Records;
+pub(crate) use self::shared::Shared;
+use self::uplink::MeshUplink;
+use crate::engine::{Engine, Setup};
+use crate::message::unix_ms;
+use crate::options::{BrokerOptions, Endpoint, StartError};
+use crate::record::{CheckpointRecord, ListenerRecord};
+use crate::stats;
+
+/// How long a listener without a neighbor waits for one, and then for the member list. A client that connects
+/// before the mesh is known would be told that it has no session.
+const MESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a listener waits for the mesh's sessions and retained messages. It loads the rest while it runs.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Interval of the engine's timeouts.
+const TICK: Duration = Duration::from_millis(250);
+
+/// Bytes that a packet may have in addition to the mesh's largest payload, for its topic and properties.
+const PACKET_OVERHEAD: usize = 8 << 10;
+
+/// Creates the engine, loads the mesh's state into it, and spawns the tasks that keep it current.
+pub(crate) async fn start(
+    mesh: &Mesh,
+    (options, endpoints): (&BrokerOptions, &[Endpoint]),
+    gate: Gate,
+    tasks: &mut JoinSet<()>,
+) -> Result<Arc<Shared>, StartError> {
+    if timeout(MESH_TIMEOUT, mesh.wait_online()).await.is_ok() {
+        let _ = timeout(MESH_TIMEOUT, mesh.wait_members()).await;
+    }
+    let wall_ms = unix_ms(mesh.wall_time());
+    let mut feed = Feed::open(mesh).await.map_err(|_| StartError::Left)?;
+    let mut records = Records::open(mesh).await.map_err(|_| StartError::Left)?;
+    let listener = ListenerRecord {
+        node: Bytes::copy_from_slice(mesh.node_id().as_bytes()),
+        epoch: mesh.epoch().get(),
+        endpoints: endpoints.iter().map(ToString::to_string).collect(),
+        ..ListenerRecord::default()
+    };
+    let setup = Setup {
+        run: rand::random(),
+        listener,
+        checkpoint: CheckpointRecord { cursor: Bytes::new(), wall_ms },
+        sessions_max: options.sessions_max,
+        packet_max: packet_max(mesh),
+    };
+    let shared = Arc::new(Shared::new(mesh, Engine::new(setup, MeshUplink::new(mesh, options.copies)), gate));
+    shared.gate().apply(&shared);
+    let _ = timeout(LOAD_TIMEOUT, async { tokio::join!(feed.load(&shared), records.load(&shared)) }).await;
+    tasks.spawn(feed.run(shared.clone()));
+    tasks.spawn(records.run(shared.clone()));
+    tasks.spawn(commit::run(shared.clone(), options.copies));
+    tasks.spawn(replay::run(shared.clone()));
+    tasks.spawn(shares::run(shared.clone()));
+    tasks.spawn(gate::reload(shared.clone()));
+    tasks.spawn(tick(shared.clone()));
+    Ok(shared)
+}
+
+fn packet_max(mesh: &Mesh) -> usize {
+    mesh.max_message() + PACKET_OVERHEAD
+}
+
+/// Returns whether a message with these headers was published by an MQTT listener.
+fn is_from_listener(headers: &Headers) -> bool {
+    headers.get(crate::message::QOS).is_some()
+}
+
+async fn tick(shared: Arc<Shared>) {
+    let export = stats::exporter(shared.mesh());
+    loop {
+        export(&shared.with(|engine| {
+            engine.tick();
+            engine.stats()
+        }));
+        sleep(TICK).await;
+    }
+}

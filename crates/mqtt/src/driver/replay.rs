@@ -1,0 +1,121 @@
+//! The tasks that rebuild the queues of sessions from the mesh's history.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::feed;
+use super::shared::Shared;
+use crate::engine::Replay;
+use crate::message::Message;
+use crate::record::CheckpointRecord;
+
+/// Maximum number of concurrent replays. Sessions that wait meanwhile share a later one.
+const REPLAYS_MAX: usize = 8;
+
+/// Number of messages, and their bytes, within which the order of a listener's publishes is restored.
+const WINDOW_MAX: usize = 4096;
+const WINDOW_BYTES_MAX: usize = 4 << 20;
+
+/// How long a replay waits for clients that read nothing, before it makes room for another.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How much earlier than a checkpoint without a cursor a replay starts, to allow for clocks and delays.
+const TIME_MARGIN: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(shared: Arc<Shared>) {
+    let mut replays = JoinSet::new();
+    loop {
+        while replays.len() < REPLAYS_MAX
+            && let Some(replay) = shared.with(|engine| engine.begin_replay())
+        {
+            let shared = shared.clone();
+            replays.spawn(async move {
+                let is_complete = read(&shared, &replay).await.is_some();
+                shared.with(|engine| engine.end_replay(&replay, is_complete));
+            });
+        }
+        tokio::select! {
+            biased;
+            Some(_) = replays.join_next() => {}
+            () = shared.replay.notified() => {}
+        }
+    }
+}
+
+/// Returns `None` if the replay ends early.
+async fn read(shared: &Shared, replay: &Replay) -> Option<()> {
+    let Some(mut history) = open(shared.mesh(), replay.from.record()).await else {
+        // The node has left the mesh, and the listener is about to stop.
+        sleep(STALL_TIMEOUT).await;
+        return None;
+    };
+    let (mut window, mut bytes) = (Vec::new(), 0);
+    while let Some(item) = history.next_in_history().await {
+        let Incoming::Message(message) = item else {
+            shared.with(|engine| feed::report(engine, &item));
+            continue;
+        };
+        message.id().inspect(|id| shared.with(|engine| engine.on_message_id(id)));
+        let converted =
+            Message::from_history(&message).filter(|message| message.qos > mqtt_proto::QoS::Level0);
+        bytes += converted.as_ref().map_or(0, Message::size);
+        window.extend(converted);
+        if window.len() >= WINDOW_MAX || bytes >= WINDOW_BYTES_MAX {
+            let mut first = restore_order(window);
+            window = first.split_off(first.len().div_ceil(2));
+            bytes = window.iter().map(Message::size).sum();
+            deliver(shared, replay, first).await?;
+        }
+        tokio::task::coop::consume_budget().await;
+    }
+    deliver(shared, replay, restore_order(window)).await
+}
+
+async fn open(mesh: &Mesh, checkpoint: &CheckpointRecord) -> Option<Subscription> {
+    if let Ok(cursor) = Cursor::from_bytes(&checkpoint.cursor)
+        && let Ok(history) = feed::subscribe(mesh, History::From(cursor)).await
+    {
+        return Some(history);
+    }
+    tracing::warn!(
+        "an MQTT session has no usable cursor, so it continues from a minute before its checkpoint"
+    );
+    let time = UNIX_EPOCH.checked_add(Duration::from_millis(checkpoint.wall_ms));
+    let age = time.and_then(|time| mesh.wall_time().duration_since(time).ok()).unwrap_or_default();
+    feed::subscribe(mesh, History::Since(age + TIME_MARGIN)).await.ok()
+}
+
+async fn deliver(shared: &Shared, replay: &Replay, messages: Vec<Message>) -> Option<()> {
+    let deadline = Instant::now() + STALL_TIMEOUT;
+    while !shared.with(|engine| engine.replay_has_room(replay))? {
+        (Instant::now() < deadline).then_some(())?;
+        sleep(Duration::from_millis(5)).await;
+    }
+    shared.with(|engine| messages.into_iter().for_each(|message| engine.on_replayed(replay, message)));
+    Some(())
+}
+
+/// Sorts the messages of each listener into the order in which it published them, within the places that they have.
+/// The mesh orders only each channel. That order is kept in any case.
+fn restore_order(messages: Vec<Message>) -> Vec<Message> {
+    let (mut places, mut stream_numbers) = (HashMap::<u64, Vec<(u64, usize)>>::new(), HashMap::new());
+    for (place, message) in messages.iter().enumerate() {
+        let (Some(id), Some(publisher)) = (message.id, message.publisher) else { continue };
+        let number = stream_numbers.entry(id.series).or_insert(0);
+        *number = message.order.unwrap_or(0).max(*number);
+        places.entry(publisher).or_default().push((*number, place));
+    }
+    let mut sources: Vec<usize> = (0..messages.len()).collect();
+    for places in places.into_values() {
+        let mut sorted = places.clone();
+        sorted.sort_unstable();
+        places.iter().zip(sorted).for_each(|((_, place), (_, source))| sources[*place] = source);
+    }
+    let mut messages: Vec<_> = messages.into_iter().map(Some).collect();
+    sources.into_iter().filter_map(|source| messages[source].take()).collect()
+}

@@ -1,0 +1,153 @@
+//! The engine behind its lock, and the execution of its effects.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+
+use mqtt_proto::TopicFilter;
+use peerchannel::Mesh;
+use peerchannel_work::Job;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::gate::Gate;
+use super::shares::Requests;
+use super::uplink::MeshUplink;
+use crate::engine::{ConnectionId, Effect, Engine, JobId, Now};
+use crate::message::{Message, unix_ms};
+
+pub(crate) struct Shared {
+    mesh: Mesh,
+    began: Instant,
+    gate: Gate,
+    state: Mutex<State>,
+    /// The connections' tasks, of which the engine limits the number. `None` once the listener is dropped.
+    connections: Mutex<Option<JoinSet<()>>>,
+    pub(super) commit: Notify,
+    pub(super) replay: Notify,
+    pub(super) relist: watch::Sender<()>,
+    pub(super) shares: Requests,
+}
+
+struct State {
+    engine: Engine<MeshUplink>,
+    /// The waker of each connection's task, by the connection's id.
+    wakers: Vec<Option<Waker>>,
+    jobs: HashMap<JobId, Job>,
+    last_job: JobId,
+}
+
+impl Shared {
+    pub(super) fn new(mesh: &Mesh, engine: Engine<MeshUplink>, gate: Gate) -> Self {
+        Self {
+            mesh: mesh.clone(),
+            began: Instant::now(),
+            gate,
+            state: Mutex::new(State { engine, wakers: Vec::new(), jobs: HashMap::new(), last_job: 0 }),
+            connections: Mutex::new(Some(JoinSet::new())),
+            commit: Notify::new(),
+            replay: Notify::new(),
+            relist: watch::Sender::default(),
+            shares: Requests::default(),
+        }
+    }
+
+    /// Calls the engine, and executes its effects.
+    pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Engine<MeshUplink>) -> T) -> T {
+        self.with_state(|state| call(&mut state.engine))
+    }
+
+    /// Like [`with`](Self::with), and has `waker` woken for the connection's next [`Effect::Wake`].
+    pub(super) fn with_waker<T>(
+        &self,
+        id: ConnectionId,
+        waker: &Waker,
+        call: impl FnOnce(&mut Engine<MeshUplink>) -> T,
+    ) -> T {
+        self.with_state(|State { engine, wakers, .. }| {
+            wakers.resize(wakers.len().max(id + 1), None);
+            if !wakers[id].as_ref().is_some_and(|known| known.will_wake(waker)) {
+                wakers[id] = Some(waker.clone());
+            }
+            call(engine)
+        })
+    }
+
+    pub(super) fn remove(&self, id: ConnectionId) {
+        self.with_state(|State { engine, wakers, .. }| {
+            wakers.get_mut(id).map(Option::take);
+            engine.remove(id);
+        });
+    }
+
+    pub(super) fn offer_job(&self, filter: &TopicFilter, job: Job, message: Message) {
+        self.with_state(|state| {
+            state.last_job += 1;
+            state.jobs.insert(state.last_job, job);
+            state.engine.on_job(filter, state.last_job, message);
+        });
+    }
+
+    fn with_state<T>(&self, call: impl FnOnce(&mut State) -> T) -> T {
+        let (mut state, mut woken) = (lock(&self.state), Vec::new());
+        let ms = self.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+        state.engine.set_time(Now { ms, wall_ms: unix_ms(self.mesh.wall_time()) });
+        let result = call(&mut state);
+        let State { engine, wakers, jobs, .. } = &mut *state;
+        engine.flush(|effect| match effect {
+            Effect::Wake(id) => woken.extend(wakers.get_mut(id).and_then(Option::take)),
+            Effect::Commit => self.commit.notify_one(),
+            Effect::Replay => self.replay.notify_one(),
+            Effect::Relist => self.relist.send_replace(()),
+            Effect::Share(filter, change) => self.shares.push(filter, change),
+            Effect::AcknowledgeJob(job) => jobs.remove(&job).into_iter().for_each(Job::ack),
+            Effect::ReturnJob(job) => {
+                jobs.remove(&job).into_iter().for_each(|job| job.fail("no MQTT client took it"));
+            }
+        });
+        // The woken tasks need the lock first of all.
+        drop(state);
+        woken.into_iter().for_each(Waker::wake);
+        result
+    }
+
+    pub(super) fn spawn_connection(&self, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(tasks) = &mut *lock(&self.connections) {
+            while tasks.try_join_next().is_some() {}
+            tasks.spawn(task);
+        }
+    }
+
+    /// Returns whether all connections and workers have ended, and all writes are confirmed.
+    pub(crate) fn is_idle(&self) -> bool {
+        let has_connections = lock(&self.connections).as_mut().is_some_and(|tasks| {
+            while tasks.try_join_next().is_some() {}
+            !tasks.is_empty()
+        });
+        !has_connections && self.shares.is_idle() && self.with(|engine| engine.is_settled())
+    }
+
+    /// Aborts the connections, and writes the listener's last records without waiting for them.
+    pub(crate) fn abandon(&self) {
+        self.with(|engine| {
+            engine.stop();
+            engine.commit()
+        });
+        let tasks = lock(&self.connections).take();
+        drop(tasks);
+    }
+
+    pub(super) const fn mesh(&self) -> &Mesh {
+        &self.mesh
+    }
+
+    pub(super) const fn gate(&self) -> &Gate {
+        &self.gate
+    }
+}
+
+/// A panic in one connection's task must not stop the others.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

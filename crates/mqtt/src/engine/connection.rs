@@ -1,0 +1,217 @@
+//! The state of one network connection: its buffers, its limits, and the replies that wait for a confirmation.
+
+use std::collections::VecDeque;
+
+use mqtt_proto::TopicName;
+use mqtt_proto::v5::{Connect, DisconnectReasonCode, Packet, Publish};
+
+use super::context::{Context, Ticket};
+use super::hub::SessionId;
+use crate::codec::{self, Fault, Version};
+
+/// Maximum number of QoS 1 and 2 messages that are unacknowledged in each direction. It fills a link with a
+/// round trip of 25 ms at 10,000 messages per second.
+pub(super) const WINDOW: u16 = 256;
+
+/// Maximum number of topic aliases that a client may define (a guess).
+pub(super) const ALIASES_MAX: u16 = 64;
+
+/// Bytes of unsent replies at which a connection's input pauses.
+const REPLIES_MAX: usize = 32 << 10;
+
+/// The index of a connection. It is reused after `Engine::remove`.
+pub(crate) type ConnectionId = usize;
+
+/// ```text
+/// Opened ─ CONNECT ─► Authenticating ─► Connected ─► Closed
+/// ```
+#[derive(Debug)]
+pub(super) enum Phase {
+    Opened,
+    Authenticating(Box<Connect>),
+    Connected(SessionId),
+    Closed,
+}
+
+/// What a client can receive.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Peer {
+    pub(super) version: Version,
+    pub(super) window: u16,
+    pub(super) packet_max: u32,
+    pub(super) wants_reasons: bool,
+}
+
+/// Encoded replies that wait for one ticket.
+#[derive(Debug)]
+struct Held {
+    ticket: Ticket,
+    bytes: Vec<u8>,
+    /// The number of the client's QoS 1 and 2 exchanges that these replies complete.
+    completes: u16,
+}
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) phase: Phase,
+    pub(super) peer: Peer,
+    /// The remote address, for the log.
+    pub(super) address: Box<str>,
+    /// Bytes that were received but not processed.
+    pub(super) input: Vec<u8>,
+    /// The session whose full queue pauses this connection's input.
+    pub(super) blocked_by: Option<SessionId>,
+    /// The time of the CONNECT, or of the accept before that.
+    pub(super) since_ms: u64,
+    heard_ms: u64,
+    keep_alive_s: u16,
+    ready: Vec<u8>,
+    held: VecDeque<Held>,
+    /// The oldest and the newest ticket that this connection waits for.
+    awaited: Option<(Ticket, Ticket)>,
+    /// The client's QoS 1 and 2 exchanges that are not complete.
+    exchanges: u16,
+    aliases: Vec<Option<TopicName>>,
+}
+
+impl Connection {
+    pub(super) fn new(address: &str, now_ms: u64) -> Self {
+        Self {
+            phase: Phase::Opened,
+            peer: Peer { version: Version::V3, window: WINDOW, packet_max: u32::MAX, wants_reasons: false },
+            address: address.into(),
+            input: Vec::new(),
+            blocked_by: None,
+            since_ms: now_ms,
+            heard_ms: now_ms,
+            keep_alive_s: 0,
+            ready: Vec::new(),
+            held: VecDeque::new(),
+            awaited: None,
+            exchanges: 0,
+            aliases: Vec::new(),
+        }
+    }
+
+    /// Applies the limits that the client has announced.
+    pub(super) fn configure(&mut self, connect: &Connect) {
+        let (peer, properties) = (&mut self.peer, &connect.properties);
+        peer.window = properties.receive_max.unwrap_or(WINDOW).min(WINDOW);
+        peer.packet_max = properties.max_packet_size.unwrap_or(u32::MAX);
+        // A reason string must not make a packet exceed the client's limit.
+        peer.wants_reasons = properties.request_problem_info != Some(false) && peer.packet_max >= 512;
+        self.keep_alive_s = connect.keep_alive;
+    }
+
+    pub(super) const fn note_heard(&mut self, now_ms: u64) {
+        self.heard_ms = now_ms;
+    }
+
+    /// Returns whether the client has been silent for one and a half times its keep-alive (MQTT-3.1.2-22). It
+    /// is not blamed while this listener reads nothing because it waits for the mesh.
+    pub(super) fn is_silent(&mut self, now_ms: u64) -> bool {
+        if self.is_window_full() {
+            self.heard_ms = now_ms;
+        }
+        self.keep_alive_s > 0 && now_ms > self.heard_ms + u64::from(self.keep_alive_s) * 1500
+    }
+
+    /// Returns whether the next packet must wait until replies have been confirmed or sent.
+    pub(super) fn is_saturated(&self) -> bool {
+        self.ready.len() >= REPLIES_MAX || self.is_window_full()
+    }
+
+    /// MQTT 3 has no flow control, so its clients are limited by their held replies.
+    fn is_window_full(&self) -> bool {
+        self.held.iter().map(|held| held.bytes.len()).sum::<usize>() >= REPLIES_MAX
+    }
+
+    /// Queues a packet ahead of the held replies.
+    pub(super) fn send(&mut self, packet: impl Into<Packet>) {
+        codec::encode(packet.into(), self.peer.version, &mut self.ready);
+    }
+
+    /// Queues a reply behind all earlier ones, until `ticket` is confirmed.
+    pub(super) fn reply(&mut self, packet: Packet, ticket: Ticket) {
+        let completes = u16::from(match &packet {
+            Packet::Puback(_) | Packet::Pubcomp(_) => true,
+            Packet::Pubrec(pubrec) => pubrec.reason_code as u8 >= 0x80,
+            _ => false,
+        });
+        if ticket > self.held.back().map_or(0, |held| held.ticket) {
+            self.held.push_back(Held { ticket, bytes: Vec::new(), completes: 0 });
+        }
+        let Some(held) = self.held.back_mut() else {
+            self.exchanges = self.exchanges.saturating_sub(completes);
+            return self.send(packet);
+        };
+        codec::encode(packet, self.peer.version, &mut held.bytes);
+        held.completes = held.completes.saturating_add(completes);
+    }
+
+    /// Counts a new QoS 1 or 2 message against this listener's Receive Maximum.
+    pub(super) fn begin_exchange(&mut self) {
+        self.exchanges = self.exchanges.saturating_add(1);
+    }
+
+    pub(super) fn check_window(&self) -> Result<(), Fault> {
+        if self.exchanges >= WINDOW && self.peer.version == Version::V5 {
+            let code = DisconnectReasonCode::ReceiveMaximumExceeded;
+            return Err(Fault::new(code, "more unacknowledged messages than the Receive Maximum"));
+        }
+        Ok(())
+    }
+
+    /// Records that the connection waits for a ticket. Returns `false` if it already did.
+    pub(super) fn await_ticket(&mut self, ticket: Ticket) -> bool {
+        let (oldest, newest) = self.awaited.unwrap_or((ticket, 0));
+        self.awaited = Some((oldest, newest.max(ticket)));
+        ticket > newest
+    }
+
+    /// Ends the wait for a ticket. Returns `false` if there was none, because the connection's id was reused.
+    pub(super) fn end_wait(&mut self, ticket: Ticket) -> bool {
+        let Some((_, newest)) = self.awaited.filter(|(oldest, _)| *oldest <= ticket) else { return false };
+        self.awaited = (newest > ticket).then_some((ticket + 1, newest));
+        true
+    }
+
+    /// Moves the replies that may be sent to `out`.
+    pub(super) fn transmit(&mut self, cx: &Context, out: &mut Vec<u8>) {
+        out.extend(std::mem::take(&mut self.ready));
+        while let Some(held) = self.held.pop_front_if(|held| cx.is_confirmed(held.ticket)) {
+            out.extend(held.bytes);
+            self.exchanges = self.exchanges.saturating_sub(held.completes);
+        }
+    }
+
+    /// Closes the connection, and returns its session. Unconfirmed replies are never sent.
+    pub(super) fn close(&mut self, cx: &Context) -> Option<SessionId> {
+        let mut confirmed = Vec::new();
+        self.transmit(cx, &mut confirmed);
+        (self.ready, self.held, self.input) = (confirmed, VecDeque::new(), Vec::new());
+        match std::mem::replace(&mut self.phase, Phase::Closed) {
+            Phase::Connected(session) => Some(session),
+            _ => None,
+        }
+    }
+
+    /// Replaces a packet's topic alias by its topic, or defines the alias (MQTT 5 section 3.3.2.3.4).
+    pub(super) fn resolve_alias(&mut self, publish: &mut Publish) -> Result<(), Fault> {
+        let Some(alias) = publish.properties.topic_alias.take() else { return Ok(()) };
+        if !(1..=ALIASES_MAX).contains(&alias) {
+            return Err(Fault::new(
+                DisconnectReasonCode::TopicAliasInvalid,
+                "the topic alias is out of range",
+            ));
+        }
+        let index = usize::from(alias - 1);
+        self.aliases.resize(self.aliases.len().max(index + 1), None);
+        if publish.topic_name.is_empty() {
+            publish.topic_name = self.aliases[index].clone().ok_or(Fault::protocol("unknown topic alias"))?;
+        } else {
+            self.aliases[index] = Some(publish.topic_name.clone());
+        }
+        Ok(())
+    }
+}

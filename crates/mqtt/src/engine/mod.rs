@@ -1,0 +1,598 @@
+//! The broker as a state machine, without I/O, clocks or randomness.
+//!
+//! The driver passes in the bytes of connections, the messages and records of the mesh, and the time. It takes out
+//! the bytes to send, and [`Effect`]s. The engine calls the mesh only to publish, through an [`Uplink`].
+//!
+//! ```text
+//!  Connections ─► Request ─► Publisher ─► Uplink
+//!                    │           │
+//!                    └─► Sessions ─► Hub ─► Session ─► Outbound ─► Queue, Flights, Progress
+//!                           └─► Directory, Checkpoints
+//! ```
+
+mod context;
+
+mod connection;
+mod connections;
+mod handshake;
+mod requests;
+
+mod publisher;
+mod retained;
+
+mod hub;
+mod router;
+mod session;
+mod shares;
+
+mod flights;
+mod outbound;
+mod progress;
+mod queue;
+
+mod checkpoints;
+mod directory;
+mod sessions;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mqtt_proto::TopicFilter;
+use mqtt_proto::v5::{ConnectReasonCode, DisconnectReasonCode, Packet};
+use prost::Message as _;
+
+pub(crate) use self::connection::ConnectionId;
+use self::connection::Phase;
+use self::connections::Connections;
+use self::context::{Context, Incident};
+pub(crate) use self::context::{Effect, JobId, Now, ShareChange, Ticket};
+pub(crate) use self::directory::{Liveness, Written};
+use self::hub::Origin;
+pub(crate) use self::hub::SessionId;
+use self::publisher::Publisher;
+pub(crate) use self::publisher::{Accepted, Placement, Rejection, Uplink};
+use self::requests::{Outcome, Request};
+pub(crate) use self::sessions::Replay;
+use self::sessions::{Sessions, TAKEN_OVER};
+use crate::auth::{Acl, Login};
+use crate::codec::{Fault, Frame, Version};
+use crate::message::Message;
+use crate::record::{CheckpointRecord, Claim, ClientKey, Key, ListenerRecord, Run};
+use crate::stats::BrokerStats;
+
+/// Maximum size of a CONNECT packet in bytes, which anybody may send. The largest will payload fits.
+const CONNECT_MAX: usize = 80 << 10;
+
+/// Interval between updates of `$SYS`, and of this listener's record if it has changed.
+const STATUS_INTERVAL_MS: u64 = 10_000;
+
+/// Interval at which the record is written in any case, so that listeners of meshes that merge notice each other.
+const REFRESH_INTERVAL_MS: u64 = 120_000;
+
+/// The settings of an [`Engine`].
+#[derive(Debug)]
+pub(crate) struct Setup {
+    pub(crate) run: Run,
+    pub(crate) listener: ListenerRecord,
+    pub(crate) checkpoint: CheckpointRecord,
+    /// Maximum number of sessions, connected or not.
+    pub(crate) sessions_max: usize,
+    pub(crate) packet_max: usize,
+}
+
+/// What a connection's task does after [`Engine::receive`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Flow {
+    Read,
+    /// Read nothing, and call `receive` without bytes after a delay or when woken.
+    Pause,
+    /// Check these credentials, and call [`Engine::authenticate`].
+    Authenticate {
+        user: Option<Arc<str>>,
+        password: Option<Bytes>,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct Engine<U> {
+    cx: Context,
+    connections: Connections,
+    sessions: Sessions,
+    publisher: Publisher<U>,
+    run: Run,
+    listener: ListenerRecord,
+    sessions_max: usize,
+    packet_max: usize,
+    next_status_ms: u64,
+    next_refresh_ms: u64,
+    /// Whether the mesh has refused a record of the open batch.
+    has_failed_write: bool,
+}
+
+/// Connections.
+impl<U: Uplink> Engine<U> {
+    pub(crate) fn new(
+        Setup { run, listener, checkpoint, sessions_max, packet_max }: Setup,
+        uplink: U,
+    ) -> Self {
+        Self {
+            cx: Context::default(),
+            connections: Connections::default(),
+            sessions: Sessions::new(run, checkpoint),
+            publisher: Publisher::new(uplink),
+            run,
+            listener,
+            sessions_max,
+            packet_max,
+            next_status_ms: 0,
+            next_refresh_ms: 0,
+            has_failed_write: false,
+        }
+    }
+
+    pub(crate) const fn set_time(&mut self, now: Now) {
+        self.cx.now = now;
+    }
+
+    /// Completes the work that the last calls have left, and passes on their effects.
+    pub(crate) fn flush(&mut self, mut execute: impl FnMut(Effect)) {
+        self.publisher.publish_wills(&mut self.cx, &mut self.sessions);
+        while let Some(id) = self.sessions.hub_mut().next_overflowed() {
+            self.dismiss(id, Fault::new(DisconnectReasonCode::QuotaExceeded, "the client reads too slowly"));
+            self.publisher.publish_wills(&mut self.cx, &mut self.sessions);
+        }
+        for effect in self.cx.drain_effects() {
+            if let Effect::AcknowledgeJob(job) | Effect::ReturnJob(job) = effect {
+                self.sessions.hub_mut().forget_job(job);
+            }
+            execute(effect);
+        }
+    }
+
+    pub(crate) fn open(&mut self, address: &str) -> ConnectionId {
+        let id = self.connections.open(&mut self.cx, address);
+        if self.listener.is_stopped {
+            self.connections.close(&mut self.cx, id);
+        }
+        id
+    }
+
+    /// Closes the oldest connection that has sent no CONNECT, to free its socket.
+    pub(crate) fn evict(&mut self) {
+        self.connections.evict(&mut self.cx);
+    }
+
+    /// Handles bytes from a connection, after those that are left from earlier calls.
+    pub(crate) fn receive(&mut self, id: ConnectionId, bytes: &[u8]) -> Flow {
+        let connection = self.connections.get(id);
+        if !bytes.is_empty() {
+            connection.note_heard(self.cx.now.ms);
+        }
+        let mut buffer = std::mem::take(&mut connection.input);
+        let is_buffered = !buffer.is_empty();
+        if is_buffered {
+            buffer.extend_from_slice(bytes);
+        }
+        let mut rest = if is_buffered { &buffer } else { bytes };
+        let flow = self.process(id, &mut rest).unwrap_or_else(|fault| {
+            self.dismiss(id, fault);
+            Flow::Read
+        });
+        let connection = self.connections.get(id);
+        if !matches!(connection.phase, Phase::Closed) {
+            connection.input = if is_buffered && rest.len() == buffer.len() { buffer } else { rest.to_vec() };
+        }
+        flow
+    }
+
+    /// Handles the complete packets at the start of `bytes`, and removes them.
+    fn process(&mut self, id: ConnectionId, bytes: &mut &[u8]) -> Result<Flow, Fault> {
+        loop {
+            let connection = self.connections.get(id);
+            let session = match connection.phase {
+                Phase::Opened => return self.process_connect(id, bytes),
+                Phase::Authenticating(_) => return Ok(Flow::Pause),
+                Phase::Connected(session) => session,
+                Phase::Closed => return Ok(Flow::Read),
+            };
+            connection.blocked_by.take_if(|other| !self.sessions.hub().is_draining(*other, self.cx.now.ms));
+            if connection.is_saturated() {
+                return Ok(Flow::Pause);
+            }
+            let Some(frame) = Frame::parse(bytes)? else { return Ok(Flow::Read) };
+            if frame.len > self.packet_max {
+                return Err(Fault::new(
+                    DisconnectReasonCode::PacketTooLarge,
+                    "a packet exceeds the Maximum Packet Size",
+                ));
+            } else if frame.len > bytes.len() {
+                return Ok(Flow::Read);
+            }
+            let outcome = if connection.blocked_by.is_some() && frame.is_publish() {
+                Outcome::Deferred
+            } else {
+                let packet = frame.decode(bytes, connection.peer.version)?;
+                let (cx, sessions, publisher) = (&mut self.cx, &mut self.sessions, &mut self.publisher);
+                Request { cx, connection, id: session, sessions, publisher }.handle(packet)?
+            };
+            match outcome {
+                Outcome::Handled(ticket) => self.connections.await_ticket(&self.cx, id, ticket),
+                Outcome::Ended => self.close(id),
+                Outcome::Deferred => {
+                    self.connections.get(id).note_heard(self.cx.now.ms);
+                    return Ok(Flow::Pause);
+                }
+            }
+            *bytes = &bytes[frame.len..];
+        }
+    }
+
+    fn process_connect(&mut self, id: ConnectionId, bytes: &mut &[u8]) -> Result<Flow, Fault> {
+        let not_mqtt =
+            Fault::protocol("the first packet is no MQTT CONNECT: does the client use TLS or WebSockets?");
+        let Some(frame) = Frame::parse(bytes).map_err(|_| not_mqtt)? else { return Ok(Flow::Read) };
+        if !frame.is_connect() {
+            return Err(not_mqtt);
+        }
+        let (connection, version) = (self.connections.get(id), frame.version(bytes));
+        connection.peer.version = version.unwrap_or(Version::V3);
+        if frame.len > CONNECT_MAX {
+            return Err(Fault::new(
+                DisconnectReasonCode::PacketTooLarge,
+                "a CONNECT may have at most 80 KiB",
+            ));
+        } else if frame.len > bytes.len() {
+            return Ok(Flow::Read);
+        }
+        let refusal = match version.map(|version| frame.decode(bytes, version)).transpose()? {
+            Some(Packet::Connect(connect)) => {
+                connection.configure(&connect);
+                let Some(refusal) = handshake::check(&connect) else {
+                    let flow = Flow::Authenticate {
+                        user: connect.username.clone(),
+                        password: connect.password.clone(),
+                    };
+                    (connection.phase, *bytes) =
+                        (Phase::Authenticating(Box::new(connect)), &bytes[frame.len..]);
+                    return Ok(flow);
+                };
+                refusal
+            }
+            _ if !frame.names_mqtt(bytes) => return Err(not_mqtt),
+            _ => (ConnectReasonCode::UnsupportedProtocolVersion, "only MQTT 3.1, 3.1.1 and 5 are supported"),
+        };
+        self.connections.refuse(&mut self.cx, id, Some(refusal.0), refusal.1);
+        Ok(Flow::Read)
+    }
+
+    /// Completes a CONNECT with the result of checking its credentials.
+    pub(crate) fn authenticate(
+        &mut self,
+        id: ConnectionId,
+        login: Result<Login, (ConnectReasonCode, String)>,
+    ) {
+        let phase = &mut self.connections.get(id).phase;
+        let Phase::Authenticating(mut connect) = std::mem::replace(phase, Phase::Closed) else { return };
+        let assigned_id = connect.client_id.is_empty().then(|| {
+            connect.client_id = format!("auto-{:016x}-{}", self.run, self.cx.stats.connects).into();
+            connect.client_id.clone()
+        });
+        let existing = self.sessions.hub().find(ClientKey::of(&connect.client_id));
+        let login = match login {
+            Ok(_) if existing.is_none() && self.sessions.hub().len() >= self.sessions_max => {
+                let text = format!("the listener has its maximum of {} sessions", self.sessions_max);
+                return self.connections.refuse(
+                    &mut self.cx,
+                    id,
+                    Some(ConnectReasonCode::QuotaExceeded),
+                    &text,
+                );
+            }
+            Ok(login) => login,
+            Err((code, text)) => return self.connections.refuse(&mut self.cx, id, Some(code), &text),
+        };
+        if let Some(previous) = existing.and_then(|session| self.sessions.hub()[session].connection()) {
+            self.dismiss(previous, TAKEN_OVER);
+        }
+        tracing::debug!(client = ?connect.client_id, user = ?login.user(), "an MQTT client connected");
+        let (session, is_present) = self.sessions.connect(&mut self.cx, id, *connect, login);
+        self.connections.accept(&mut self.cx, id, session);
+        self.connections.get(id).send(handshake::connack(is_present, assigned_id, self.packet_max));
+    }
+
+    /// Appends what a connection should send to `out`. Returns `false` if it should be closed after that.
+    pub(crate) fn transmit(&mut self, id: ConnectionId, out: &mut Vec<u8>) -> bool {
+        let connection = self.connections.get(id);
+        connection.transmit(&self.cx, out);
+        let Phase::Connected(session) = connection.phase else {
+            return !matches!(connection.phase, Phase::Closed);
+        };
+        let session = &mut self.sessions.hub_mut()[session];
+        let (client, key) = ((&*session.client_id, connection.peer), session.record_key());
+        if let Some(ticket) = session.outbound.transmit(&mut self.cx, client, key, out) {
+            self.connections.await_ticket(&self.cx, id, ticket);
+        }
+        true
+    }
+
+    /// Closes a connection for a fault, which the client learns if its version of MQTT allows.
+    pub(crate) fn dismiss(&mut self, id: ConnectionId, fault: Fault) {
+        if matches!(self.connections.get(id).phase, Phase::Opened | Phase::Authenticating(_)) {
+            let is_v5 = self.connections.get(id).peer.version == Version::V5;
+            let code = ConnectReasonCode::from_u8(fault.code as u8).filter(|_| is_v5);
+            self.connections.refuse(&mut self.cx, id, code, fault.text);
+        } else if let Some(session) = self.connections.dismiss(&mut self.cx, id, fault) {
+            if fault.code != DisconnectReasonCode::ServerShuttingDown {
+                let client = &self.sessions.hub()[session].client_id;
+                self.cx.report(Incident::Disconnected, client, format_args!("{}", fault.text));
+            }
+            self.sessions.disconnect(&mut self.cx, session);
+        }
+    }
+
+    /// Closes a connection whose TLS handshake or WebSocket upgrade has failed.
+    pub(crate) fn refuse(&mut self, id: ConnectionId, cause: &str) {
+        self.connections.refuse(&mut self.cx, id, None, cause);
+    }
+
+    /// Handles the end of a connection by the client or the network.
+    pub(crate) fn close(&mut self, id: ConnectionId) {
+        if let Some(session) = self.connections.close(&mut self.cx, id) {
+            self.sessions.disconnect(&mut self.cx, session);
+        }
+    }
+
+    /// Closes a connection and frees its id.
+    pub(crate) fn remove(&mut self, id: ConnectionId) {
+        self.close(id);
+        self.connections.remove(id);
+    }
+
+    pub(crate) fn is_closed(&mut self, id: ConnectionId) -> bool {
+        matches!(self.connections.get(id).phase, Phase::Closed)
+    }
+
+    pub(crate) fn set_acl(&mut self, acl: Option<Arc<Acl>>) {
+        self.sessions.hub_mut().set_acl(&mut self.cx, acl);
+    }
+
+    /// Disconnects the clients whose logins are no longer valid.
+    pub(crate) fn check_logins(&mut self, is_valid: impl Fn(&Login) -> bool) {
+        let revoked = self.sessions.hub().sessions().filter(|(_, session)| !is_valid(&session.login));
+        for id in revoked.filter_map(|(_, session)| session.connection()).collect::<Vec<_>>() {
+            self.dismiss(
+                id,
+                Fault::new(DisconnectReasonCode::NotAuthorized, "the user's password was changed or removed"),
+            );
+        }
+    }
+
+    /// Disconnects all clients, and saves their sessions for other listeners.
+    pub(crate) fn stop(&mut self) {
+        self.listener.is_stopped = true;
+        for id in self.connections.select(|_| true) {
+            self.dismiss(
+                id,
+                Fault::new(DisconnectReasonCode::ServerShuttingDown, "the listener is stopping"),
+            );
+        }
+        self.announce();
+    }
+}
+
+/// Input from the mesh.
+impl<U: Uplink> Engine<U> {
+    /// Routes a message of another member. Returns a session that the driver should wait for.
+    pub(crate) fn on_message(&mut self, message: Message) -> Option<SessionId> {
+        self.sessions.route(&mut self.cx, &Arc::new(message))
+    }
+
+    /// Returns whether to go on waiting for a session that [`on_message`](Self::on_message) has returned.
+    pub(crate) fn is_draining(&self, session: SessionId) -> bool {
+        self.sessions.hub().is_draining(session, self.cx.now.ms)
+    }
+
+    /// Notes the id of a message in the mesh, which may be that of a QoS 2 message.
+    pub(crate) fn on_message_id(&mut self, id: &str) {
+        u64::from_str_radix(id, 16).into_iter().for_each(|id| self.publisher.note_retry_id(id));
+    }
+
+    pub(crate) fn on_retained(&mut self, message: Message) {
+        let message = Arc::new(message);
+        if !self.publisher.retained().update(message.clone(), self.cx.now.ms) {
+            self.cx.report(
+                Incident::Lost(1),
+                &message.topic,
+                format_args!("there are too many retained messages"),
+            );
+        }
+    }
+
+    pub(crate) fn on_loss(&mut self, count: u64, cause: &dyn std::fmt::Display) {
+        self.cx.report(Incident::Lost(count), "", format_args!("{cause}"));
+    }
+
+    pub(crate) fn on_record(&mut self, written: Written) {
+        let closing = self.sessions.on_record(&mut self.cx, written);
+        self.close_for_other_listener(closing);
+    }
+
+    pub(crate) fn on_claim(&mut self, claim: &Claim) {
+        let closing = self.sessions.on_claim(&mut self.cx, claim);
+        self.close_for_other_listener(closing);
+    }
+
+    fn close_for_other_listener(&mut self, closing: Option<(ConnectionId, Fault)>) {
+        match closing {
+            // The session is gone already.
+            Some((id, TAKEN_OVER)) => _ = self.connections.dismiss(&mut self.cx, id, TAKEN_OVER),
+            Some((id, fault)) => self.dismiss(id, fault),
+            None => {}
+        }
+    }
+
+    pub(crate) fn on_job(&mut self, filter: &TopicFilter, job: JobId, message: Message) {
+        self.sessions.hub_mut().assign(&mut self.cx, filter, job, &Arc::new(message));
+    }
+
+    /// Advances the sessions' positions. `cursor` must cover no message that has yet to be routed.
+    pub(crate) fn checkpoint(&mut self, cursor: impl FnOnce() -> Bytes) {
+        self.sessions.checkpoint(&mut self.cx, cursor);
+    }
+
+    pub(crate) fn begin_replay(&mut self) -> Option<Replay> {
+        self.sessions.begin_replay(&mut self.cx)
+    }
+
+    /// Returns whether a replay may go on, or `None` if no session needs it any more.
+    pub(crate) fn replay_has_room(&self, replay: &Replay) -> Option<bool> {
+        self.sessions.replay_has_room(replay)
+    }
+
+    pub(crate) fn on_replayed(&mut self, replay: &Replay, message: Message) {
+        self.sessions.hub_mut().route(&mut self.cx, &Arc::new(message), Origin::Replay(replay.id));
+    }
+
+    pub(crate) fn end_replay(&mut self, replay: &Replay, is_complete: bool) {
+        self.sessions.end_replay(&mut self.cx, replay, is_complete);
+    }
+
+    /// Returns whether there are other listeners to [`review`](Self::review).
+    pub(crate) fn knows_listeners(&mut self) -> bool {
+        !self.sessions.directory().is_empty()
+    }
+
+    /// Checks which other listeners have stopped, and cleans up after them.
+    pub(crate) fn review(&mut self, liveness: impl Fn(&[u8]) -> Liveness) {
+        self.sessions.directory().review(self.cx.now, &self.listener, liveness);
+        if !self.listener.is_stopped {
+            self.sessions.clean_up(&mut self.cx);
+        }
+    }
+}
+
+/// Writes and timers.
+impl<U: Uplink> Engine<U> {
+    /// Writes the records of the open batch, and closes it. Returns its ticket and whether the mesh has accepted
+    /// all of it, or `None` if the mesh is busy.
+    pub(crate) fn commit(&mut self) -> Option<(Ticket, bool)> {
+        while let Some(claim) = self.sessions.claims().front().map(Claim::encode_to_vec) {
+            self.write(None, claim)?;
+            self.sessions.claims().pop_front();
+        }
+        while let Some(key) = self.cx.next_unsaved() {
+            let is_own = key == Key::Listener(self.run);
+            if let Some(value) =
+                if is_own { Some(self.listener.encode_to_vec()) } else { self.sessions.record(key) }
+            {
+                self.write(Some(key), value)?;
+            }
+            self.cx.note_saved(key);
+        }
+        Some((self.cx.close_batch(), !std::mem::take(&mut self.has_failed_write)))
+    }
+
+    fn write(&mut self, key: Option<Key>, value: Vec<u8>) -> Option<()> {
+        match self.publisher.uplink().write(key, value.into()) {
+            Ok(()) => {}
+            Err(Rejection::Busy | Rejection::Crowded) => return None,
+            Err(Rejection::Refused(_, problem)) => {
+                tracing::warn!(key = key.map(Key::encode), "cannot save an MQTT record: {problem}");
+                self.has_failed_write = true;
+            }
+        }
+        Some(())
+    }
+
+    /// Handles the result of a batch. Batches must be confirmed in order.
+    pub(crate) fn confirm(&mut self, ticket: Ticket, is_stored: bool) {
+        while let Some(id) = self.connections.next_waiting(ticket) {
+            if is_stored {
+                self.cx.emit(Effect::Wake(id));
+            } else if !self.is_closed(id) {
+                self.cx.stats.unconfirmed += 1;
+                self.dismiss(
+                    id,
+                    Fault::new(DisconnectReasonCode::QuotaExceeded, "the listener cannot store messages"),
+                );
+            }
+        }
+        self.cx.confirm(ticket);
+    }
+
+    /// Returns whether everything that was written is confirmed.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.cx.is_settled() && !self.publisher.has_wills()
+    }
+
+    /// Handles timeouts. The driver calls it several times a second.
+    pub(crate) fn tick(&mut self) {
+        let now = self.cx.now;
+        self.connections.time_out(&mut self.cx);
+        for id in
+            self.connections.select(|it| matches!(it.phase, Phase::Connected(_)) && it.is_silent(now.ms))
+        {
+            self.dismiss(
+                id,
+                Fault::new(DisconnectReasonCode::KeepAliveTimeout, "the client has exceeded its keep-alive"),
+            );
+        }
+        self.sessions.expire(&mut self.cx);
+        self.sessions.hub_mut().compact(&mut self.cx);
+        if now.ms >= self.next_status_ms {
+            self.next_status_ms = now.ms + STATUS_INTERVAL_MS;
+            self.publisher.retained().purge(now);
+            self.sessions.directory().compact();
+            self.publish_status();
+        }
+    }
+
+    fn publish_status(&mut self) {
+        let stats = self.stats();
+        let BrokerStats { clients, sessions, received, sent, lost, .. } = stats;
+        let listener = ListenerRecord { clients, sessions, received, sent, lost, ..self.listener.clone() };
+        if std::mem::replace(&mut self.listener, listener) != self.listener
+            || self.cx.now.ms >= self.next_refresh_ms
+        {
+            self.announce();
+        }
+        for (topic, text) in [
+            ("version", format!("peerchannel version {}", env!("CARGO_PKG_VERSION"))),
+            ("uptime", format!("{} seconds", self.cx.now.ms / 1000)),
+            ("clients/connected", clients.to_string()),
+            ("clients/total", sessions.to_string()),
+            ("subscriptions/count", stats.subscriptions.to_string()),
+            ("retained messages/count", stats.retained.to_string()),
+            ("publish/messages/received", received.to_string()),
+            ("publish/messages/sent", sent.to_string()),
+            ("publish/messages/dropped", lost.to_string()),
+        ] {
+            self.publisher.publish_status(
+                &mut self.cx,
+                &mut self.sessions,
+                &format!("$SYS/broker/{topic}"),
+                text,
+            );
+        }
+    }
+
+    /// Has this listener's record written.
+    pub(crate) fn announce(&mut self) {
+        self.next_refresh_ms = self.cx.now.ms + REFRESH_INTERVAL_MS;
+        self.cx.save(Key::Listener(self.run));
+    }
+
+    pub(crate) fn stats(&mut self) -> BrokerStats {
+        let (sessions, retained) = (self.sessions.hub().len() as u64, self.publisher.retained().len() as u64);
+        BrokerStats { sessions, retained, ..self.cx.stats }
+    }
+
+    pub(crate) const fn uplink(&mut self) -> &mut U {
+        self.publisher.uplink()
+    }
+
+    /// Returns whether no session or subscription is left.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.sessions.hub().is_empty()
+    }
+}

@@ -1,0 +1,213 @@
+//! The position of a persistent session in the mesh's messages.
+//!
+//! The position is a checkpoint from before every message that the client has yet to acknowledge, and *marks* for
+//! the streams in which it has acknowledged later ones. A replay from the checkpoint that skips the marks
+//! therefore rebuilds the session's queue, on any listener.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::checkpoints::{Checkpoint, Checkpoints, Slot};
+use super::context::Context;
+use super::queue::{Entry, Queue};
+use crate::message::Position;
+use crate::record::ProgressRecord;
+
+/// How long after a mark's last change a checkpoint is assumed to cover its message. A checkpoint can lag behind
+/// this listener's own publishes, and further behind what a replay or another listener has seen. A mark that is
+/// dropped too early can only cause a duplicate.
+const LIVE_MARGIN_MS: u64 = 10_000;
+const REPLAY_MARGIN_MS: u64 = 60_000;
+
+/// Maximum number of marks in memory, which is the default limit of streams in a mesh, and in a record.
+const MARKS_MAX: usize = 65_536;
+const SAVED_MARKS_MAX: usize = 16_384;
+
+/// The number of a replay.
+pub(crate) type ReplayId = u64;
+
+#[derive(Debug, Default)]
+struct Mark {
+    queued: u64,
+    acknowledged: u64,
+    needed_until_ms: u64,
+}
+
+/// ```text
+///  adopted ─► Behind ─ connected, and the queue is short ─► Replaying ─► Live
+///               ▲ ▲                                            │          │
+///               │ └──── disconnected, or the queue is full ────┘          │
+///               └─────────────────── the queue is full ───────────────────┘
+/// ```
+#[derive(Debug)]
+enum Backlog {
+    /// The queue has every message that the client has yet to get.
+    Live,
+    /// Messages since this slot are only in the mesh.
+    Behind(Slot),
+    Replaying {
+        id: ReplayId,
+        since: Slot,
+        /// The live messages that follow the replay.
+        held: Queue,
+        /// The slot of the first live message that `held` had no room for.
+        missed: Option<Slot>,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Progress {
+    /// The session's checkpoint, if the listener's floor is too new for it.
+    pin: Option<Arc<Checkpoint>>,
+    marks: BTreeMap<u64, Mark>,
+    backlog: Backlog,
+    /// Whether a mark has advanced since the last checkpoint.
+    has_advanced: bool,
+}
+
+impl Progress {
+    pub(super) const fn new() -> Self {
+        Self { pin: None, marks: BTreeMap::new(), backlog: Backlog::Live, has_advanced: false }
+    }
+
+    pub(super) fn restore(record: &ProgressRecord, pin: Arc<Checkpoint>, now_ms: u64) -> Self {
+        let mark = |last: &u64| Mark {
+            queued: *last,
+            acknowledged: *last,
+            needed_until_ms: now_ms + REPLAY_MARGIN_MS,
+        };
+        let marks = record.streams.iter().copied().zip(record.acknowledged.iter().map(mark)).collect();
+        Self { backlog: Backlog::Behind(pin.slot()), pin: Some(pin), marks, has_advanced: false }
+    }
+
+    pub(super) fn record(&self, checkpoints: &Checkpoints) -> ProgressRecord {
+        let marks = self.marks.iter().filter(|(_, mark)| mark.acknowledged > 0).take(SAVED_MARKS_MAX);
+        let (streams, acknowledged) = marks.map(|(stream, mark)| (*stream, mark.acknowledged)).unzip();
+        ProgressRecord {
+            pin: self.pin.as_ref().and_then(|pin| checkpoints.index_of(pin)),
+            checkpoint_ms: self.checkpoint(checkpoints).record().wall_ms,
+            streams,
+            acknowledged,
+            flights: Vec::new(),
+        }
+    }
+
+    pub(super) fn checkpoint<'a>(&'a self, checkpoints: &'a Checkpoints) -> &'a Arc<Checkpoint> {
+        self.pin.as_ref().unwrap_or(checkpoints.floor())
+    }
+
+    /// Takes a tracked live message, and returns it if it may be queued now.
+    pub(super) fn screen_live(&mut self, entry: Entry, slot: Slot, limit: usize) -> Option<Entry> {
+        let Backlog::Replaying { held, missed, .. } = &mut self.backlog else { return Some(entry) };
+        if missed.is_none() && held.has_room(&entry, limit) {
+            held.push(entry, 0);
+        } else {
+            missed.get_or_insert(slot);
+        }
+        None
+    }
+
+    /// Returns whether to queue a tracked message, and marks it if so. Without room, the session falls behind.
+    pub(super) fn admit(&mut self, (id, slot): (Position, Slot), has_room: bool, now_ms: u64) -> bool {
+        let is_known = self.marks.get(&id.series).is_some_and(|mark| id.number <= mark.queued);
+        if is_known || self.is_behind() {
+            return false;
+        }
+        if !has_room {
+            self.backlog = Backlog::Behind(self.missing_since().unwrap_or(slot));
+            return false;
+        }
+        if self.marks.len() < MARKS_MAX || self.marks.contains_key(&id.series) {
+            let margin = if self.is_live() { LIVE_MARGIN_MS } else { REPLAY_MARGIN_MS };
+            let mark = self.marks.entry(id.series).or_default();
+            (mark.queued, mark.needed_until_ms) = (id.number, mark.needed_until_ms.max(now_ms + margin));
+        }
+        true
+    }
+
+    pub(super) fn note_acknowledged(&mut self, id: Position) {
+        if let Some(mark) = self.marks.get_mut(&id.series) {
+            mark.acknowledged = mark.acknowledged.max(id.number);
+            self.has_advanced = true;
+        }
+    }
+
+    pub(super) fn begin_replay(&mut self, id: ReplayId) {
+        if let Backlog::Behind(since) = self.backlog {
+            self.backlog = Backlog::Replaying { id, since, held: Queue::default(), missed: None };
+        }
+    }
+
+    /// Returns the slot for the messages of a replay, or `None` if the session is not part of it.
+    pub(super) const fn slot_in(&self, replay: ReplayId) -> Option<Slot> {
+        match self.backlog {
+            Backlog::Replaying { id, since, .. } if id == replay => Some(since),
+            _ => None,
+        }
+    }
+
+    /// Leaves a replay before its end.
+    pub(super) fn leave_replay(&mut self) {
+        if let Some(since) = self.missing_since() {
+            self.backlog = Backlog::Behind(since);
+        }
+    }
+
+    /// Completes a replay, and moves the live messages that arrived meanwhile to `queue`.
+    pub(super) fn finish_replay(&mut self, queue: &mut Queue, limit: usize, now_ms: u64) {
+        let Backlog::Replaying { mut held, missed, .. } = std::mem::replace(&mut self.backlog, Backlog::Live)
+        else {
+            return;
+        };
+        while let Some(entry) = held.pop(now_ms) {
+            if entry
+                .tracking()
+                .is_some_and(|tracking| self.admit(tracking, queue.has_room(&entry, limit), now_ms))
+            {
+                queue.push(entry, now_ms);
+            }
+        }
+        if let Some(slot) = missed.filter(|_| self.is_live()) {
+            self.backlog = Backlog::Behind(slot);
+        }
+    }
+
+    /// Moves the position after a new checkpoint. `queued` is the slot of the oldest unacknowledged message.
+    /// Returns whether the session's record is outdated.
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Context,
+        checkpoints: &mut Checkpoints,
+        queued: Option<Slot>,
+    ) -> bool {
+        let oldest = queued.into_iter().chain(self.missing_since()).min();
+        let pin = oldest.filter(|slot| *slot < checkpoints.floor().slot());
+        let pin = pin.map(|slot| checkpoints.pin(cx, slot, self.pin.as_ref()));
+        let has_moved = pin.as_ref().map(Arc::as_ptr) != self.pin.as_ref().map(Arc::as_ptr);
+        self.pin = pin;
+        if self.is_live() {
+            let covered_ms = self.checkpoint(checkpoints).taken_ms();
+            self.marks.retain(|_, mark| mark.needed_until_ms >= covered_ms);
+        }
+        std::mem::take(&mut self.has_advanced) || has_moved
+    }
+
+    const fn missing_since(&self) -> Option<Slot> {
+        match self.backlog {
+            Backlog::Live => None,
+            Backlog::Behind(since) | Backlog::Replaying { since, .. } => Some(since),
+        }
+    }
+
+    pub(super) const fn is_live(&self) -> bool {
+        matches!(self.backlog, Backlog::Live)
+    }
+
+    pub(super) const fn is_behind(&self) -> bool {
+        matches!(self.backlog, Backlog::Behind(_))
+    }
+
+    pub(super) const fn held_cost(&self) -> usize {
+        if let Backlog::Replaying { held, .. } = &self.backlog { held.cost() } else { 0 }
+    }
+}

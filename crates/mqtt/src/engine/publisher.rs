@@ -1,0 +1,216 @@
+//! The path of a message from a client into the mesh, and to this listener's subscribers.
+//!
+//! Local subscribers get the message directly and not from the mesh, which orders only each channel. They
+//! therefore see all topics of a client in the order in which it published.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mqtt_proto::QoS;
+use mqtt_proto::v5::{PubackReasonCode, Publish};
+
+use super::context::{Context, Incident, Ticket};
+use super::hub::SessionId;
+use super::retained::Retained;
+use super::sessions::Sessions;
+use crate::message::{Message, Position, Publication};
+use crate::record::Key;
+use crate::topic::TOPIC_MAX;
+
+/// Number of QoS 2 messages that are recognized when their client sends them again.
+const RETRY_IDS_MAX: usize = 65_536;
+
+/// Maximum bytes of the wills that wait while the mesh is busy (a guess).
+const WILL_BYTES_MAX: usize = 64 << 20;
+
+/// The engine's access to the mesh. No call blocks.
+pub(crate) trait Uplink {
+    fn publish(&mut self, publication: &Publication<'_>, placement: Placement)
+    -> Result<Accepted, Rejection>;
+
+    /// Publishes a record, or a claim if there is no key. It is part of the open batch.
+    fn write(&mut self, key: Option<Key>, value: Bytes) -> Result<(), Rejection>;
+
+    /// Returns the hash that names this listener's publishes.
+    fn series(&self) -> u64;
+}
+
+/// The channel for a topic that this listener has not published in yet. A node has a limited number of channels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Placement {
+    /// Its own, unless the listener has used half of them.
+    Usual,
+    /// Its own.
+    Reserve,
+    /// The overflow channel.
+    Overflow,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Accepted {
+    pub(crate) id: Position,
+    /// Whether the message is part of the open batch, and may not be acknowledged before that is confirmed.
+    pub(crate) is_pending: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    /// Backpressure: try again later.
+    Busy,
+    /// [`Placement::Usual`] has no channel left.
+    Crowded,
+    Refused(PubackReasonCode, String),
+}
+
+/// The result of a publish.
+#[derive(Debug, Default)]
+pub(super) struct Published {
+    /// The ticket for the acknowledgement.
+    pub(super) ticket: Ticket,
+    /// A subscriber that the client should wait for.
+    pub(super) congested: Option<SessionId>,
+}
+
+#[derive(Debug)]
+pub(super) struct Publisher<U> {
+    uplink: U,
+    retained: Retained,
+    /// The number of messages that have an order.
+    count: u64,
+    retry_ids: HashSet<u64>,
+    retry_order: VecDeque<u64>,
+    wills: VecDeque<Publish>,
+    will_bytes: usize,
+}
+
+impl<U: Uplink> Publisher<U> {
+    pub(super) fn new(uplink: U) -> Self {
+        let (retained, retry_ids, retry_order, wills) = Default::default();
+        Self { uplink, retained, count: 0, retry_ids, retry_order, wills, will_bytes: 0 }
+    }
+
+    /// Publishes a packet. `client` is set if the client must not get it back through No Local.
+    pub(super) fn publish(
+        &mut self,
+        cx: &mut Context,
+        sessions: &mut Sessions,
+        packet: Publish,
+        (client, retry_id): (Option<Arc<str>>, Option<u64>),
+    ) -> Result<Published, Rejection> {
+        self.check(&packet)?;
+        let is_ordered = packet.qos_pid.qos() > QoS::Level0 && sessions.has_seen_persistent();
+        let order = is_ordered.then_some(self.count + 1);
+        let publication =
+            Publication { packet: &packet, client, order, retry_id: retry_id.map(|id| format!("{id:016x}")) };
+        let accepted = match self.uplink.publish(&publication, Placement::Usual) {
+            // Latest values and consumer groups find a topic only in its own channel.
+            Err(Rejection::Crowded) if packet.retain || sessions.is_shared(&packet.topic_name) => {
+                self.uplink.publish(&publication, Placement::Reserve)
+            }
+            Err(Rejection::Crowded) => self.uplink.publish(&publication, Placement::Overflow),
+            result => result,
+        }?;
+        self.count += u64::from(is_ordered);
+        retry_id.into_iter().for_each(|id| self.note_retry_id(id));
+        cx.stats.received += 1;
+        let client = publication.client;
+        let message =
+            Arc::new(Message { client, id: Some(accepted.id), ..Message::new(packet, cx.now.wall_ms) });
+        if message.retain {
+            self.retained.set_local(message.clone(), cx.now.ms);
+        }
+        let ticket = if accepted.is_pending { cx.ticket() } else { 0 };
+        Ok(Published { ticket, congested: sessions.route(cx, &message) })
+    }
+
+    fn check(&self, Publish { topic_name: topic, retain, payload, .. }: &Publish) -> Result<(), Rejection> {
+        let (code, problem) = if topic.len() > TOPIC_MAX {
+            (PubackReasonCode::TopicNameInvalid, format!("a topic may have at most {TOPIC_MAX} bytes"))
+        } else if topic.is_sys() || topic.is_shared() {
+            (PubackReasonCode::NotAuthorized, "clients cannot publish below $SYS/ or $share/".to_owned())
+        } else if *retain && !self.retained.has_room(topic, payload.len()) {
+            (PubackReasonCode::QuotaExceeded, "there are too many retained messages: delete some".to_owned())
+        } else {
+            return Ok(());
+        };
+        Err(Rejection::Refused(code, problem))
+    }
+
+    /// Publishes the wills that are due, as far as the mesh accepts them now.
+    pub(super) fn publish_wills(&mut self, cx: &mut Context, sessions: &mut Sessions) {
+        while let Some(will) = sessions.next_will() {
+            if self.will_bytes > WILL_BYTES_MAX {
+                cx.report(
+                    Incident::Lost(1),
+                    &will.topic_name,
+                    format_args!("too many wills wait for the mesh"),
+                );
+            } else {
+                self.will_bytes += will.topic_name.len() + will.payload.len();
+                self.wills.push_back(will);
+            }
+        }
+        while let Some(will) = self.wills.pop_front() {
+            match self.publish(cx, sessions, will.clone(), (None, None)) {
+                Ok(_) => {}
+                Err(Rejection::Refused(_, problem)) => {
+                    cx.report(
+                        Incident::Lost(1),
+                        &will.topic_name,
+                        format_args!("a will was refused: {problem}"),
+                    );
+                }
+                Err(_) => return self.wills.push_front(will),
+            }
+            self.will_bytes -= will.topic_name.len() + will.payload.len();
+        }
+    }
+
+    /// Publishes a retained message to this listener's clients only, if its payload has changed.
+    pub(super) fn publish_status(
+        &mut self,
+        cx: &mut Context,
+        sessions: &mut Sessions,
+        topic: &str,
+        text: String,
+    ) {
+        let is_current = self.retained.matching(topic).any(|message| message.payload == text);
+        let Some(topic) = topic.try_into().ok().filter(|_| !is_current) else { return };
+        let packet = Publish { retain: true, ..Publish::new(mqtt_proto::QosPid::Level0, topic, text.into()) };
+        let message = Arc::new(Message::new(packet, cx.now.wall_ms));
+        self.retained.update(message.clone(), cx.now.ms);
+        sessions.route(cx, &message);
+    }
+
+    /// Remembers the id of a QoS 2 message that the mesh has.
+    pub(super) fn note_retry_id(&mut self, id: u64) {
+        if self.retry_ids.insert(id) {
+            self.retry_order.push_back(id);
+        }
+        if self.retry_order.len() > RETRY_IDS_MAX {
+            self.retry_order.pop_front().map(|oldest| self.retry_ids.remove(&oldest));
+        }
+    }
+
+    pub(super) fn is_published(&self, retry_id: u64) -> bool {
+        self.retry_ids.contains(&retry_id)
+    }
+
+    /// Returns the position of this listener's last publish.
+    pub(super) fn position(&self) -> Position {
+        Position { series: self.uplink.series(), number: self.count }
+    }
+
+    pub(super) fn has_wills(&self) -> bool {
+        !self.wills.is_empty()
+    }
+
+    pub(super) const fn retained(&mut self) -> &mut Retained {
+        &mut self.retained
+    }
+
+    pub(super) const fn uplink(&mut self) -> &mut U {
+        &mut self.uplink
+    }
+}

@@ -1,0 +1,299 @@
+//! The handling of the packets that a connected client sends (MQTT 5 chapter 3).
+
+use std::sync::Arc;
+
+use mqtt_proto::v5::{
+    Disconnect, DisconnectReasonCode, Packet, Puback, PubackReasonCode, Pubcomp, PubcompReasonCode, Publish,
+    Pubrec, PubrecReasonCode, Pubrel, PubrelReasonCode, RetainHandling, Suback, Subscribe,
+    SubscribeReasonCode, SubscriptionOptions, Unsuback, Unsubscribe, UnsubscribeReasonCode,
+};
+use mqtt_proto::{Pid, QoS, QosPid, TopicFilter};
+
+use super::connection::Connection;
+use super::context::{Context, Incident, Ticket};
+use super::hub::SessionId;
+use super::publisher::{Published, Publisher, Rejection, Uplink};
+use super::session::{Options, Session};
+use super::sessions::Sessions;
+use crate::auth::Access;
+use crate::codec::{Fault, Version};
+use crate::topic;
+
+/// How long after its CONNECT a client's repeated QoS 2 message waits for the session's replay, which shows
+/// whether the mesh has the message already.
+const RETRY_WAIT_MS: u64 = 5000;
+
+/// What became of a packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// It was handled, and its reply waits for this ticket.
+    Handled(Ticket),
+    /// It must be handled again later.
+    Deferred,
+    /// It was a DISCONNECT.
+    Ended,
+}
+
+/// One packet's view of the engine.
+pub(super) struct Request<'a, U> {
+    pub(super) cx: &'a mut Context,
+    pub(super) connection: &'a mut Connection,
+    pub(super) id: SessionId,
+    pub(super) sessions: &'a mut Sessions,
+    pub(super) publisher: &'a mut Publisher<U>,
+}
+
+impl<U: Uplink> Request<'_, U> {
+    pub(super) fn handle(mut self, packet: Packet) -> Result<Outcome, Fault> {
+        let (cx, session) = (&mut *self.cx, &mut self.sessions.hub_mut()[self.id]);
+        let key = session.record_key();
+        match packet {
+            Packet::Publish(publish) => return self.publish(publish),
+            Packet::Subscribe(subscribe) => return self.subscribe(subscribe),
+            Packet::Unsubscribe(unsubscribe) => return Ok(self.unsubscribe(unsubscribe)),
+            Packet::Disconnect(disconnect) => return self.disconnect(&disconnect),
+            Packet::Pingreq => self.connection.send(Packet::Pingresp),
+            Packet::Puback(puback) => session.outbound.on_acknowledged(cx, puback.pid),
+            Packet::Pubrec(pubrec) if pubrec.reason_code as u8 >= 0x80 => {
+                session.outbound.on_acknowledged(cx, pubrec.pid);
+            }
+            Packet::Pubrec(Pubrec { pid, .. }) => {
+                let ticket = session.outbound.on_received(cx, pid, key);
+                let code =
+                    ticket.map_or(PubrelReasonCode::PacketIdentifierNotFound, |_| PubrelReasonCode::Success);
+                return Ok(self.reply(Pubrel::new(pid, code), ticket.unwrap_or(0)));
+            }
+            Packet::Pubrel(Pubrel { pid, .. }) => {
+                let is_known = session.inbound.release(pid.value());
+                let code = if is_known {
+                    PubcompReasonCode::Success
+                } else {
+                    PubcompReasonCode::PacketIdentifierNotFound
+                };
+                // Otherwise a restart could bring the identifier back, and the next message with it would be dropped.
+                let ticket = self.save_if_persistent();
+                return Ok(self.reply(Pubcomp::new(pid, code), ticket));
+            }
+            Packet::Pubcomp(pubcomp) => session.outbound.on_completed(cx, pubcomp.pid),
+            _ => return Err(Fault::protocol("a connected client may not send this packet")),
+        }
+        Ok(Outcome::Handled(0))
+    }
+
+    fn publish(&mut self, mut packet: Publish) -> Result<Outcome, Fault> {
+        self.connection.resolve_alias(&mut packet)?;
+        if packet.topic_name.is_empty() || packet.properties.subscription_id.is_some() {
+            return Err(Fault::protocol("a PUBLISH needs a topic, and no subscription identifier"));
+        }
+        let (qos_pid, session) = (packet.qos_pid, self.session());
+        let mut retry_id = None;
+        match qos_pid {
+            QosPid::Level0 if packet.dup => {
+                return Err(Fault::protocol("a QoS 0 message cannot be a duplicate"));
+            }
+            QosPid::Level0 => {}
+            QosPid::Level2(pid) if session.inbound.contains(pid.value()) => {
+                let ticket = self.save_if_persistent().max(self.cx.ticket());
+                return Ok(self.reply(Pubrec::new_success(pid), ticket));
+            }
+            QosPid::Level2(pid) if let Some(progress) = session.outbound.progress() => {
+                if packet.dup
+                    && !progress.is_live()
+                    && self.cx.now.ms < self.connection.since_ms + RETRY_WAIT_MS
+                {
+                    return Ok(Outcome::Deferred);
+                }
+                retry_id = Some(session.inbound.retry_id(pid.value(), &packet));
+                self.connection.check_window()?;
+            }
+            _ => self.connection.check_window()?,
+        }
+        let (topic, client) = (
+            packet.topic_name.clone(),
+            session.subscriptions.has_no_local().then(|| session.client_id.clone()),
+        );
+        let result = if !self.sessions.hub().allows(self.id, Access::Write, &topic) {
+            Err(Rejection::Refused(PubackReasonCode::NotAuthorized, "the ACL denies writing".to_owned()))
+        } else if retry_id.is_some_and(|id| self.publisher.is_published(id)) {
+            Ok(Published::default())
+        } else {
+            self.publisher.publish(self.cx, self.sessions, packet, (client, retry_id))
+        };
+        match result {
+            Ok(Published { ticket, congested }) => {
+                // A client that waited for itself could not send its acknowledgements.
+                self.connection.blocked_by = congested.filter(|id| *id != self.id);
+                Ok(self.acknowledge(qos_pid, ticket))
+            }
+            Err(Rejection::Busy | Rejection::Crowded) => Ok(Outcome::Deferred),
+            Err(Rejection::Refused(code, problem)) => {
+                let (client, topic) = (self.session().client_id.clone(), abbreviate(&topic));
+                self.cx.report(
+                    Incident::Rejected,
+                    &client,
+                    format_args!("cannot publish on {topic:?}: {problem}"),
+                );
+                self.refuse(qos_pid, code, &problem)
+            }
+        }
+    }
+
+    fn acknowledge(&mut self, qos_pid: QosPid, ticket: Ticket) -> Outcome {
+        let Some(pid) = qos_pid.pid() else { return Outcome::Handled(0) };
+        self.connection.begin_exchange();
+        if qos_pid.qos() == QoS::Level1 {
+            return self.reply(Puback::new_success(pid), ticket);
+        }
+        self.sessions.hub_mut()[self.id].inbound.insert(pid.value());
+        let ticket = self.save_if_persistent().max(ticket);
+        self.reply(Pubrec::new_success(pid), ticket)
+    }
+
+    fn refuse(&mut self, qos_pid: QosPid, code: PubackReasonCode, problem: &str) -> Result<Outcome, Fault> {
+        let Some(pid) = qos_pid.pid() else { return Ok(Outcome::Handled(0)) };
+        if self.connection.peer.version == Version::V3 {
+            // MQTT 3 cannot refuse. Like Mosquitto, acknowledge a denied message, which would otherwise be sent forever.
+            return match code {
+                PubackReasonCode::NotAuthorized => Ok(self.acknowledge(qos_pid, 0)),
+                _ => Err(Fault::new(
+                    DisconnectReasonCode::QuotaExceeded,
+                    "MQTT 3 has no other way to refuse a message",
+                )),
+            };
+        }
+        let reason: Option<Arc<str>> = self.connection.peer.wants_reasons.then(|| problem.into());
+        self.connection.begin_exchange();
+        Ok(if qos_pid.qos() == QoS::Level1 {
+            let mut puback = Puback::new(pid, code);
+            puback.properties.reason_string = reason;
+            self.reply(puback, 0)
+        } else {
+            let code = PubrecReasonCode::from_u8(code as u8).unwrap_or(PubrecReasonCode::UnspecifiedError);
+            let mut pubrec = Pubrec::new(pid, code);
+            pubrec.properties.reason_string = reason;
+            self.reply(pubrec, 0)
+        })
+    }
+
+    fn subscribe(&mut self, Subscribe { pid, properties, topics }: Subscribe) -> Result<Outcome, Fault> {
+        let id = properties.subscription_id.map(|id| id.value());
+        if id == Some(0) || topics.iter().any(|(filter, options)| filter.is_shared() && options.no_local) {
+            return Err(Fault::protocol(
+                "a subscription has the identifier 0, or is shared and has No Local",
+            ));
+        }
+        let codes = topics.iter().map(|(filter, options)| self.subscribe_to(filter, *options, id)).collect();
+        Ok(self.reply_when_saved(pid, |pid| Suback::new(pid, codes).into()))
+    }
+
+    fn subscribe_to(
+        &mut self,
+        filter: &TopicFilter,
+        asked: SubscriptionOptions,
+        id: Option<u32>,
+    ) -> SubscribeReasonCode {
+        let earlier = self.session().subscriptions.get(filter).copied();
+        if let Some((code, problem)) = self.check_filter(filter, earlier.is_none()) {
+            let (client, filter) = (self.session().client_id.clone(), abbreviate(filter));
+            self.cx.report(
+                Incident::Rejected,
+                &client,
+                format_args!("cannot subscribe to {filter:?}: {problem}"),
+            );
+            return code;
+        }
+        let options = Options {
+            // A consumer group delivers at least once.
+            qos: if filter.is_shared() { asked.max_qos.min(QoS::Level1) } else { asked.max_qos },
+            no_local: asked.no_local,
+            retain_as_published: asked.retain_as_published,
+            id,
+            since: earlier.map_or_else(|| self.publisher.position(), |earlier| earlier.since),
+            since_ms: earlier.map_or(self.cx.now.wall_ms, |earlier| earlier.since_ms),
+        };
+        self.sessions.subscribe(self.cx, self.id, filter, options);
+        let wants_retained = match asked.retain_handling {
+            RetainHandling::SendAtSubscribe => true,
+            RetainHandling::SendAtSubscribeIfNotExist => earlier.is_none(),
+            RetainHandling::DoNotSend => false,
+        };
+        if wants_retained && !filter.is_shared() {
+            for message in self.publisher.retained().matching(filter) {
+                self.sessions.hub_mut().send_retained(self.cx, self.id, message, options);
+            }
+        }
+        [SubscribeReasonCode::GrantedQoS0, SubscribeReasonCode::GrantedQoS1, SubscribeReasonCode::GrantedQoS2]
+            [options.qos as usize]
+    }
+
+    fn check_filter(
+        &self,
+        filter: &TopicFilter,
+        is_new: bool,
+    ) -> Option<(SubscribeReasonCode, &'static str)> {
+        let hub = self.sessions.hub();
+        if !topic::is_well_formed(filter) {
+            Some((SubscribeReasonCode::TopicFilterInvalid, "a wildcard must be a whole level"))
+        } else if !topic::is_within_limits(filter) {
+            Some((SubscribeReasonCode::TopicFilterInvalid, "a filter may have 2,048 bytes and 200 levels"))
+        } else if !hub.allows_filter(self.id, topic::unshared(filter)) {
+            Some((SubscribeReasonCode::NotAuthorized, "the ACL denies reading every topic that it matches"))
+        } else if is_new && !hub.has_room(self.id, filter) {
+            Some((SubscribeReasonCode::QuotaExceeded, "there are too many subscriptions"))
+        } else {
+            None
+        }
+    }
+
+    fn unsubscribe(&mut self, Unsubscribe { pid, topics, .. }: Unsubscribe) -> Outcome {
+        let mut remove = |filter| {
+            let existed = self.sessions.unsubscribe(self.cx, self.id, filter);
+            if existed {
+                UnsubscribeReasonCode::Success
+            } else {
+                UnsubscribeReasonCode::NoSubscriptionExisted
+            }
+        };
+        let codes = topics.iter().map(&mut remove).collect();
+        self.reply_when_saved(pid, |pid| Unsuback::new(pid, codes).into())
+    }
+
+    fn disconnect(&mut self, disconnect: &Disconnect) -> Result<Outcome, Fault> {
+        let session = &mut self.sessions.hub_mut()[self.id];
+        match disconnect.properties.session_expiry_interval {
+            Some(1..) if session.expiry_s == 0 => {
+                return Err(Fault::protocol(
+                    "a session without an expiry interval cannot get one at its end",
+                ));
+            }
+            seconds => session.expiry_s = seconds.unwrap_or(session.expiry_s),
+        }
+        if disconnect.reason_code == DisconnectReasonCode::NormalDisconnect {
+            self.sessions.take_will(self.cx, self.id);
+        }
+        Ok(Outcome::Ended)
+    }
+
+    fn reply_when_saved(&mut self, pid: Pid, packet: impl FnOnce(Pid) -> Packet) -> Outcome {
+        let ticket = self.sessions.save(self.cx, self.id);
+        self.reply(packet(pid), ticket)
+    }
+
+    fn save_if_persistent(&mut self) -> Ticket {
+        if self.session().is_persistent() { self.sessions.save(self.cx, self.id) } else { 0 }
+    }
+
+    fn reply(&mut self, packet: impl Into<Packet>, ticket: Ticket) -> Outcome {
+        self.connection.reply(packet.into(), ticket);
+        Outcome::Handled(ticket)
+    }
+
+    fn session(&self) -> &Session {
+        &self.sessions.hub()[self.id]
+    }
+}
+
+/// Returns the start of a client's text, for the log.
+fn abbreviate(text: &str) -> &str {
+    &text[..text.floor_char_boundary(256)]
+}

@@ -1,0 +1,451 @@
+//! The lifecycle of sessions across listeners: who owns one, where it continues, and when its will is due.
+//!
+//! The listener that a client last connected to owns its session, and writes its record. There is no arbiter: of
+//! two listeners that both hold a session, the one with the lower [`Owner`] gives it up when it hears of the other.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mqtt_proto::TopicFilter;
+use mqtt_proto::v5::{Connect, DisconnectReasonCode, Packet, Publish};
+use prost::Message as _;
+
+use super::checkpoints::{Checkpoint, Checkpoints};
+use super::connection::ConnectionId;
+use super::context::{Context, Effect, Incident, ShareChange, Ticket};
+use super::directory::{Directory, Written};
+use super::hub::{Hub, Origin, SessionId};
+use super::progress::ReplayId;
+use super::session::{Options, Session, Will};
+use crate::auth::{Access, Login};
+use crate::codec::{Fault, Frame, Version};
+use crate::message::Message;
+use crate::record::{CheckpointRecord, Claim, ClientKey, Key, Owner, Run, SessionRecord, WillRecord};
+use crate::topic;
+
+/// Maximum number of claims that wait for the mesh. Without its claim, a client id can stay connected twice.
+const CLAIMS_MAX: usize = 16_384;
+
+/// Number of checkpoints after the last message, by when the floor has passed it.
+const SETTLING_CHECKPOINTS: u8 = 3;
+
+pub(super) const TAKEN_OVER: Fault =
+    Fault::new(DisconnectReasonCode::SessionTakenOver, "another connection uses this client id");
+
+/// A replay that the driver should run.
+#[derive(Debug)]
+pub(crate) struct Replay {
+    pub(crate) id: ReplayId,
+    pub(crate) from: Arc<Checkpoint>,
+    sessions: Vec<SessionId>,
+}
+
+#[derive(Debug)]
+pub(super) struct Sessions {
+    run: Run,
+    hub: Hub,
+    directory: Directory,
+    checkpoints: Checkpoints,
+    claims: VecDeque<Claim>,
+    due_wills: VecDeque<Publish>,
+    /// Whether this listener has had a persistent session, and so must keep its floor in the mesh.
+    has_floor: bool,
+    has_seen_persistent: bool,
+    checkpoints_due: u8,
+    last_replay: ReplayId,
+}
+
+impl Sessions {
+    pub(super) fn new(run: Run, checkpoint: CheckpointRecord) -> Self {
+        Self {
+            run,
+            hub: Hub::default(),
+            directory: Directory::new(run),
+            checkpoints: Checkpoints::new(run, checkpoint),
+            claims: VecDeque::new(),
+            due_wills: VecDeque::new(),
+            has_floor: false,
+            has_seen_persistent: false,
+            checkpoints_due: SETTLING_CHECKPOINTS,
+            last_replay: 0,
+        }
+    }
+
+    /// Gives a connection its session, which must not be connected. Returns whether the session existed.
+    pub(super) fn connect(
+        &mut self,
+        cx: &mut Context,
+        connection: ConnectionId,
+        connect: Connect,
+        login: Login,
+    ) -> (SessionId, bool) {
+        let Connect { client_id, clean_start, properties, last_will, .. } = connect;
+        let (key, expiry_s) = (ClientKey::of(&client_id), properties.session_expiry_interval.unwrap_or(0));
+        let local = self.hub.find(key);
+        let known = [Key::Session(key), Key::Will(key)].map(|key| self.directory.owner(key));
+        let previous = known.into_iter().chain([local.map(|id| self.hub[id].owner)]).flatten().max();
+        let generation = previous.map_or(0, |owner| owner.generation.saturating_add(1)).max(cx.now.wall_ms);
+        let owner = Owner { generation, run: self.run };
+
+        let (id, is_present) = match local {
+            Some(id) if !clean_start && !self.hub[id].is_away_for(self.hub[id].expiry_s, cx.now) => {
+                (id, true)
+            }
+            _ => {
+                local.into_iter().for_each(|id| self.end(cx, id));
+                let mut session = Session::new(client_id, owner, expiry_s, cx.now);
+                let is_present = self.adopt(cx, &mut session, clean_start);
+                (self.hub.insert(session), is_present)
+            }
+        };
+        let session = &mut self.hub[id];
+        let has_other_user = std::mem::replace(&mut session.login, login).user() != session.login.user();
+        let had_will = session.will.take().is_some() | self.directory.forget(Key::Will(key));
+        (session.owner, session.expiry_s) = (owner, expiry_s);
+        self.hub[id].will = last_will.and_then(|will| self.accept_will(cx, id, will));
+        if had_will || self.hub[id].will.is_some() {
+            cx.save(Key::Will(key));
+        }
+        self.hub.connect(cx, id, connection);
+        if has_other_user {
+            self.hub.apply_acl(cx, id);
+        }
+        self.save(cx, id);
+        if !self.hub[id].is_recorded && self.directory.has_live_listeners() && self.claims.len() < CLAIMS_MAX
+        {
+            self.claims.push_back(Claim { client_id: self.hub[id].client_id.to_string(), owner });
+            cx.ticket();
+        }
+        (id, is_present)
+    }
+
+    /// Continues the client's session of another listener, or deletes it. Returns whether it continues.
+    fn adopt(&mut self, cx: &mut Context, session: &mut Session, clean_start: bool) -> bool {
+        if self.directory.contains(session.record_key()) {
+            cx.save(session.record_key());
+        }
+        let record = self.directory.take_session(session.key, cx.now).filter(|_| !clean_start);
+        let Some(record) = record else { return false };
+        let pin = self.checkpoints.adopt(cx, self.directory.checkpoint_of(&record));
+        session.restore(record, pin, cx.now.ms);
+        cx.stats.adopted += 1;
+        true
+    }
+
+    fn accept_will(
+        &self,
+        cx: &mut Context,
+        id: SessionId,
+        will: mqtt_proto::v5::LastWill,
+    ) -> Option<Box<Will>> {
+        if !self.hub.allows(id, Access::Write, &will.topic_name) {
+            let topic = &*will.topic_name;
+            cx.report(
+                Incident::Rejected,
+                &self.hub[id].client_id,
+                format_args!("the ACL denies its will on {topic:?}"),
+            );
+            return None;
+        }
+        Some(Box::new(Will::from(will)))
+    }
+
+    /// Has a session's record written or deleted, as needed. Returns the ticket of that write.
+    pub(super) fn save(&mut self, cx: &mut Context, id: SessionId) -> Ticket {
+        let session = &mut self.hub[id];
+        if session.is_persistent() && !std::mem::replace(&mut self.has_floor, true) {
+            self.has_seen_persistent = true;
+            cx.save(Key::Floor(self.run));
+        }
+        let needs_record = session.needs_record();
+        let was_recorded = std::mem::replace(&mut session.is_recorded, needs_record);
+        if was_recorded || needs_record { cx.save(session.record_key()) } else { 0 }
+    }
+
+    /// Handles the end of a session's connection.
+    pub(super) fn disconnect(&mut self, cx: &mut Context, id: SessionId) {
+        self.hub.disconnect(cx, id);
+        self.save(cx, id);
+        self.check_away(cx, id);
+    }
+
+    /// Publishes the will of a disconnected session, or ends the session, if its time has come.
+    fn check_away(&mut self, cx: &mut Context, id: SessionId) {
+        let session = &self.hub[id];
+        if session.is_away_for(session.expiry_s, cx.now) || !session.is_persistent() {
+            self.end(cx, id);
+        } else if session.will.as_ref().is_some_and(|will| session.is_away_for(will.delay_s, cx.now)) {
+            let will = self.take_will(cx, id);
+            self.due_wills.extend(will);
+        }
+    }
+
+    pub(super) fn take_will(&mut self, cx: &mut Context, id: SessionId) -> Option<Publish> {
+        let will = self.hub[id].will.take()?;
+        cx.save(Key::Will(self.hub[id].key));
+        Some(will.packet)
+    }
+
+    fn end(&mut self, cx: &mut Context, id: SessionId) {
+        let will = self.take_will(cx, id);
+        self.due_wills.extend(will);
+        let session = self.hub.remove(cx, id);
+        if session.is_recorded {
+            cx.save(session.record_key());
+        }
+        session.subscriptions.iter().for_each(|(filter, _)| self.reset_if_unused(cx, filter));
+    }
+
+    /// Adds or changes a subscription.
+    pub(super) fn subscribe(
+        &mut self,
+        cx: &mut Context,
+        id: SessionId,
+        filter: &TopicFilter,
+        mut options: Options,
+    ) {
+        if filter.is_shared() {
+            self.reset_if_unused(cx, filter);
+            let others = self.directory.shares().filter(|(other, _)| *other == &**filter);
+            options.since_ms = others.map(|(_, since_ms)| since_ms).fold(options.since_ms, u64::min);
+        }
+        self.hub.subscribe(cx, id, filter, options);
+    }
+
+    /// Returns whether the subscription existed.
+    pub(super) fn unsubscribe(&mut self, cx: &mut Context, id: SessionId, filter: &TopicFilter) -> bool {
+        let existed = self.hub.unsubscribe(cx, id, filter);
+        if existed {
+            self.reset_if_unused(cx, filter);
+        }
+        existed
+    }
+
+    /// A shared subscription ends with its last session (MQTT 5 section 4.8.2), unlike a consumer group.
+    fn reset_if_unused(&self, cx: &mut Context, filter: &TopicFilter) {
+        let is_used = || {
+            self.hub.shares().contains(filter) || self.directory.shares().any(|(other, _)| other == &**filter)
+        };
+        if filter.is_shared() && !is_used() {
+            cx.emit(Effect::Share(filter.clone(), ShareChange::Reset));
+        }
+    }
+
+    /// Returns whether a shared subscription at any listener matches a topic.
+    pub(super) fn is_shared(&self, topic: &str) -> bool {
+        let remote = self.directory.shares().filter_map(|(filter, _)| filter.splitn(3, '/').nth(2));
+        self.hub
+            .shares()
+            .filters()
+            .map(topic::unshared)
+            .chain(remote)
+            .any(|filter| topic::covers(filter, topic))
+    }
+
+    /// Handles a record from the mesh. Returns a connection that must be closed for it.
+    pub(super) fn on_record(&mut self, cx: &mut Context, written: Written) -> Option<(ConnectionId, Fault)> {
+        let (key, mut closing) = (written.key, None);
+        match key {
+            Key::Session(client) if let Some(id) = self.hub.find(client) => {
+                let owner = SessionRecord::decode(written.value.clone()).ok().map(|record| record.owner);
+                match owner.filter(|_| !written.value.is_empty()) {
+                    Some(owner) if owner.run == self.run => return None,
+                    Some(owner) if owner > self.hub[id].owner => closing = self.give_up(cx, id),
+                    // The write is outdated, so this listener's state replaces it.
+                    Some(_) => {
+                        cx.save(key);
+                        return None;
+                    }
+                    None => {
+                        self.save(cx, id);
+                        return None;
+                    }
+                }
+            }
+            Key::Will(client) if let Some(id) = self.hub.find(client) => {
+                let session = &mut self.hub[id];
+                match WillRecord::decode(written.value.clone()).ok().filter(|_| !written.value.is_empty()) {
+                    Some(will) if will.owner == session.owner && will.packet.is_empty() => {
+                        // The mesh believes the client gone, so it must connect and announce itself again.
+                        let text = "another listener has published the will during a partition";
+                        let fault = Fault::new(DisconnectReasonCode::AdministrativeAction, text);
+                        cx.save(key);
+                        return session
+                            .will
+                            .take()
+                            .and(session.connection())
+                            .map(|connection| (connection, fault));
+                    }
+                    Some(will) if will.owner.run == self.run => return None,
+                    Some(will) if will.owner > session.owner => {}
+                    None if session.will.is_none() => {}
+                    _ => {
+                        cx.save(key);
+                        return None;
+                    }
+                }
+            }
+            Key::Pin(run, _) | Key::Floor(run) | Key::Listener(run)
+                if run == self.run && written.value.is_empty() =>
+            {
+                cx.save(key);
+                return None;
+            }
+            _ => {}
+        }
+        self.directory.apply(cx, written);
+        self.has_seen_persistent |= self.directory.has_sessions();
+        closing
+    }
+
+    /// Handles the claim of a client id by another listener. Returns a connection that must be closed for it.
+    pub(super) fn on_claim(&mut self, cx: &mut Context, claim: &Claim) -> Option<(ConnectionId, Fault)> {
+        let id =
+            self.hub.find(ClientKey::of(&claim.client_id)).filter(|id| self.hub[*id].owner < claim.owner)?;
+        if self.hub[id].is_recorded {
+            cx.save(self.hub[id].record_key());
+        }
+        self.give_up(cx, id)
+    }
+
+    /// Drops a session that another listener owns now. The will is not published, since the client is connected.
+    fn give_up(&mut self, cx: &mut Context, id: SessionId) -> Option<(ConnectionId, Fault)> {
+        let connection = self.hub[id].connection();
+        self.take_will(cx, id);
+        self.hub.disconnect(cx, id);
+        self.hub.remove(cx, id);
+        connection.map(|connection| (connection, TAKEN_OVER))
+    }
+
+    /// Returns the value to write for a key other than this listener's own record: empty to delete the record, or
+    /// `None` to leave it to its owner.
+    pub(super) fn record(&self, key: Key) -> Option<Vec<u8>> {
+        let session = |client| self.hub.find(client).map(|id| &self.hub[id]);
+        let own = match key {
+            Key::Session(client) => session(client)
+                .filter(|session| session.is_recorded)
+                .map(|session| session.record(&self.checkpoints).encode_to_vec()),
+            Key::Will(client) => session(client)
+                .and_then(Session::will_record)
+                .or_else(|| self.directory.published_will(key).cloned())
+                .map(|will| will.encode_to_vec()),
+            Key::Pin(run, index) if run == self.run => {
+                self.checkpoints.pinned(index).map(|pin| pin.record().encode_to_vec())
+            }
+            Key::Floor(run) if run == self.run => Some(self.checkpoints.floor().record().encode_to_vec()),
+            Key::Pin(..) | Key::Floor(_) | Key::Listener(_) => None,
+        };
+        own.or_else(|| (!self.directory.contains(key)).then(Vec::new))
+    }
+
+    /// Routes a new message. Returns a subscriber that its publisher should wait for.
+    pub(super) fn route(&mut self, cx: &mut Context, message: &Arc<Message>) -> Option<SessionId> {
+        if message.id.is_some() {
+            self.checkpoints_due = SETTLING_CHECKPOINTS;
+        }
+        self.hub.route(cx, message, Origin::Live(self.checkpoints.slot()))
+    }
+
+    /// Advances all sessions. If messages have been routed, first takes a checkpoint from `cursor`.
+    pub(super) fn checkpoint(&mut self, cx: &mut Context, cursor: impl FnOnce() -> Bytes) {
+        if self.checkpoints_due > 0 {
+            self.checkpoints_due -= 1;
+            self.checkpoints.push(CheckpointRecord { cursor: cursor(), wall_ms: cx.now.wall_ms }, cx.now.ms);
+            if self.has_floor {
+                cx.save(Key::Floor(self.run));
+            }
+        }
+        for id in self.hub.select(Session::is_persistent) {
+            if self.hub[id].outbound.advance(cx, &mut self.checkpoints) {
+                self.save(cx, id);
+            }
+        }
+    }
+
+    /// Starts one replay for all connected sessions that are behind the same checkpoint.
+    pub(super) fn begin_replay(&mut self, cx: &mut Context) -> Option<Replay> {
+        let mut sessions =
+            self.hub.select(|session| session.connection().is_some() && session.outbound.wants_replay());
+        let checkpoint =
+            |id: SessionId| Some(self.hub[id].outbound.progress()?.checkpoint(&self.checkpoints));
+        // Rotate, so that a session that keeps falling behind cannot starve the others.
+        let first = *sessions.get(self.last_replay as usize % sessions.len().max(1))?;
+        let from = checkpoint(first)?.clone();
+        sessions.retain(|id| checkpoint(*id).is_some_and(|other| Arc::ptr_eq(other, &from)));
+        self.last_replay += 1;
+        cx.stats.replays += 1;
+        sessions.iter().for_each(|id| self.hub[*id].outbound.begin_replay(self.last_replay));
+        Some(Replay { id: self.last_replay, from, sessions })
+    }
+
+    /// Returns whether any session of a replay has room for more messages, or `None` if all have left it.
+    pub(super) fn replay_has_room(&self, replay: &Replay) -> Option<bool> {
+        self.members_of(replay).map(|id| self.hub[id].outbound.queue().is_short()).max()
+    }
+
+    /// Ends a replay. Unless it is complete, its sessions need another one.
+    pub(super) fn end_replay(&mut self, cx: &mut Context, replay: &Replay, is_complete: bool) {
+        for id in self.members_of(replay).collect::<Vec<_>>() {
+            let limit = self.hub.queue_limit();
+            let session = &mut self.hub[id];
+            if is_complete {
+                session.outbound.finish_replay(limit, cx.now.ms);
+            } else {
+                session.outbound.leave_replay();
+            }
+            session.connection().into_iter().for_each(|connection| cx.emit(Effect::Wake(connection)));
+        }
+        // The sessions' pins can be freed only at a checkpoint.
+        self.checkpoints_due = SETTLING_CHECKPOINTS;
+    }
+
+    fn members_of<'a>(&'a self, replay: &'a Replay) -> impl Iterator<Item = SessionId> {
+        let is_member =
+            |id: &SessionId| self.hub.get(*id).is_some_and(|it| it.outbound.slot_in(replay.id).is_some());
+        replay.sessions.iter().copied().filter(is_member)
+    }
+
+    /// Handles the wills and the sessions whose time has come.
+    pub(super) fn expire(&mut self, cx: &mut Context) {
+        for id in self.hub.select(|session| session.connection().is_none()) {
+            self.check_away(cx, id);
+        }
+    }
+
+    /// Does what is left of stopped listeners.
+    pub(super) fn clean_up(&mut self, cx: &mut Context) {
+        for packet in self.directory.clean_up(cx) {
+            let decoded =
+                Frame::parse(&packet).ok().flatten().map(|frame| frame.decode(&packet, Version::V5));
+            if let Some(Ok(Packet::Publish(will))) = decoded {
+                self.due_wills.extend(Some(will).filter(|will| !will.topic_name.is_empty()));
+            }
+        }
+    }
+
+    pub(super) fn next_will(&mut self) -> Option<Publish> {
+        self.due_wills.pop_front()
+    }
+
+    pub(super) const fn claims(&mut self) -> &mut VecDeque<Claim> {
+        &mut self.claims
+    }
+
+    /// Returns whether any listener has had a persistent session since this one started.
+    pub(super) const fn has_seen_persistent(&self) -> bool {
+        self.has_seen_persistent
+    }
+
+    pub(super) const fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    pub(super) const fn hub_mut(&mut self) -> &mut Hub {
+        &mut self.hub
+    }
+
+    pub(super) const fn directory(&mut self) -> &mut Directory {
+        &mut self.directory
+    }
+}

@@ -1,0 +1,266 @@
+//! The settings of a listener, and the reasons why it cannot start.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::{fmt, io};
+
+use peerchannel::error::ParseAddressError;
+use peerchannel::options::parse_address;
+use thiserror::Error;
+
+/// The settings of a [`Broker`](crate::Broker).
+#[derive(Debug, Clone)]
+#[must_use = "options do nothing until a broker starts with them"]
+pub struct BrokerOptions {
+    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) files: Files,
+    pub(crate) allows_anonymous: bool,
+    pub(crate) copies: Option<usize>,
+    pub(crate) sessions_max: usize,
+}
+
+/// The files that a listener reads again when they change.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Files {
+    pub(crate) passwords: Option<PathBuf>,
+    pub(crate) acl: Option<PathBuf>,
+    /// The certificate chain and its key.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub(crate) client_ca: Option<PathBuf>,
+    pub(crate) crl: Option<PathBuf>,
+}
+
+impl Default for BrokerOptions {
+    fn default() -> Self {
+        let files = Files::default();
+        Self { endpoints: Vec::new(), files, allows_anonymous: false, copies: None, sessions_max: 100_000 }
+    }
+}
+
+impl BrokerOptions {
+    /// Accepts clients at an endpoint. May be called repeatedly. Default: none, so the only clients are those of
+    /// [`Broker::serve`](crate::Broker::serve).
+    pub fn listen(mut self, endpoint: Endpoint) -> Self {
+        self.endpoints.push(endpoint);
+        self
+    }
+
+    /// Requires a user and a password from a file that `mosquitto_passwd` has written. Default: none.
+    pub fn password_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.files.passwords = Some(path.into());
+        self
+    }
+
+    /// Limits what clients may read and write by an ACL file in Mosquitto's format. Default: no limits.
+    pub fn acl_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.files.acl = Some(path.into());
+        self
+    }
+
+    /// Sets the certificate chain and the unencrypted key of the TLS endpoints. They may be one file. Default: none.
+    pub fn certificate(mut self, chain: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        self.files.identity = Some((chain.into(), key.into()));
+        self
+    }
+
+    /// Accepts client certificates of the authorities in a file, in place of a password. The common name becomes the
+    /// user name. Default: none.
+    pub fn client_ca(mut self, path: impl Into<PathBuf>) -> Self {
+        self.files.client_ca = Some(path.into());
+        self
+    }
+
+    /// Refuses the client certificates that the revocation lists in a file name. Default: none.
+    pub fn crl(mut self, path: impl Into<PathBuf>) -> Self {
+        self.files.crl = Some(path.into());
+        self
+    }
+
+    /// Accepts clients without a password or a certificate on every endpoint. Default: they are accepted only if
+    /// there is neither a password file nor a client CA, and then all endpoints must be on loopback.
+    pub const fn allow_anonymous(mut self) -> Self {
+        self.allows_anonymous = true;
+        self
+    }
+
+    /// Acknowledges a message only once this many archives have it on disk. Default: 1 for the channels that this
+    /// node's store keeps, and 0 for others.
+    pub const fn copies(mut self, copies: usize) -> Self {
+        self.copies = Some(copies);
+        self
+    }
+
+    /// Sets the maximum number of sessions, connected or not. Default: 100,000.
+    pub const fn max_sessions(mut self, sessions: usize) -> Self {
+        self.sessions_max = sessions;
+        self
+    }
+
+    /// Checks that the options fit together. [`Broker::start`](crate::Broker::start) does so too.
+    ///
+    /// # Errors
+    /// [`StartError::Unauthenticated`] or [`StartError::Conflict`].
+    pub fn validate(&self) -> Result<(), StartError> {
+        let Files { passwords, identity, client_ca, crl, .. } = &self.files;
+        let has_tls = self.endpoints.iter().any(Endpoint::is_tls);
+        let has_plain = !self.endpoints.iter().all(Endpoint::is_tls);
+        let conflict = if has_tls && identity.is_none() {
+            "an mqtts:// or wss:// endpoint needs a certificate"
+        } else if !has_tls && (identity.is_some() || client_ca.is_some()) {
+            "certificates need an endpoint that begins with mqtts:// or wss://"
+        } else if crl.is_some() && client_ca.is_none() {
+            "a CRL needs a client CA"
+        } else if has_plain && client_ca.is_some() && passwords.is_none() && !self.allows_anonymous {
+            "no client could log in at an endpoint without TLS: remove it, or add a password file"
+        } else if self.sessions_max == 0 {
+            "the maximum number of sessions must be at least 1"
+        } else {
+            let is_exposed = |endpoint: &&Endpoint| !endpoint.address.ip().to_canonical().is_loopback();
+            let exposed = self.endpoints.iter().find(is_exposed).filter(|_| self.is_open_by_default());
+            return exposed.map_or(Ok(()), |endpoint| Err(StartError::Unauthenticated(*endpoint)));
+        };
+        Err(StartError::Conflict(conflict))
+    }
+
+    /// Returns whether anybody may connect, although the options do not say so.
+    pub(crate) const fn is_open_by_default(&self) -> bool {
+        !self.allows_anonymous && !self.files.has_logins()
+    }
+}
+
+impl Files {
+    pub(crate) const fn has_logins(&self) -> bool {
+        self.passwords.is_some() || self.client_ca.is_some()
+    }
+}
+
+/// An address at which a listener accepts clients, with its transport.
+///
+/// Its text is `ADDR:PORT` for TCP, or that after `mqtt://`, `mqtts://` (TLS), `ws://` or `wss://` (WebSocket).
+/// Port 0 picks a free port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Endpoint {
+    scheme: &'static str,
+    pub(crate) address: SocketAddr,
+}
+
+impl Endpoint {
+    /// Returns the TCP address.
+    #[must_use]
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    pub(crate) fn is_tls(&self) -> bool {
+        matches!(self.scheme, "mqtts" | "wss")
+    }
+
+    pub(crate) fn is_websocket(&self) -> bool {
+        self.scheme.starts_with("ws")
+    }
+}
+
+impl FromStr for Endpoint {
+    type Err = ParseEndpointError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (scheme, address) = text.trim().split_once("://").unwrap_or(("mqtt", text));
+        let scheme = match scheme.to_ascii_lowercase().as_str() {
+            "mqtt" | "tcp" => "mqtt",
+            "mqtts" | "ssl" | "tls" => "mqtts",
+            "ws" => "ws",
+            "wss" => "wss",
+            _ => return Err(ParseEndpointError::Scheme),
+        };
+        Ok(Self { scheme, address: parse_address(address.trim_end_matches('/'))? })
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", self.scheme, self.address)
+    }
+}
+
+/// Why a text is no [`Endpoint`].
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ParseEndpointError {
+    /// The scheme is unknown.
+    #[error("expected ADDR:PORT, or that after mqtt://, mqtts://, ws:// or wss://")]
+    Scheme,
+    /// The address is invalid.
+    #[error(transparent)]
+    Address(#[from] ParseAddressError),
+}
+
+/// Why a [`Broker`](crate::Broker) did not start. It has accepted no client.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The node was not joined with [`Join::standalone`](peerchannel::Join::standalone).
+    #[error("an MQTT listener must also work alone: join the mesh with `standalone`")]
+    NotStandalone,
+    /// Other machines could connect to this endpoint without authentication.
+    #[error("anybody who reaches {0} could read and write all channels of the mesh")]
+    Unauthenticated(Endpoint),
+    /// The options contradict each other.
+    #[error("{0}")]
+    Conflict(&'static str),
+    /// A file cannot be read, or is invalid.
+    #[error("cannot use {path:?}: {problem}")]
+    #[non_exhaustive]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        problem: String,
+    },
+    /// An endpoint cannot be bound.
+    #[error("cannot listen at {endpoint}")]
+    #[non_exhaustive]
+    Bind {
+        /// The endpoint.
+        endpoint: Endpoint,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The node has left the mesh.
+    #[error("this node has left the mesh")]
+    Left,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn listening(endpoint: &str) -> BrokerOptions {
+        BrokerOptions::default().listen(endpoint.parse().unwrap())
+    }
+
+    #[test]
+    fn endpoint_beyond_loopback_needs_authentication_or_consent() {
+        assert!(listening("localhost:1883").validate().is_ok());
+        for endpoint in ["0.0.0.0:1883", ":1883", "ws://192.0.2.1:80/"] {
+            assert!(matches!(listening(endpoint).validate(), Err(StartError::Unauthenticated(_))));
+            assert!(matches!(
+                listening(endpoint).acl_file("acl").validate(),
+                Err(StartError::Unauthenticated(_))
+            ));
+            assert!(listening(endpoint).allow_anonymous().validate().is_ok());
+            assert!(listening(endpoint).password_file("users").validate().is_ok());
+        }
+    }
+
+    #[test]
+    fn options_that_would_have_no_effect_are_refused() {
+        let tls = || listening("mqtts://[::1]:8883").certificate("chain", "key");
+        let plain_too = tls().client_ca("ca").listen("[::1]:1883".parse().unwrap());
+        for options in
+            [listening("wss://[::1]:1"), listening("[::1]:1").client_ca("ca"), tls().crl("crl"), plain_too]
+        {
+            assert!(matches!(options.validate(), Err(StartError::Conflict(_))), "{options:?}");
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Tests of listeners on a simulated network in virtual time. Clients connect through pipes.
+#![allow(clippy::unwrap_used, clippy::unwrap_in_result, reason = "helpers of tests")]
+
+mod client;
+mod site;
+
+mod cluster;
+mod limits;
+mod protocol;
+mod recovery;

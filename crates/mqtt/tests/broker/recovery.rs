@@ -1,0 +1,199 @@
+//! Tests of crashes, partitions and full disks.
+
+use mqtt_proto::QoS::{Level0, Level1, Level2};
+use mqtt_proto::v5::{self, Packet, Publish};
+use peerchannel::store::SimulatedDisk;
+use peerchannel_mqtt::BrokerOptions;
+
+use crate::client::{Client, clean, persistent, text};
+use crate::protocol::with_will;
+use crate::site::{Site, numbers, wait};
+
+#[tokio::test(start_paused = true)]
+async fn lone_listener_keeps_sessions_queues_and_retained_messages_across_crashes() {
+    let mut site = Site::new();
+    let mut listener = site.stored().await;
+    Client::subscriber(&listener, persistent("away"), "t/#", Level1).await.disconnect().await;
+    for round in 0..3 {
+        let mut publisher = Client::connect(&listener, clean("publisher")).await;
+        publisher.retain("state", &round.to_string()).await;
+        for number in 50 * round..50 * round + 50 {
+            let publish = publisher.message(&format!("t/{}", number % 7), number.to_string(), Level1);
+            publisher.send(publish).await;
+        }
+        for _ in 0..50 {
+            assert!(matches!(publisher.reply().await, Some(Packet::Puback(_))));
+        }
+        wait(2 * round as u64).await;
+        listener = site.restart(listener).await;
+    }
+    let mut away = Client::resume(&listener, "away").await;
+    assert_eq!(away.rest().await, numbers(0..150));
+    assert_eq!(Client::subscriber(&listener, clean(""), "state", Level0).await.rest().await, ["2"]);
+    let listener = site.restart(listener).await;
+    assert!(Client::resume(&listener, "away").await.rest().await.is_empty());
+    assert_eq!(listener.stats().lost, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn session_continues_at_another_listener_after_a_crash() {
+    for disk in [|| None, || Some(SimulatedDisk::default())] {
+        let mut site = Site::new();
+        let (first, second) = (site.listener(disk()).await, site.listener(disk()).await);
+        let mut client = Client::subscriber(&first, persistent("client"), "a", Level1).await;
+        let mut publisher = Client::connect(&first, clean("publisher")).await;
+        for number in 0..6 {
+            publisher.publish("a", number.to_string(), Level1).await;
+        }
+        client.texts(3).await;
+        wait(2).await;
+        site.kill(first);
+        let mut client = Client::resume(&second, "client").await;
+        Client::connect(&second, clean("publisher")).await.publish("a", "6", Level1).await;
+        assert_eq!(client.texts(4).await, numbers(3..7));
+        assert!(client.rest().await.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn qos_2_is_exactly_once_whenever_the_listener_crashes() {
+    for crash_ms in [0, 1, 3, 6, 12, 25, 50] {
+        let mut site = Site::new();
+        let (first, second) = (site.stored().await, site.stored().await);
+        let mut subscriber = Client::subscriber(&first, persistent("subscriber"), "a", Level2).await;
+        let mut publisher = Client::subscriber(&first, persistent("publisher"), "unused", Level0).await;
+        let publish = publisher.message("a", "once", Level2);
+        publisher.send(publish.clone()).await;
+        // The subscriber delivers a message unless it holds its packet identifier (MQTT 5 section 4.3.3).
+        let (mut held, mut delivered) = (Vec::new(), Vec::new());
+        let mut read = async |client: &mut Client, ms| {
+            let deadline = tokio::time::Instant::now() + std::time::Duration::from_millis(ms);
+            while let Ok(Some(packet)) = tokio::time::timeout_at(deadline, client.next()).await {
+                if let Packet::Publish(publish) = packet {
+                    delivered.extend((!held.contains(&publish.qos_pid.pid())).then(|| text(&publish)));
+                    held.push(publish.qos_pid.pid());
+                    client.acknowledge(&publish).await;
+                } else if let Packet::Pubrel(pubrel) = packet {
+                    held.retain(|pid| *pid != Some(pubrel.pid));
+                    client.send(v5::Pubcomp::new_success(pubrel.pid)).await;
+                }
+            }
+        };
+        read(&mut subscriber, crash_ms).await;
+        let disk = site.kill(first);
+        wait(1).await;
+        let mut subscriber = Client::resume(&second, "subscriber").await;
+        let mut publisher = Client::resume(&second, "publisher").await;
+        assert_eq!(publisher.try_publish(Publish { dup: true, ..publish }).await, Some(0));
+        let _first = site.listener(disk).await;
+        read(&mut subscriber, 40_000).await;
+        assert_eq!((delivered, held), (vec!["once".to_owned()], vec![]), "crash after {crash_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_acknowledged_in_a_partition_arrive_even_if_everything_restarts_first() {
+    let mut site = Site::new();
+    let (remote, home) = (site.stored().await, site.stored().await);
+    let _client = Client::subscriber(&home, persistent("client"), "a", Level1).await;
+    let mut publisher = Client::connect(&remote, clean("publisher")).await;
+    site.isolate(&remote);
+    for number in 0..3 {
+        publisher.publish("a", number.to_string(), Level1).await;
+    }
+    let disk = site.kill(remote);
+    wait(300).await;
+    let home = site.restart(home).await;
+    let mut client = Client::resume(&home, "client").await;
+    assert!(client.rest().await.is_empty());
+    wait(300).await;
+    let _remote = site.listener(disk).await;
+    assert_eq!(client.texts(3).await, numbers(0..3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn will_is_published_once_when_its_listener_fails() {
+    let mut site = Site::new();
+    let (first, second, third) =
+        (site.listener(None).await, site.listener(None).await, site.listener(None).await);
+    let _device = Client::connect(&first, with_will(clean("device"), 0)).await;
+    let _moving = Client::connect(&first, with_will(clean("moving"), 0)).await;
+    let mut watcher = Client::subscriber(&second, clean("watcher"), "status", Level1).await;
+    wait(2).await;
+    site.kill(first);
+    let _moved = Client::connect(&third, clean("moving")).await;
+    wait(60).await;
+    assert_eq!(watcher.rest().await, ["gone"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn partition_publishes_only_the_wills_of_the_minority_whose_clients_then_reconnect() {
+    let mut site = Site::new();
+    let (remote, home, _third) =
+        (site.listener(None).await, site.listener(None).await, site.listener(None).await);
+    let mut far = Client::connect(&remote, with_will(clean("far"), 0)).await;
+    let _near = Client::connect(&home, with_will(clean("near"), 0)).await;
+    let mut watcher = Client::subscriber(&home, clean("watcher"), "status", Level1).await;
+    wait(2).await;
+    site.isolate(&remote);
+    wait(60).await;
+    site.heal();
+    assert_eq!(far.dismissal().await, 0x98);
+    assert_eq!((watcher.rest().await, home.stats().clients), (vec!["gone".into()], 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_is_not_acknowledged_without_its_copies() {
+    let mut site = Site::new();
+    let listener = site.stored().await;
+    let two_copies =
+        Site::new().listener_with(Some(SimulatedDisk::default()), BrokerOptions::default().copies(2)).await;
+    listener.disk.as_ref().unwrap().set_full(true);
+    for listener in [&listener, &two_copies] {
+        let mut client = Client::subscriber(listener, clean("client"), "a", Level0).await;
+        let publish = client.message("a", "x".repeat(500_000), Level1);
+        client.send(publish).await;
+        assert_eq!((client.dismissal().await, listener.stats().unconfirmed), (0x97, 1));
+    }
+    listener.disk.as_ref().unwrap().set_full(false);
+    Client::connect(&listener, clean("client")).await.publish("a", "again", Level1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_listener_tells_its_clients_and_hands_over_their_exact_positions() {
+    let mut site = Site::new();
+    let (first, second) = (site.listener(None).await, site.listener(None).await);
+    let mut client = Client::subscriber(&first, persistent("client"), "a", Level1).await;
+    for payload in ["read", "unread"] {
+        client.publish("a", payload, Level1).await;
+    }
+    client.receive().await;
+    client.publish("b", "", Level1).await;
+    assert_eq!(tokio::join!(client.dismissal(), first.broker.stop()).0, 0x8b);
+    first.mesh.leave().await;
+    assert_eq!(Client::resume(&second, "client").await.rest().await, ["unread"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_of_a_failed_listener_are_deleted_once_they_are_obsolete() {
+    let mut site = Site::new();
+    let first = site.stored().await;
+    let mut connect = with_will(persistent("device"), 0);
+    connect.properties.session_expiry_interval = Some(60);
+    let _device = Client::subscriber(&first, connect, "a", Level1).await;
+    let disk = site.kill(first).map(peerchannel::store::StoreOptions::on_disk).unwrap();
+    // The clock gains two days while the listener runs.
+    let began = tokio::time::Instant::now();
+    let clock =
+        move || std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_800_000_000) + began.elapsed() * 250;
+    let mesh = site.join().wall_clock(clock).store_with(disk).standalone().await.unwrap();
+    let _broker = peerchannel_mqtt::Broker::start(&mesh, BrokerOptions::default()).await.unwrap();
+    wait(700).await;
+    let mut values =
+        mesh.subscribe_matching("$mqtt/#").unwrap().history(peerchannel::History::Latest).await.unwrap();
+    let mut keys = Vec::new();
+    while let Some(item) = values.next_in_history().await {
+        keys.extend(item.message().map(|message| message.key_text().into_owned()));
+    }
+    assert!(keys.len() == 1 && keys[0].starts_with("listener/"), "{keys:?}");
+}

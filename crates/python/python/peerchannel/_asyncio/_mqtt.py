@@ -1,0 +1,41 @@
+"""The MQTT listener of a node."""
+
+from types import TracebackType
+from typing import Self
+
+from .. import _native
+from .._loop import finish
+
+
+class MqttListener:
+    """A running MQTT broker, from `Mesh.serve_mqtt`. It runs until `stop`, or the node leaves."""
+
+    def __init__(self, native: _native.MqttListener) -> None:
+        self._native = native
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The URLs at which it accepts clients, with the ports that were picked."""
+        return self._native.endpoints
+
+    def stats(self) -> dict[str, int]:
+        """Returns its counters, such as `clients`, `received`, `sent` and `lost`."""
+        return self._native.stats()
+
+    async def stop(self) -> None:
+        """Disconnects the clients, and waits up to 5 s until their sessions are saved."""
+        await finish(self._native.stop())
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self.stop()
+
+    def __repr__(self) -> str:
+        return f"<MqttListener {' '.join(self.endpoints)}>"
