@@ -93,6 +93,11 @@ fn diagnostics_fuzz_target_passes_on_known_and_mutated_inputs() {
 }
 
 #[test]
+fn mqtt_fuzz_target_passes_on_known_and_mutated_inputs() {
+    replay("mqtt", 2000);
+}
+
+#[test]
 fn dns_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("dns", 100);
 }
@@ -114,6 +119,7 @@ fn every_target_is_replayed() {
         "replay",
         "diagnostics",
         "relay",
+        "mqtt",
         "dns",
         "endpoint",
     ];

@@ -14,7 +14,7 @@ use crate::codec::{Frame, Version};
 use crate::engine::{
     Accepted, ConnectionId, Engine, Flow, Liveness, Now, Placement, Rejection, Setup, Uplink, Written,
 };
-use crate::message::{Message, Position, Publication, hash};
+use crate::message::{Exchange, Message, Position, Publication, hash};
 use crate::record::{CheckpointRecord, Key, ListenerRecord, Run};
 
 const TOPICS: [&str; 4] = ["a", "a/b", "$x", "/"];
@@ -81,6 +81,8 @@ impl Uplink for Outbox {
         self.records.extend(key.map(|key| (key, value)));
         Ok(())
     }
+
+    fn confirm_again(&mut self, _: Exchange) {}
 
     fn series(&self) -> u64 {
         self.run

@@ -12,6 +12,7 @@ use peerchannel::channel::Headers;
 use peerchannel::error::HeaderError;
 use peerchannel::membership::Epoch;
 
+use crate::record::ClientKey;
 use crate::topic::{self, OVERFLOW_CHANNEL};
 
 /// The key of a channel's retained message.
@@ -64,6 +65,9 @@ pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
 }
 
+/// A client, and the packet identifier of a QoS 2 message from it.
+pub(crate) type Exchange = (ClientKey, u16);
+
 /// A message on its way from a client into the mesh.
 #[derive(Debug)]
 pub(crate) struct Publication<'a> {
@@ -74,6 +78,8 @@ pub(crate) struct Publication<'a> {
     pub(crate) order: Option<u64>,
     /// The id by which the mesh recognizes a QoS 2 message that is sent again to another listener.
     pub(crate) retry_id: Option<String>,
+    /// Set together with `retry_id`.
+    pub(crate) exchange: Option<Exchange>,
 }
 
 impl Publication<'_> {
@@ -263,8 +269,9 @@ mod tests {
     use super::*;
 
     fn through_mesh(packet: &Publish, channel: &str) -> Option<Message> {
-        let headers =
-            Publication { packet, client: None, order: Some(1), retry_id: None }.headers(channel).unwrap();
+        let headers = Publication { packet, client: None, order: Some(1), retry_id: None, exchange: None }
+            .headers(channel)
+            .unwrap();
         let (payload, published) = (&packet.payload, UNIX_EPOCH);
         Message::convert(&Received { channel, key: &[], headers: &headers, payload, published })
     }

@@ -22,12 +22,21 @@ pub(crate) const OVERFLOW_CHANNEL: &str = "~";
 /// Maximum length of the levels that an escaped topic keeps, which leaves room for its hash.
 const PREFIX_MAX: usize = 100;
 
+/// Length of the hash in an escaped topic.
+const HASH_BYTES: usize = 12;
+
 /// Returns the channel of a topic.
 pub(crate) fn channel_of(topic: &str) -> Cow<'_, str> {
-    if !topic.starts_with('$') && topic != OVERFLOW_CHANNEL && ChannelName::new(topic).is_ok() {
+    if !topic.starts_with('$') && !is_reserved(topic) && ChannelName::new(topic).is_ok() {
         return topic.into();
     }
     format!("{}~{}", prefix_of(topic), short_hash(topic)).into()
+}
+
+/// Returns whether a topic is the overflow channel, or looks like the channel of an escaped topic.
+fn is_reserved(topic: &str) -> bool {
+    let hash = topic.rsplit('/').next().and_then(|level| level.strip_prefix('~'));
+    topic == OVERFLOW_CHANNEL || hash.is_some_and(|hash| hash.len() == 2 * HASH_BYTES)
 }
 
 /// Returns a pattern that matches the channels of all topics that `filter` matches, and possibly others.
@@ -58,7 +67,7 @@ fn prefix_of(topic: &str) -> String {
 
 /// Returns 96 bits of a text's hash in hexadecimal.
 pub(crate) fn short_hash(text: &str) -> String {
-    HEXLOWER.encode(&blake3::hash(text.as_bytes()).as_bytes()[..12])
+    HEXLOWER.encode(&blake3::hash(text.as_bytes()).as_bytes()[..HASH_BYTES])
 }
 
 /// Returns whether each wildcard of a filter is a whole level, and `#` is the last one (MQTT 5 section 4.7.1).
@@ -123,6 +132,13 @@ mod tests {
     use peerchannel::channel::{ChannelPattern, Channels};
 
     use super::*;
+
+    #[test]
+    fn topic_cannot_name_the_channel_of_another() {
+        for channel in [channel_of("$secret/a"), channel_of("$secret")] {
+            assert_ne!(channel_of(&channel), channel);
+        }
+    }
 
     #[test]
     fn valid_channel_names_are_their_own_channels() {

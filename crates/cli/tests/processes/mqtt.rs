@@ -40,7 +40,7 @@ fn client(tool: &str, port: &str, args: &[&str]) -> Command {
 
 /// Publishes a retained message with MQTT 5, which reports a refusal on stderr.
 fn retain(port: &str, topic: &str, args: &[&str]) -> Ran {
-    let mut command = client("mosquitto_pub", port, &["-V5", "-q1", "-r", "-t", topic, "-m", topic]);
+    let mut command = client("mosquitto_pub", port, &["-V", "5", "-q", "1", "-r", "-t", topic, "-m", topic]);
     command.args(args);
     run(command, "", ONLINE)
 }
@@ -66,13 +66,16 @@ fn clients_of_each_mqtt_version_and_a_json_node_hear_each_other() {
     for version in ["31", "311", "5"] {
         let topic = format!("native/{version}");
         node.send(&json!({"cmd": "publish", "channel": topic, "key": "retained", "payload": version}));
-        let ran =
-            run(client("mosquitto_sub", port, &["-V", version, "-q2", "-C1", "-t", &topic]), "", ONLINE);
+        let ran = run(
+            client("mosquitto_sub", port, &["-V", version, "-q", "2", "-C", "1", "-t", &topic]),
+            "",
+            ONLINE,
+        );
         assert_eq!(ran.stdout.trim(), version);
     }
     let bob = place.node("bob", &[&node.addr()]);
     bob.wait("online", ONLINE);
-    let args = ["-V5", "-q2", "-t", "a/b", "-m", "21", "-D", "publish", "user-property", "unit", "K"];
+    let args = ["-V", "5", "-q", "2", "-t", "a/b", "-m", "21", "-D", "publish", "user-property", "unit", "K"];
     run(client("mosquitto_pub", port, &args), "", ONLINE).expect(0, &[]);
     let message = bob.wait_from(0, "message", ONLINE, |event| event["channel"] == "a/b").event;
     assert_eq!((&message["payload"], message["headers"].to_string().contains("unit")), (&json!("21"), true));
@@ -98,7 +101,7 @@ fn password_and_acl_files_apply_and_are_read_again() {
 
     set_password(&users, "bob");
     eventually("bob is let in", ONLINE, || is_accepted(&retain(port, "home/bob/a", &bob)));
-    let mut reader = client("mosquitto_sub", port, &["-t#", "-F", r#"{"event":"%t"}"#]);
+    let mut reader = client("mosquitto_sub", port, &["-t", "#", "-F", r#"{"event":"%t"}"#]);
     reader.args(bob);
     let reader = Proc::start("mosquitto_sub", reader);
     reader.wait("home/bob/a", ONLINE);
@@ -139,7 +142,7 @@ fn client_certificate_names_the_user_until_it_is_revoked() {
     retain(port, "bob/a", &ann).expect(0, &["Not authorized"]);
     assert!(is_accepted(&retain(port, "ann/a", &ann)));
 
-    let mut reader = client("mosquitto_sub", port, &["-t#", "-F", r#"{"event":"%t"}"#]);
+    let mut reader = client("mosquitto_sub", port, &["-t", "#", "-F", r#"{"event":"%t"}"#]);
     reader.args(ann);
     let reader = Proc::start("mosquitto_sub", reader);
     reader.wait("ann/a", ONLINE);

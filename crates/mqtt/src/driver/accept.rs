@@ -84,7 +84,7 @@ async fn serve_upgraded(registration: Registration, endpoint: Endpoint, stream: 
             );
             shared.with(|engine| engine.dismiss(*id, fault));
         }
-        std::future::pending().await;
+        std::future::pending::<()>().await;
     };
     tokio::select! {
         biased;

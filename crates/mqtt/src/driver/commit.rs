@@ -30,7 +30,11 @@ pub(super) async fn run(shared: Arc<Shared>, copies: Option<usize>) {
         let due = async { if is_busy { sleep(RETRY_DELAY).await } else { shared.commit.notified().await } };
         tokio::select! {
             biased;
-            Some((ticket, is_stored)) = batches.next() => shared.with(|engine| engine.confirm(ticket, is_stored)),
+            Some((ticket, stored)) = batches.next() => shared.with(|engine| {
+                let stored: Option<Vec<Receipt>> = stored;
+                engine.confirm(ticket, stored.is_some());
+                engine.uplink().note_stored(&stored.unwrap_or_default());
+            }),
             () = due, if batches.len() < BATCHES_MAX => {
                 let batch = shared.with(|engine| Some((engine.commit()?, engine.uplink().take_receipts())));
                 is_busy = batch.is_none();
@@ -39,7 +43,7 @@ pub(super) async fn run(shared: Arc<Shared>, copies: Option<usize>) {
                     batches.push_back(async move {
                         let result = confirm_all(mesh, &receipts, copies).await;
                         let result = result.inspect_err(|error| tracing::warn!("cannot store MQTT messages: {error}"));
-                        (ticket, is_accepted && result.is_ok())
+                        (ticket, (is_accepted && result.is_ok()).then_some(receipts))
                     });
                 }
             }

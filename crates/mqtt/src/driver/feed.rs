@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel::channel::Channels;
 use peerchannel::error::{HistoryError, Left};
-use peerchannel::{History, Incoming, Mesh, Subscription};
-use tokio::time::{Instant, sleep, sleep_until};
+use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::LOAD_TIMEOUT;
 use super::records::Relisting;
 use super::shared::Shared;
 use super::uplink::MeshUplink;
@@ -21,10 +23,15 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKPOINT_RATE: usize = 64 << 10;
 
 /// Maximum number of items for one call of the engine.
-const BATCH_MAX: usize = 256;
+pub(super) const BATCH_MAX: usize = 256;
 
 /// Interval at which a congested session is checked.
 const CONGESTION_POLL: Duration = Duration::from_millis(1);
+
+/// The longest wait for congested sessions, which delays the messages of all others, and the share of the time that
+/// such waits may take.
+const WAIT_MAX: Duration = Duration::from_millis(250);
+const WAIT_DIVISOR: u32 = 10;
 
 pub(super) struct Feed {
     /// Every message, with a cursor. It includes this node's own, so that the cursor passes them.
@@ -39,6 +46,11 @@ pub(super) async fn subscribe(mesh: &Mesh, history: History) -> Result<Subscript
     all.lossless().history_with_echo(history).await
 }
 
+/// Returns whether the mesh has an archive of any topic, or expects one to return.
+pub(super) fn is_archived(mesh: &Mesh) -> bool {
+    "#".parse().is_ok_and(|all| mesh.has_archive_for(&Channels::Matching(all)))
+}
+
 /// Counts and logs a loss report.
 pub(super) fn report(engine: &mut Engine<MeshUplink>, loss: &Incoming) {
     let count = match loss {
@@ -50,19 +62,32 @@ pub(super) fn report(engine: &mut Engine<MeshUplink>, loss: &Incoming) {
 }
 
 impl Feed {
-    pub(super) async fn open(mesh: &Mesh) -> Result<Self, HistoryError> {
+    /// Subscribes to the mesh. If it has sessions and archives, the cursor continues that of another run. A new cursor
+    /// would skip older messages that reach the archives only later, to which those sessions are entitled.
+    pub(super) async fn open(shared: &Shared) -> Result<Self, HistoryError> {
+        let mesh = shared.mesh();
+        let floor = is_archived(mesh).then(|| shared.with(Engine::inherit_floor)).flatten();
+        let cursor = floor.and_then(|floor| Cursor::from_bytes(&floor.cursor).ok());
         // In this order, a value is retained by the time that its message is routed.
         let values = subscribe(mesh, History::Latest).await?;
-        Ok(Self { values, messages: subscribe(mesh, History::Last(0)).await? })
+        let messages = match subscribe(mesh, cursor.map_or(History::Last(0), History::From)).await {
+            Ok(messages) => messages,
+            Err(_) => subscribe(mesh, History::Last(0)).await?,
+        };
+        Ok(Self { values, messages })
     }
 
-    /// Reads the retained messages, and takes the first checkpoints. Cancel safe.
+    /// Reads the retained messages, skips the history, and takes the first checkpoints. Cancel safe.
     pub(super) async fn load(&mut self, shared: &Shared) {
-        while let Some(item) = self.values.next_in_history().await {
+        while let Ok(Some(item)) = timeout(LOAD_TIMEOUT, self.values.next_in_history()).await {
             self.read_values(shared, Some(item));
         }
-        while let Some(item) = self.messages.next_in_history().await {
-            self.read_messages(shared, item);
+        // Each session gets these messages, and reports their losses, in its own replay.
+        while let Ok(Some(item)) = timeout(LOAD_TIMEOUT, self.messages.next_in_history()).await {
+            if let Some(id) = item.message().as_ref().and_then(peerchannel::Message::id) {
+                shared.with(|engine| engine.on_message_id(id));
+            }
+            tokio::task::coop::consume_budget().await;
         }
         // The second one makes the first the floor.
         self.checkpoint(shared);
@@ -72,6 +97,8 @@ impl Feed {
     /// Runs until the node leaves the mesh, and then stops the listener.
     pub(super) async fn run(mut self, shared: Arc<Shared>) {
         let (mut relisting, mut checkpoint_at) = (Relisting::new(&shared), Instant::now());
+        // The time at which the whole of `WAIT_MAX` is available again.
+        let mut refilled_at = Instant::now();
         loop {
             if Instant::now() >= checkpoint_at {
                 checkpoint_at = Instant::now() + self.checkpoint(&shared);
@@ -81,8 +108,12 @@ impl Feed {
                 item = self.messages.next() => {
                     let Some(item) = item else { break };
                     if let Some(session) = self.read_messages(&shared, item) {
-                        while shared.with(|engine| engine.is_draining(session)) {
+                        while refilled_at < Instant::now() + WAIT_MAX * (WAIT_DIVISOR - 1)
+                            && shared.with(|engine| engine.is_draining(session))
+                        {
+                            let began = Instant::now();
                             sleep(CONGESTION_POLL).await;
+                            refilled_at = refilled_at.max(began) + began.elapsed() * WAIT_DIVISOR;
                         }
                     }
                 }

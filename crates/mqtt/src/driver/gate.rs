@@ -123,8 +123,8 @@ impl Gate {
     pub(super) fn apply(&self, shared: &Shared) {
         let acl = self.acl.borrow().clone();
         shared.with(|engine| {
-            engine.check_logins(|login| self.is_current(login));
             engine.set_acl(acl);
+            engine.check_logins(|login| self.is_current(login));
         });
     }
 

@@ -43,7 +43,7 @@ use crate::stats;
 /// before the mesh is known would be told that it has no session.
 const MESH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a listener waits for the mesh's sessions and retained messages. It loads the rest while it runs.
+/// How long a listener waits for the mesh's sessions, or for the next retained message. It loads the rest while it runs.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Interval of the engine's timeouts.
@@ -63,7 +63,6 @@ pub(crate) async fn start(
         let _ = timeout(MESH_TIMEOUT, mesh.wait_members()).await;
     }
     let wall_ms = unix_ms(mesh.wall_time());
-    let mut feed = Feed::open(mesh).await.map_err(|_| StartError::Left)?;
     let mut records = Records::open(mesh).await.map_err(|_| StartError::Left)?;
     let listener = ListenerRecord {
         node: Bytes::copy_from_slice(mesh.node_id().as_bytes()),
@@ -80,7 +79,9 @@ pub(crate) async fn start(
     };
     let shared = Arc::new(Shared::new(mesh, Engine::new(setup, MeshUplink::new(mesh, options.copies)), gate));
     shared.gate().apply(&shared);
-    let _ = timeout(LOAD_TIMEOUT, async { tokio::join!(feed.load(&shared), records.load(&shared)) }).await;
+    let _ = timeout(LOAD_TIMEOUT, records.load(&shared)).await;
+    let mut feed = Feed::open(&shared).await.map_err(|_| StartError::Left)?;
+    feed.load(&shared).await;
     tasks.spawn(feed.run(shared.clone()));
     tasks.spawn(records.run(shared.clone()));
     tasks.spawn(commit::run(shared.clone(), options.copies));

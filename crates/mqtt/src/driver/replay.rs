@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use peerchannel::channel::IncompleteReason;
 use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::feed;
+use super::feed::{self, BATCH_MAX};
 use super::shared::Shared;
 use crate::engine::Replay;
 use crate::message::Message;
@@ -23,6 +24,9 @@ const WINDOW_BYTES_MAX: usize = 4 << 20;
 
 /// How long a replay waits for clients that read nothing, before it makes room for another.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a replay that lacks an archive passes on new messages, before another one starts from its checkpoint.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How much earlier than a checkpoint without a cursor a replay starts, to allow for clocks and delays.
 const TIME_MARGIN: Duration = Duration::from_secs(60);
@@ -47,22 +51,16 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Returns `None` if the replay ends early.
+/// Returns `None` if the replay is incomplete.
 async fn read(shared: &Shared, replay: &Replay) -> Option<()> {
     let Some(mut history) = open(shared.mesh(), replay.from.record()).await else {
         // The node has left the mesh, and the listener is about to stop.
         sleep(STALL_TIMEOUT).await;
         return None;
     };
-    let (mut window, mut bytes) = (Vec::new(), 0);
+    let (mut window, mut bytes, mut lacks_archive) = (Vec::new(), 0, false);
     while let Some(item) = history.next_in_history().await {
-        let Incoming::Message(message) = item else {
-            shared.with(|engine| feed::report(engine, &item));
-            continue;
-        };
-        message.id().inspect(|id| shared.with(|engine| engine.on_message_id(id)));
-        let converted =
-            Message::from_history(&message).filter(|message| message.qos > mqtt_proto::QoS::Level0);
+        let converted = convert(shared, item, &mut lacks_archive);
         bytes += converted.as_ref().map_or(0, Message::size);
         window.extend(converted);
         if window.len() >= WINDOW_MAX || bytes >= WINDOW_BYTES_MAX {
@@ -73,7 +71,37 @@ async fn read(shared: &Shared, replay: &Replay) -> Option<()> {
         }
         tokio::task::coop::consume_budget().await;
     }
-    deliver(shared, replay, restore_order(window)).await
+    deliver(shared, replay, restore_order(window)).await?;
+    if !lacks_archive {
+        return Some(());
+    }
+    // The sessions must keep their checkpoint until the archive returns. This subscription supplies them meanwhile,
+    // because it holds back the streams whose earlier messages are missing.
+    tracing::info!("MQTT sessions wait for an archive that may have more of their messages");
+    let deadline = Instant::now() + RETRY_INTERVAL;
+    while let Ok(Some(first)) = timeout_at(deadline, history.next()).await {
+        let items = std::iter::once(first).chain(std::iter::from_fn(|| history.try_next()).take(BATCH_MAX));
+        let messages = items.filter_map(|item| convert(shared, item, &mut lacks_archive)).collect();
+        deliver(shared, replay, restore_order(messages)).await?;
+    }
+    None
+}
+
+/// Returns the message of an item if a session may need it, and reports a loss unless an archive may yet repair it.
+fn convert(shared: &Shared, item: Incoming, lacks_archive: &mut bool) -> Option<Message> {
+    match item {
+        Incoming::Message(message) => {
+            message.id().inspect(|id| shared.with(|engine| engine.on_message_id(id)));
+            return Message::from_history(&message).filter(|message| message.qos > mqtt_proto::QoS::Level0);
+        }
+        Incoming::Incomplete(report)
+            if report.reason == IncompleteReason::HistoryUnanswered && feed::is_archived(shared.mesh()) =>
+        {
+            *lacks_archive = true;
+        }
+        loss => shared.with(|engine| feed::report(engine, &loss)),
+    }
+    None
 }
 
 async fn open(mesh: &Mesh, checkpoint: &CheckpointRecord) -> Option<Subscription> {

@@ -1,17 +1,17 @@
 //! Publishing into the mesh for the engine, and the receipts of the open batch.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use mqtt_proto::v5::PubackReasonCode;
 use mqtt_proto::{QoS, TopicName};
-use peerchannel::channel::{ChannelName, Headers};
+use peerchannel::channel::{ChannelName, Channels, Headers};
 use peerchannel::error::{PublishError, PublishRejectReason};
 use peerchannel::membership::Epoch;
 use peerchannel::{Channel, Mesh, Published};
 
 use crate::engine::{Accepted, Placement, Rejection, Uplink};
-use crate::message::{self, Position, Publication, RETAINED_KEY};
+use crate::message::{self, Exchange, Position, Publication, RETAINED_KEY};
 use crate::record::{Key, LISTENERS_CHANNEL, STATE_CHANNEL};
 use crate::topic::{self, OVERFLOW_CHANNEL};
 
@@ -19,12 +19,20 @@ use crate::topic::{self, OVERFLOW_CHANNEL};
 /// one join, by default.
 const USUAL_CHANNELS_MAX: usize = 16_384;
 
+/// Number of channels after which no topic gets its own. The rest is for records and consumer groups.
+const CHANNELS_MAX: usize = 30_720;
+
+/// Maximum number of QoS 2 messages whose receipts are kept for a retry.
+const UNCONFIRMED_MAX: usize = 65_536;
+
 /// A write that a batch waits for.
+#[derive(Clone)]
 pub(super) struct Receipt {
     pub(super) published: Published,
     pub(super) channel: ChannelName,
     /// Whether it is a latest value, whose confirmation takes a request of its own.
     pub(super) is_keyed: bool,
+    exchange: Option<Exchange>,
 }
 
 /// A channel that this listener publishes in.
@@ -44,7 +52,11 @@ pub(crate) struct MeshUplink {
     plain_headers: [Headers; 3],
     /// Whether an acknowledgement waits even if the node has no neighbor.
     needs_archive: bool,
+    /// Whether the options demand copies even in channels that no archive keeps.
+    needs_copies: bool,
     receipts: Vec<Receipt>,
+    /// The QoS 2 messages of persistent sessions that are published, but not known to be stored.
+    unconfirmed: BTreeMap<Exchange, Receipt>,
 }
 
 impl MeshUplink {
@@ -56,12 +68,20 @@ impl MeshUplink {
             overflow: Target { channel: mesh.channel(OVERFLOW_CHANNEL), stream: None },
             plain_headers: [QoS::Level0, QoS::Level1, QoS::Level2].map(message::qos_header),
             needs_archive: copies.map_or(mesh.store_status().is_some(), |copies| copies > 0),
+            needs_copies: copies.is_some_and(|copies| copies > 0),
             receipts: Vec::new(),
+            unconfirmed: BTreeMap::new(),
         }
     }
 
     pub(super) fn take_receipts(&mut self) -> Vec<Receipt> {
         std::mem::take(&mut self.receipts)
+    }
+
+    pub(super) fn note_stored(&mut self, receipts: &[Receipt]) {
+        for exchange in receipts.iter().filter_map(|receipt| receipt.exchange) {
+            self.unconfirmed.remove(&exchange);
+        }
     }
 }
 
@@ -75,6 +95,11 @@ impl Uplink for MeshUplink {
         let target = match (self.targets.get_mut(&packet.topic_name), placement) {
             (Some(target), _) => target,
             (None, Placement::Usual) if used >= USUAL_CHANNELS_MAX => return Err(Rejection::Crowded),
+            (None, Placement::Reserve) if used >= CHANNELS_MAX => {
+                let problem =
+                    format!("this listener has used {CHANNELS_MAX} channels since its start: restart it");
+                return Err(Rejection::Refused(PubackReasonCode::QuotaExceeded, problem));
+            }
             (None, Placement::Overflow) => &mut self.overflow,
             (None, _) => new.insert(Target {
                 channel: self.mesh.channel(topic::channel_of(&packet.topic_name)),
@@ -83,6 +108,15 @@ impl Uplink for MeshUplink {
         };
         let channel = target.channel.name().map_err(|error| refusal(&error.clone().into()))?;
         let (name, qos) = (channel.as_str(), packet.qos_pid.qos());
+        // Waiting for its copies would fail the whole batch. Without any archive, the client should retry instead.
+        if self.needs_copies
+            && qos > QoS::Level0
+            && !self.mesh.has_archive_for(&Channels::One(channel.clone()))
+            && self.mesh.has_archive_for(&Channels::All)
+        {
+            let problem = "copies are required, but no archive keeps this channel".to_owned();
+            return Err(Rejection::Refused(PubackReasonCode::ImplementationSpecificError, problem));
+        }
         let headers = if publication.has_more_headers(name) {
             publication.headers(name).map_err(|error| refusal(&error.into()))?
         } else {
@@ -104,7 +138,13 @@ impl Uplink for MeshUplink {
         let id = Position { series, number: published.sequence.get() };
         let is_pending = qos > QoS::Level0 && (self.needs_archive || self.mesh.is_online());
         if is_pending {
-            self.receipts.push(Receipt { published, channel: channel.clone(), is_keyed: packet.retain });
+            let exchange = publication.exchange;
+            let receipt = Receipt { published, channel: channel.clone(), is_keyed: packet.retain, exchange };
+            self.unconfirmed.extend(exchange.map(|exchange| (exchange, receipt.clone())));
+            if self.unconfirmed.len() > UNCONFIRMED_MAX {
+                self.unconfirmed.pop_first();
+            }
+            self.receipts.push(receipt);
         }
         if let Some(target) = new {
             self.targets.insert(packet.topic_name.clone(), target);
@@ -125,9 +165,13 @@ impl Uplink for MeshUplink {
         let published = message.now().map_err(|error| refusal(&error))?.ok_or(Rejection::Busy)?;
         // Replies wait only for sessions. Checkpoints precede those in the same stream.
         if matches!(key, Some(Key::Session(_))) {
-            self.receipts.push(Receipt { published, channel: name, is_keyed: true });
+            self.receipts.push(Receipt { published, channel: name, is_keyed: true, exchange: None });
         }
         Ok(())
+    }
+
+    fn confirm_again(&mut self, exchange: Exchange) {
+        self.receipts.extend(self.unconfirmed.get(&exchange).cloned());
     }
 
     fn series(&self) -> u64 {

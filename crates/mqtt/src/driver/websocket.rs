@@ -5,14 +5,23 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use bytes::{Buf as _, Bytes};
+use data_encoding::BASE64;
 use futures_util::{SinkExt as _, StreamExt as _};
-use http::header::{ORIGIN, SEC_WEBSOCKET_PROTOCOL};
-use http::{HeaderValue, Uri};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use http::Uri;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
 
 use super::connection::Stream;
+
+/// Maximum size of an upgrade request in bytes.
+const HEAD_MAX: usize = 16 << 10;
+
+/// What RFC 6455 appends to the client's key.
+const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+const BAD_REQUEST: &str = "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n";
 
 /// The web pages that may connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,28 +37,66 @@ pub(super) struct WebSocket {
     owes_pong: bool,
 }
 
-/// Answers the upgrade request of a client, on any path.
+/// Answers the upgrade request of a client, on any path. The handshake of `tokio-websockets` is not used, because
+/// it reads a request of any size, and panics on some.
 pub(super) async fn accept(
-    stream: Box<dyn Stream>,
+    mut stream: Box<dyn Stream>,
     origins: Origins,
     packet_max: usize,
 ) -> Result<WebSocket, String> {
-    let failed = |error| format!("its WebSocket upgrade failed: {error}");
-    // A message may hold several packets.
-    let server = ServerBuilder::new().limits(Limits::default().max_payload_len(Some(2 * packet_max)));
-    let server =
-        server.add_header(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("mqtt")).map_err(failed)?;
-    let (request, inner) = server.accept(stream).await.map_err(failed)?;
-    match request.headers().get(ORIGIN) {
-        Some(origin) if origins == Origins::Local && !is_local(origin) => {
-            Err(format!("a page from {origin:?} needs a password file, or anonymous clients to be allowed"))
+    let failed = |error: io::Error| format!("its WebSocket upgrade failed: {error}");
+    let mut head = Vec::new();
+    let response = loop {
+        let room = (HEAD_MAX - head.len()) as u64;
+        if (&mut stream).take(room).read_buf(&mut head).await.map_err(failed)? == 0 {
+            break Err("its WebSocket upgrade request is incomplete, or longer than 16 KiB".to_owned());
         }
-        _ => Ok(WebSocket { inner, unread: Bytes::new(), owes_pong: false }),
-    }
+        if let Some(response) = respond(&head, origins).transpose() {
+            break response;
+        }
+    };
+    stream.write_all(response.as_deref().unwrap_or(BAD_REQUEST).as_bytes()).await.map_err(failed)?;
+    stream.flush().await.map_err(failed)?;
+    response?;
+    // A message may hold several packets.
+    let inner =
+        ServerBuilder::new().limits(Limits::default().max_payload_len(Some(2 * packet_max))).serve(stream);
+    Ok(WebSocket { inner, unread: Bytes::new(), owes_pong: false })
 }
 
-fn is_local(origin: &HeaderValue) -> bool {
-    let uri = Uri::try_from(origin.as_bytes()).ok().filter(|uri| uri.scheme().is_some());
+/// Returns the response to an upgrade request (RFC 6455 section 4.2), or `None` if the request is incomplete.
+fn respond(head: &[u8], origins: Origins) -> Result<Option<String>, String> {
+    let invalid =
+        || "it sent no WebSocket upgrade request: does the client use plain MQTT or TLS?".to_owned();
+    let mut headers = [httparse::EMPTY_HEADER; 64];
+    let mut request = httparse::Request::new(&mut headers);
+    let httparse::Status::Complete(len) = request.parse(head).map_err(|_| invalid())? else {
+        return Ok(None);
+    };
+    let header =
+        |name: &str| request.headers.iter().find(|it| it.name.eq_ignore_ascii_case(name)).map(|it| it.value);
+    let is_valid = len == head.len() && header("sec-websocket-version") == Some(b"13");
+    let key = header("sec-websocket-key").filter(|_| is_valid).ok_or_else(invalid)?;
+    if let Some(origin) = header("origin").filter(|origin| origins == Origins::Local && !is_local(origin)) {
+        let origin = String::from_utf8_lossy(origin);
+        return Err(format!(
+            "a page from {origin:?} needs a password file, or anonymous clients to be allowed"
+        ));
+    }
+    let offered = header("sec-websocket-protocol").unwrap_or_default();
+    let is_offered =
+        |name: &&str| offered.split(|byte| *byte == b',').any(|it| it.trim_ascii() == name.as_bytes());
+    let protocol = ["mqtt", "mqttv3.1"].into_iter().find(is_offered);
+    let protocol = protocol.map(|name| format!("Sec-WebSocket-Protocol: {name}\r\n")).unwrap_or_default();
+    let accept = BASE64.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[key, KEY_SUFFIX].concat()).as_ref());
+    Ok(Some(format!(
+        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+         Sec-WebSocket-Accept: {accept}\r\n{protocol}\r\n"
+    )))
+}
+
+fn is_local(origin: &[u8]) -> bool {
+    let uri = Uri::try_from(origin).ok().filter(|uri| uri.scheme().is_some());
     uri.as_ref().and_then(Uri::host).is_some_and(|host| {
         host == "localhost"
             || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
@@ -109,9 +156,32 @@ impl AsyncWrite for WebSocket {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn upgrade_is_answered_unless_it_is_malformed_or_too_long() {
+        let fields = "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+        for (request, expected) in [
+            (format!("GET http://[ HTTP/1.1\r\n{fields}\r\n"), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"),
+            (
+                format!("GET / HTTP/1.1\r\n{fields}Sec-WebSocket-Protocol: x, mqtt\r\n\r\n"),
+                "Protocol: mqtt\r\n",
+            ),
+            (format!("GET / HTTP/1.1\r\n{fields}Origin: http://192.0.2.1\r\n\r\n"), "400"),
+            (format!("GET / HTTP/1.1\r\n{fields}A: {}", "a".repeat(HEAD_MAX)), "400"),
+            ("GET / HTTP/1.1\r\n\r\n".to_owned(), "400"),
+            ("\x10\x0c\0\x04MQTT".to_owned(), "400"),
+        ] {
+            let (mut near, far) = tokio::io::duplex(2 * HEAD_MAX);
+            near.write_all(request.as_bytes()).await.unwrap();
+            assert_eq!(accept(Box::new(far), Origins::Local, 100).await.is_ok(), expected != "400");
+            let mut response = String::new();
+            near.read_to_string(&mut response).await.unwrap();
+            assert!(response.contains(expected), "{response} for {request:.100}");
+        }
+    }
+
     #[test]
     fn only_loopback_origins_are_local() {
-        let is_local = |origin| is_local(&HeaderValue::from_static(origin));
+        let is_local = |origin: &str| is_local(origin.as_bytes());
         assert!(["http://localhost:3000", "https://127.0.0.1", "http://[::1]:80"].into_iter().all(is_local));
         assert!(
             !["null", "localhost", "https://localhost.example.org", "http://192.0.2.1"]

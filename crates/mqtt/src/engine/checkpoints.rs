@@ -135,6 +135,12 @@ impl Checkpoints {
         checkpoint
     }
 
+    pub(super) fn save_pins(&self, cx: &mut Context) {
+        for index in self.indices.values() {
+            cx.save(Key::Pin(self.run, *index));
+        }
+    }
+
     pub(super) fn index_of(&self, pin: &Checkpoint) -> Option<u32> {
         self.indices.get(&pin.id).copied()
     }

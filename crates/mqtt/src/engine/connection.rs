@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use mqtt_proto::TopicName;
-use mqtt_proto::v5::{Connect, DisconnectReasonCode, Packet, Publish};
+use mqtt_proto::v5::{Connect, DisconnectReasonCode, Packet, Publish, SubscribeReasonCode};
 
 use super::context::{Context, Ticket};
 use super::hub::SessionId;
@@ -63,6 +63,10 @@ pub(super) struct Connection {
     pub(super) blocked_by: Option<SessionId>,
     /// The time of the CONNECT, or of the accept before that.
     pub(super) since_ms: u64,
+    /// The results so far of a SUBSCRIBE that was deferred.
+    pub(super) granted: Vec<SubscribeReasonCode>,
+    /// The number of retained messages that were compared with filters in the current call.
+    pub(super) scanned: usize,
     heard_ms: u64,
     keep_alive_s: u16,
     ready: Vec<u8>,
@@ -83,6 +87,8 @@ impl Connection {
             input: Vec::new(),
             blocked_by: None,
             since_ms: now_ms,
+            granted: Vec::new(),
+            scanned: 0,
             heard_ms: now_ms,
             keep_alive_s: 0,
             ready: Vec::new(),

@@ -170,6 +170,40 @@ impl Directory {
         }
     }
 
+    /// Returns what this listener may write for a key that is not its own: a deletion if there is no such record,
+    /// and a session or checkpoint as it is if its run has stopped.
+    pub(super) fn value(&self, key: Key) -> Option<Vec<u8>> {
+        let Some(Stored { record, run, .. }) = self.records.get(&key) else { return Some(Vec::new()) };
+        self.runs.get(run)?.stopped_ms?;
+        match record {
+            Record::Session(session) => Some(session.encode_to_vec()),
+            Record::Checkpoint(checkpoint) => Some(checkpoint.encode_to_vec()),
+            Record::Will(_) | Record::Listener(_) => None,
+        }
+    }
+
+    /// Has the sessions of stopped runs and their checkpoints written again, if it is this listener's turn.
+    pub(super) fn refresh(&self, cx: &mut Context) {
+        let sessions = self.records.range(Key::Session(ClientKey::MIN)..Key::Floor(0));
+        let used: BTreeSet<Run> = sessions.map(|(_, stored)| stored.run).collect();
+        if self.is_responsible(cx.now) {
+            for (key, Stored { run, .. }) in &self.records {
+                if used.contains(run) && self.stopped_ms(*run, cx.now).is_some() {
+                    cx.save(*key);
+                }
+            }
+        }
+    }
+
+    pub(super) fn newest_floor(&self) -> Option<&CheckpointRecord> {
+        let floors = self.records.range(Key::Floor(0)..Key::Listener(0));
+        let floors = floors.filter_map(|(_, stored)| match &stored.record {
+            Record::Checkpoint(floor) if !floor.cursor.is_empty() => Some(floor),
+            _ => None,
+        });
+        floors.max_by_key(|floor| floor.wall_ms)
+    }
+
     pub(super) fn contains(&self, key: Key) -> bool {
         self.records.contains_key(&key)
     }

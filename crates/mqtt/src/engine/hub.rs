@@ -18,7 +18,7 @@ use super::session::{Options, Presence, Session};
 use super::shares::Shares;
 use crate::auth::{Access, Acl};
 use crate::message::Message;
-use crate::record::ClientKey;
+use crate::record::{ClientKey, Key};
 use crate::topic;
 
 /// Memory of all queues in bytes above which each is limited to [`SCARCE_QUEUE_MAX`].
@@ -89,6 +89,11 @@ impl Hub {
     pub(super) fn has_room(&self, id: SessionId, filter: &TopicFilter) -> bool {
         self.sessions[id].subscriptions.has_room(filter)
             && if filter.is_shared() { self.shares.has_room(filter) } else { self.router.has_room(filter) }
+    }
+
+    /// Returns whether a subscription may be made now. New shared ones have a limited rate.
+    pub(super) fn pace(&mut self, filter: &TopicFilter, now_ms: u64) -> bool {
+        !filter.is_shared() || self.shares.pace(filter, now_ms)
     }
 
     pub(super) fn subscribe(
@@ -292,11 +297,14 @@ impl Hub {
         }
     }
 
-    /// Drops the waiting messages that a session may no longer read.
+    /// Drops the waiting messages that a session may no longer read, and a will that it may no longer write.
     pub(super) fn apply_acl(&mut self, cx: &mut Context, id: SessionId) {
         let Some(acl) = &self.acl else { return };
-        let Session { client_id, login, outbound, presence, .. } = &mut self.sessions[id];
+        let Session { client_id, key, login, will, outbound, presence, .. } = &mut self.sessions[id];
         let client = crate::auth::Client { id: client_id, user: login.user() };
+        if will.take_if(|will| !acl.allows(client, Access::Write, &will.packet.topic_name)).is_some() {
+            cx.save(Key::Will(*key));
+        }
         // Its held messages are checked again by the next replay.
         outbound.leave_replay();
         let denied = outbound.remove(|entry| !acl.allows(client, Access::Read, &entry.message.topic));

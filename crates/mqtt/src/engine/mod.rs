@@ -118,8 +118,8 @@ impl<U: Uplink> Engine<U> {
         Self {
             cx: Context::default(),
             connections: Connections::default(),
+            publisher: Publisher::new(uplink, checkpoint.wall_ms),
             sessions: Sessions::new(run, checkpoint),
-            publisher: Publisher::new(uplink),
             run,
             listener,
             sessions_max,
@@ -168,6 +168,7 @@ impl<U: Uplink> Engine<U> {
         if !bytes.is_empty() {
             connection.note_heard(self.cx.now.ms);
         }
+        connection.scanned = 0;
         let mut buffer = std::mem::take(&mut connection.input);
         let is_buffered = !buffer.is_empty();
         if is_buffered {
@@ -440,6 +441,11 @@ impl<U: Uplink> Engine<U> {
         self.sessions.checkpoint(&mut self.cx, cursor);
     }
 
+    /// Returns the checkpoint from which this listener should read the mesh, if there are sessions that it may adopt.
+    pub(crate) fn inherit_floor(&mut self) -> Option<CheckpointRecord> {
+        self.sessions.inherit_floor()
+    }
+
     pub(crate) fn begin_replay(&mut self) -> Option<Replay> {
         self.sessions.begin_replay(&mut self.cx)
     }
@@ -485,7 +491,9 @@ impl<U: Uplink> Engine<U> {
             if let Some(value) =
                 if is_own { Some(self.listener.encode_to_vec()) } else { self.sessions.record(key) }
             {
+                let is_deletion = value.is_empty();
                 self.write(Some(key), value)?;
+                self.sessions.count_deletions(is_deletion);
             }
             self.cx.note_saved(key);
         }
@@ -543,6 +551,7 @@ impl<U: Uplink> Engine<U> {
             self.next_status_ms = now.ms + STATUS_INTERVAL_MS;
             self.publisher.retained().purge(now);
             self.sessions.directory().compact();
+            self.sessions.refresh(&mut self.cx);
             self.publish_status();
         }
     }

@@ -14,7 +14,7 @@ use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
 use super::retained::Retained;
 use super::sessions::Sessions;
-use crate::message::{Message, Position, Publication};
+use crate::message::{Exchange, Message, Position, Publication};
 use crate::record::Key;
 use crate::topic::TOPIC_MAX;
 
@@ -31,6 +31,9 @@ pub(crate) trait Uplink {
 
     /// Publishes a record, or a claim if there is no key. It is part of the open batch.
     fn write(&mut self, key: Option<Key>, value: Bytes) -> Result<(), Rejection>;
+
+    /// Adds a QoS 2 message to the open batch again, unless it is known to be stored.
+    fn confirm_again(&mut self, exchange: Exchange);
 
     /// Returns the hash that names this listener's publishes.
     fn series(&self) -> u64;
@@ -76,7 +79,7 @@ pub(super) struct Published {
 pub(super) struct Publisher<U> {
     uplink: U,
     retained: Retained,
-    /// The number of messages that have an order.
+    /// The order of the last message that has one.
     count: u64,
     retry_ids: HashSet<u64>,
     retry_order: VecDeque<u64>,
@@ -85,9 +88,18 @@ pub(super) struct Publisher<U> {
 }
 
 impl<U: Uplink> Publisher<U> {
-    pub(super) fn new(uplink: U) -> Self {
+    /// The orders start from the time, so that they exceed those of an earlier listener on the same node.
+    pub(super) fn new(uplink: U, wall_ms: u64) -> Self {
         let (retained, retry_ids, retry_order, wills) = Default::default();
-        Self { uplink, retained, count: 0, retry_ids, retry_order, wills, will_bytes: 0 }
+        Self {
+            uplink,
+            retained,
+            count: wall_ms.saturating_mul(1000),
+            retry_ids,
+            retry_order,
+            wills,
+            will_bytes: 0,
+        }
     }
 
     /// Publishes a packet. `client` is set if the client must not get it back through No Local.
@@ -96,13 +108,19 @@ impl<U: Uplink> Publisher<U> {
         cx: &mut Context,
         sessions: &mut Sessions,
         packet: Publish,
-        (client, retry_id): (Option<Arc<str>>, Option<u64>),
+        (client, retry): (Option<Arc<str>>, Option<(Exchange, u64)>),
     ) -> Result<Published, Rejection> {
         self.check(&packet)?;
         let is_ordered = packet.qos_pid.qos() > QoS::Level0 && sessions.has_seen_persistent();
         let order = is_ordered.then_some(self.count + 1);
-        let publication =
-            Publication { packet: &packet, client, order, retry_id: retry_id.map(|id| format!("{id:016x}")) };
+        let (exchange, retry_id) = retry.unzip();
+        let publication = Publication {
+            packet: &packet,
+            client,
+            order,
+            retry_id: retry_id.map(|id| format!("{id:016x}")),
+            exchange,
+        };
         let accepted = match self.uplink.publish(&publication, Placement::Usual) {
             // Latest values and consumer groups find a topic only in its own channel.
             Err(Rejection::Crowded) if packet.retain || sessions.is_shared(&packet.topic_name) => {

@@ -23,6 +23,10 @@ use crate::topic;
 /// whether the mesh has the message already.
 const RETRY_WAIT_MS: u64 = 5000;
 
+/// Number of retained messages that a client's filters are compared with before its input pauses, so that others get
+/// the engine's lock.
+const SCANNED_MAX: usize = 20_000;
+
 /// What became of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -86,13 +90,15 @@ impl<U: Uplink> Request<'_, U> {
             return Err(Fault::protocol("a PUBLISH needs a topic, and no subscription identifier"));
         }
         let (qos_pid, session) = (packet.qos_pid, self.session());
-        let mut retry_id = None;
+        let mut retry = None;
         match qos_pid {
             QosPid::Level0 if packet.dup => {
                 return Err(Fault::protocol("a QoS 0 message cannot be a duplicate"));
             }
             QosPid::Level0 => {}
             QosPid::Level2(pid) if session.inbound.contains(pid.value()) => {
+                let exchange = (session.key, pid.value());
+                self.publisher.uplink().confirm_again(exchange);
                 let ticket = self.save_if_persistent().max(self.cx.ticket());
                 return Ok(self.reply(Pubrec::new_success(pid), ticket));
             }
@@ -103,7 +109,7 @@ impl<U: Uplink> Request<'_, U> {
                 {
                     return Ok(Outcome::Deferred);
                 }
-                retry_id = Some(session.inbound.retry_id(pid.value(), &packet));
+                retry = Some(((session.key, pid.value()), session.inbound.retry_id(pid.value(), &packet)));
                 self.connection.check_window()?;
             }
             _ => self.connection.check_window()?,
@@ -114,10 +120,10 @@ impl<U: Uplink> Request<'_, U> {
         );
         let result = if !self.sessions.hub().allows(self.id, Access::Write, &topic) {
             Err(Rejection::Refused(PubackReasonCode::NotAuthorized, "the ACL denies writing".to_owned()))
-        } else if retry_id.is_some_and(|id| self.publisher.is_published(id)) {
+        } else if retry.is_some_and(|(_, id)| self.publisher.is_published(id)) {
             Ok(Published::default())
         } else {
-            self.publisher.publish(self.cx, self.sessions, packet, (client, retry_id))
+            self.publisher.publish(self.cx, self.sessions, packet, (client, retry))
         };
         match result {
             Ok(Published { ticket, congested }) => {
@@ -182,7 +188,15 @@ impl<U: Uplink> Request<'_, U> {
                 "a subscription has the identifier 0, or is shared and has No Local",
             ));
         }
-        let codes = topics.iter().map(|(filter, options)| self.subscribe_to(filter, *options, id)).collect();
+        for (filter, options) in topics.iter().skip(self.connection.granted.len()) {
+            if self.connection.scanned >= SCANNED_MAX || !self.sessions.hub_mut().pace(filter, self.cx.now.ms)
+            {
+                return Ok(Outcome::Deferred);
+            }
+            let code = self.subscribe_to(filter, *options, id);
+            self.connection.granted.push(code);
+        }
+        let codes = std::mem::take(&mut self.connection.granted);
         Ok(self.reply_when_saved(pid, |pid| Suback::new(pid, codes).into()))
     }
 
@@ -218,6 +232,7 @@ impl<U: Uplink> Request<'_, U> {
             RetainHandling::DoNotSend => false,
         };
         if wants_retained && !filter.is_shared() {
+            self.connection.scanned += self.publisher.retained().candidates(filter).count();
             for message in self.publisher.retained().matching(filter) {
                 self.sessions.hub_mut().send_retained(self.cx, self.id, message, options);
             }

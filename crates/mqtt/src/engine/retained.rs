@@ -72,6 +72,12 @@ impl Retained {
 
     /// Returns the messages whose topics match a filter, in the order of their topics.
     pub(super) fn matching<'a>(&'a self, filter: &'a str) -> impl Iterator<Item = &'a Arc<Message>> {
+        self.candidates(filter)
+            .filter(|message| !message.payload.is_empty() && topic::covers(filter, &message.topic))
+    }
+
+    /// Returns the messages that [`matching`](Self::matching) compares with a filter.
+    pub(super) fn candidates<'a>(&'a self, filter: &'a str) -> impl Iterator<Item = &'a Arc<Message>> {
         // `a/#` also matches `a`.
         let prefix = filter.find(['+', '#']).map(|wildcard| &filter[..wildcard.saturating_sub(1)]);
         self.values
@@ -80,7 +86,6 @@ impl Retained {
                 prefix.map_or(***topic == *filter, |prefix| topic.starts_with(prefix))
             })
             .map(|(_, value)| &value.message)
-            .filter(|message| !message.payload.is_empty() && topic::covers(filter, &message.topic))
     }
 
     /// Removes expired messages, and deletions whose echo has not come.

@@ -27,6 +27,10 @@ use crate::topic;
 /// Maximum number of claims that wait for the mesh. Without its claim, a client id can stay connected twice.
 const CLAIMS_MAX: usize = 16_384;
 
+/// Number of deletions, in addition to one per session, after which idle records are written again. The mesh's
+/// latest values have room for several times as many tombstones.
+const REFRESH_DELETIONS: usize = 16_384;
+
 /// Number of checkpoints after the last message, by when the floor has passed it.
 const SETTLING_CHECKPOINTS: u8 = 3;
 
@@ -54,6 +58,8 @@ pub(super) struct Sessions {
     has_seen_persistent: bool,
     checkpoints_due: u8,
     last_replay: ReplayId,
+    /// The number of records that any listener has deleted since the last [`refresh`](Self::refresh).
+    deletions: usize,
 }
 
 impl Sessions {
@@ -69,6 +75,7 @@ impl Sessions {
             has_seen_persistent: false,
             checkpoints_due: SETTLING_CHECKPOINTS,
             last_replay: 0,
+            deletions: 0,
         }
     }
 
@@ -246,11 +253,12 @@ impl Sessions {
     /// Handles a record from the mesh. Returns a connection that must be closed for it.
     pub(super) fn on_record(&mut self, cx: &mut Context, written: Written) -> Option<(ConnectionId, Fault)> {
         let (key, mut closing) = (written.key, None);
+        self.count_deletions(written.value.is_empty());
         match key {
             Key::Session(client) if let Some(id) = self.hub.find(client) => {
                 let owner = SessionRecord::decode(written.value.clone()).ok().map(|record| record.owner);
                 match owner.filter(|_| !written.value.is_empty()) {
-                    Some(owner) if owner.run == self.run => return None,
+                    Some(owner) if owner.run == self.run && self.is_current(&written) => return None,
                     Some(owner) if owner > self.hub[id].owner => closing = self.give_up(cx, id),
                     // The write is outdated, so this listener's state replaces it.
                     Some(_) => {
@@ -287,7 +295,7 @@ impl Sessions {
                 }
             }
             Key::Pin(run, _) | Key::Floor(run) | Key::Listener(run)
-                if run == self.run && written.value.is_empty() =>
+                if run == self.run && (written.value.is_empty() || !self.is_current(&written)) =>
             {
                 cx.save(key);
                 return None;
@@ -297,6 +305,44 @@ impl Sessions {
         self.directory.apply(cx, written);
         self.has_seen_persistent |= self.directory.has_sessions();
         closing
+    }
+
+    /// Returns whether a record of this run is up to date. Another listener may have refreshed an old version.
+    fn is_current(&self, Written { key, value, .. }: &Written) -> bool {
+        matches!(key, Key::Listener(_)) || self.record(*key).is_none_or(|current| current == *value)
+    }
+
+    pub(super) fn count_deletions(&mut self, is_deletion: bool) {
+        self.deletions += usize::from(is_deletion);
+    }
+
+    /// Writes idle records again after many deletions. Each deleted key leaves a tombstone, and the mesh evicts the
+    /// values that have been unchanged for longest.
+    pub(super) fn refresh(&mut self, cx: &mut Context) {
+        if self.deletions < REFRESH_DELETIONS + self.hub.len() {
+            return;
+        }
+        self.deletions = 0;
+        for (_, session) in self.hub.sessions() {
+            if session.is_recorded {
+                cx.save(session.record_key());
+            }
+            if session.will.is_some() {
+                cx.save(Key::Will(session.key));
+            }
+        }
+        if self.has_floor {
+            cx.save(Key::Floor(self.run));
+        }
+        self.checkpoints.save_pins(cx);
+        self.directory.refresh(cx);
+    }
+
+    /// Returns the newest floor of any run, and keeps this listener's floor in the mesh for the next one.
+    pub(super) fn inherit_floor(&mut self) -> Option<CheckpointRecord> {
+        let floor = self.directory.newest_floor().filter(|_| self.directory.has_sessions())?;
+        self.has_floor = true;
+        Some(floor.clone())
     }
 
     /// Handles the claim of a client id by another listener. Returns a connection that must be closed for it.
@@ -336,7 +382,7 @@ impl Sessions {
             Key::Floor(run) if run == self.run => Some(self.checkpoints.floor().record().encode_to_vec()),
             Key::Pin(..) | Key::Floor(_) | Key::Listener(_) => None,
         };
-        own.or_else(|| (!self.directory.contains(key)).then(Vec::new))
+        own.or_else(|| self.directory.value(key))
     }
 
     /// Routes a new message. Returns a subscriber that its publisher should wait for.

@@ -10,6 +10,10 @@ use super::hub::SessionId;
 /// Maximum number of shared subscriptions at one listener. Each has a worker with its own subscriptions.
 const SHARES_MAX: usize = 256;
 
+/// Interval between new shared subscriptions after a burst of [`SHARES_MAX`]. A worker outlives its subscription,
+/// so the limit alone does not bound their number.
+const CREATION_INTERVAL_MS: u64 = 100;
+
 #[derive(Debug, Default)]
 struct Share {
     /// The members, of which the first is next in turn.
@@ -24,11 +28,25 @@ pub(super) struct Shares {
     shares: BTreeMap<TopicFilter, Share>,
     /// The subscription of each job that a client holds.
     jobs: BTreeMap<JobId, TopicFilter>,
+    /// The time at which the whole burst is available again.
+    refilled_ms: u64,
 }
 
 impl Shares {
     pub(super) fn has_room(&self, filter: &TopicFilter) -> bool {
         self.shares.len() < SHARES_MAX || self.contains(filter)
+    }
+
+    /// Returns whether a subscription may be made now, and counts it against the rate if it is new.
+    pub(super) fn pace(&mut self, filter: &TopicFilter, now_ms: u64) -> bool {
+        if self.contains(filter) {
+            return true;
+        }
+        let is_due = self.refilled_ms < now_ms + SHARES_MAX as u64 * CREATION_INTERVAL_MS;
+        if is_due {
+            self.refilled_ms = self.refilled_ms.max(now_ms) + CREATION_INTERVAL_MS;
+        }
+        is_due
     }
 
     pub(super) fn contains(&self, filter: &TopicFilter) -> bool {

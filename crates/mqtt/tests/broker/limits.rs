@@ -1,11 +1,14 @@
 //! Tests that bad input and exceeded limits cost only the connection at fault.
 
 use mqtt_proto::QoS::{Level0, Level1, Level2};
-use mqtt_proto::v5::{ConnectReasonCode, SubscribeReasonCode, SubscriptionOptions, UserProperty};
+use mqtt_proto::v5::{
+    self, ConnectReasonCode, Packet, Publish, SubscribeReasonCode, SubscriptionOptions, UserProperty,
+};
 use peerchannel_mqtt::{Broker, BrokerOptions, StartError};
 use tokio::time::Instant;
 
 use crate::client::{Client, clean, persistent};
+use crate::protocol::with_will;
 use crate::site::{Site, alone, wait};
 
 #[tokio::test(start_paused = true)]
@@ -75,6 +78,68 @@ async fn slow_reader_is_disconnected_and_delays_nobody() {
     assert!(began.elapsed().as_millis() < 1000);
     assert_eq!(slow.dismissal().await, 0x97);
     assert!(listener.stats().lost > 500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn steady_slow_reader_does_not_hold_up_other_remote_messages() {
+    let mut site = Site::new();
+    let (listener, native) = (site.listener(None).await, site.join().await.unwrap());
+    let mut slow = Client::subscriber(&listener, clean("slow"), "large", Level0).await;
+    let mut other = Client::subscriber(&listener, clean("other"), "small", Level0).await;
+    tokio::spawn(async move {
+        while slow.peek().await.is_some() {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    });
+    wait(1).await;
+    let began = Instant::now();
+    for _ in 0..100 {
+        native.channel("large").publish(vec![0; 100_000]).await.unwrap().committed().await.unwrap();
+    }
+    native.channel("small").publish("").await.unwrap();
+    other.receive().await;
+    assert!(began.elapsed().as_millis() < 2500, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn costly_subscribe_lets_other_clients_go_first() {
+    let listener = alone().await;
+    let (mut costly, mut other) =
+        (Client::connect(&listener, clean("costly")).await, Client::connect(&listener, clean("other")).await);
+    for number in 0..1000 {
+        other.retain(&format!("a/{number}"), "x").await;
+    }
+    let (pid, filter) = (costly.pid(), ("+/z".try_into().unwrap(), SubscriptionOptions::new(Level0)));
+    costly.send(v5::Subscribe::new(pid, vec![filter; 200])).await;
+    other.publish("a", "", Level1).await;
+    assert!(futures_util::FutureExt::now_or_never(costly.next()).is_none());
+    assert!(matches!(costly.reply().await, Some(Packet::Suback(suback)) if suback.topics.len() == 200));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_shared_subscriptions_have_a_limited_rate() {
+    let listener = alone().await;
+    let (mut client, began) = (Client::connect(&listener, clean("client")).await, Instant::now());
+    for number in 0..286 {
+        let (pid, filter) = (client.pid(), format!("$share/g/{number}"));
+        client.subscribe(&filter, SubscriptionOptions::new(Level0)).await;
+        client.send(v5::Unsubscribe::new(pid, vec![filter.as_str().try_into().unwrap()])).await;
+        client.reply().await;
+    }
+    assert!((2500..3500).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn will_is_dropped_when_the_acl_no_longer_allows_it() {
+    let acl = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&acl, "topic #\n").unwrap();
+    let listener = Site::new().listener_with(None, BrokerOptions::default().acl_file(acl.path())).await;
+    let device = Client::connect(&listener, with_will(clean("device"), 0)).await;
+    let mut watcher = Client::subscriber(&listener, clean("watcher"), "#", Level0).await;
+    std::fs::write(&acl, "topic read #\n").unwrap();
+    wait(3).await;
+    drop(device);
+    assert!(watcher.rest().await.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -157,6 +222,20 @@ async fn listener_needs_a_standalone_node() {
 
 mod full {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn retained_topics_leave_channels_for_sessions_and_other_topics() {
+        let listener = alone().await;
+        let (mut client, mut refused) = (Client::connect(&listener, clean("client")).await, 0);
+        for number in 0..33_000 {
+            let publish = Publish { retain: true, ..client.message(&number.to_string(), "", Level1) };
+            refused += usize::from(client.try_publish(publish).await == Some(0x97));
+        }
+        assert_eq!(refused, 33_000 - 30_720);
+        let mut subscriber = Client::subscriber(&listener, persistent("subscriber"), "new", Level1).await;
+        client.publish("new", "works", Level1).await;
+        assert_eq!(subscriber.texts(1).await, ["works"]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn topics_beyond_the_channels_of_a_join_still_reach_other_listeners() {

@@ -2,12 +2,12 @@
 
 use mqtt_proto::QoS::{Level0, Level1, Level2};
 use mqtt_proto::v5::{self, Packet, Publish};
-use peerchannel::store::SimulatedDisk;
-use peerchannel_mqtt::BrokerOptions;
+use peerchannel::store::{Limits, SimulatedDisk, StoreOptions};
+use peerchannel_mqtt::{Broker, BrokerOptions};
 
 use crate::client::{Client, clean, persistent, text};
 use crate::protocol::with_will;
-use crate::site::{Site, numbers, wait};
+use crate::site::{Listener, Site, numbers, wait};
 
 #[tokio::test(start_paused = true)]
 async fn lone_listener_keeps_sessions_queues_and_retained_messages_across_crashes() {
@@ -181,13 +181,13 @@ async fn records_of_a_failed_listener_are_deleted_once_they_are_obsolete() {
     let mut connect = with_will(persistent("device"), 0);
     connect.properties.session_expiry_interval = Some(60);
     let _device = Client::subscriber(&first, connect, "a", Level1).await;
-    let disk = site.kill(first).map(peerchannel::store::StoreOptions::on_disk).unwrap();
+    let disk = site.kill(first).map(StoreOptions::on_disk).unwrap();
     // The clock gains two days while the listener runs.
     let began = tokio::time::Instant::now();
     let clock =
         move || std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_800_000_000) + began.elapsed() * 250;
     let mesh = site.join().wall_clock(clock).store_with(disk).standalone().await.unwrap();
-    let _broker = peerchannel_mqtt::Broker::start(&mesh, BrokerOptions::default()).await.unwrap();
+    let _broker = Broker::start(&mesh, BrokerOptions::default()).await.unwrap();
     wait(700).await;
     let mut values =
         mesh.subscribe_matching("$mqtt/#").unwrap().history(peerchannel::History::Latest).await.unwrap();
@@ -195,5 +195,91 @@ async fn records_of_a_failed_listener_are_deleted_once_they_are_obsolete() {
     while let Some(item) = values.next_in_history().await {
         keys.extend(item.message().map(|message| message.key_text().into_owned()));
     }
-    assert!(keys.len() == 1 && keys[0].starts_with("listener/"), "{keys:?}");
+    let run = keys[0].rsplit('/').next().unwrap();
+    assert_eq!(keys, [format!("listener/{run}"), format!("floor/{run}")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn session_that_resumes_without_its_archive_gets_the_rest_when_that_returns() {
+    let mut site = Site::new();
+    let archive = site.stored().await;
+    Client::subscriber(&archive, persistent("client"), "#", Level1).await.disconnect().await;
+    Client::connect(&archive, clean("publisher")).await.publish("a", "stored", Level1).await;
+    wait(20).await;
+    let other = site.listener(None).await;
+    let disk = site.kill(archive);
+    wait(15).await;
+    let mut client = Client::resume(&other, "client").await;
+    wait(30).await;
+    Client::connect(&other, clean("publisher")).await.publish("b", "live", Level1).await;
+    assert_eq!(client.rest().await, ["live"]);
+    let _archive = site.listener(disk).await;
+    assert_eq!(client.texts(1).await, ["stored"]);
+    wait(60).await;
+    assert_eq!((client.rest().await.len(), other.stats().lost), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_listener_on_one_node_replays_its_own_messages() {
+    let Listener { broker, mesh, .. } = Site::new().listener(None).await;
+    Client::connect(&broker, persistent("publisher")).await.publish("a", "before", Level1).await;
+    Client::subscriber(&broker, persistent("client"), "a", Level1).await.disconnect().await;
+    broker.stop().await;
+    let broker = Broker::start(&mesh, BrokerOptions::default()).await.unwrap();
+    Client::connect(&broker, clean("publisher")).await.publish("a", "after", Level1).await;
+    assert_eq!(Client::resume(&broker, "client").await.rest().await, ["after"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_qos_2_message_still_needs_its_copies() {
+    let mut site = Site::new();
+    let listener =
+        site.listener_with(Some(SimulatedDisk::default()), BrokerOptions::default().copies(2)).await;
+    // Like every archive, it keeps the sessions.
+    let partial =
+        StoreOptions::on_disk(SimulatedDisk::default()).keep("other".parse().unwrap(), Limits::default());
+    let _partial = site.join().store_with(partial).await.unwrap();
+    wait(2).await;
+    let mut client = Client::connect(&listener, persistent("client")).await;
+    let publish = client.message("a", "once", Level2);
+    assert_eq!(client.try_publish(publish.clone()).await, None);
+    let mut client = Client::resume(&listener, "client").await;
+    assert_eq!(client.try_publish(Publish { dup: true, ..publish }).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_that_no_archive_keeps_is_refused_if_copies_are_required() {
+    let store =
+        StoreOptions::on_disk(SimulatedDisk::default()).keep("kept".parse().unwrap(), Limits::default());
+    let mesh = Site::new().join().store_with(store).standalone().await.unwrap();
+    let broker = Broker::start(&mesh, BrokerOptions::default().copies(1)).await.unwrap();
+    let mut client = Client::connect(&broker, clean("client")).await;
+    let publish = client.message("other", "", Level1);
+    assert_eq!(client.try_publish(publish).await, Some(0x83));
+    client.publish("kept", "", Level1).await;
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_sessions_are_written_again_before_tombstones_can_evict_them() {
+        let mut site = Site::new();
+        let (stopped, listener) = (site.listener(None).await, site.listener(None).await);
+        Client::connect(&stopped, persistent("orphan")).await.disconnect().await;
+        Client::connect(&listener, persistent("local")).await.disconnect().await;
+        stopped.broker.stop().await;
+        stopped.mesh.leave().await;
+        wait(30).await;
+        let records = listener.mesh.channel("$mqtt/state").subscribe();
+        let mut records = records.history_with_echo(peerchannel::History::Last(0)).await.unwrap();
+        let mut sessions = 0;
+        for number in 0..=16_400 {
+            Client::connect(&listener, with_will(clean(&number.to_string()), 0)).await.disconnect().await;
+            wait(15 * u64::from(number == 16_400)).await;
+            let keys = std::iter::from_fn(|| records.try_next()?.message()).map(|message| message.key);
+            sessions += keys.filter(|key| key.starts_with(b"session/")).count();
+        }
+        assert_eq!(sessions, 2);
+    }
 }
