@@ -28,13 +28,15 @@ const STEPS: &[Step] = &[
         ]))
     }),
     ("benchmark lints", || {
-        ["benches/rivals/Cargo.toml", "benches/durable/Cargo.toml"].into_iter().try_for_each(|manifest| {
-            let manifest = ["--manifest-path", manifest];
-            process::run(cargo(&["fmt", "--check"]).args(manifest))?;
-            let mut clippy = cargo(&["clippy", "--no-default-features", "--all-targets"]);
-            clippy.args(manifest).arg("--target-dir").arg(process::target_dir()?);
-            process::run(clippy.args(["--", "--deny", "warnings"]))
-        })
+        ["benches/rivals/Cargo.toml", "benches/durable/Cargo.toml", "benches/mqtt/Cargo.toml"]
+            .into_iter()
+            .try_for_each(|manifest| {
+                let manifest = ["--manifest-path", manifest];
+                process::run(cargo(&["fmt", "--check"]).args(manifest))?;
+                let mut clippy = cargo(&["clippy", "--no-default-features", "--all-targets"]);
+                clippy.args(manifest).arg("--target-dir").arg(process::target_dir()?);
+                process::run(clippy.args(["--", "--deny", "warnings"]))
+            })
     }),
     ("docs", || {
         let mut command = cargo(&["doc", "--workspace", "--no-deps", "--locked"]);

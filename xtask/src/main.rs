@@ -66,6 +66,8 @@ usage: cargo xtask COMMAND
                                  the low-power preset; 16 min (needs root and nft); --check as above
   bench python [--quick]         the Python package beside eclipse-zenoh and nats-py (needs nats-server
                                  and openssl); --check as above
+  bench mqtt [ROW...] [--runs N] [--window N] [--store]
+                                 an MQTT listener beside Mosquitto, which must be on the PATH
   bench wire [FILTER]            encoding and decoding (criterion)
   python test [--command FILE] [PYTEST-ARG...]
                                  build the wheel, install it in a fresh virtual environment and run

@@ -64,11 +64,13 @@ def test_the_readme_example_publishes(run, kitchen, tmp_path):
 
 def test_the_examples_of_the_guide_work(run, kitchen, tmp_path):
     guide = examples(PACKAGE / "../../docs/python.md", tmp_path)
-    publisher, subscriber, listener, server, biller, farm, sender, operator = guide
+    publisher, subscriber, listener, server, biller, farm, sender, broker, operator = guide
     output(run(publisher))
     assert run(subscriber).stdout.readline() == "sensors/attic 21.5\n"
     assert run(listener).stdout.readline() == "21.5\n"
     assert output(run(operator)).strip() == "sensors/attic 21.5"
+
+    assert run(broker).stdout.readline().startswith("mqtt://127.0.0.1:")
 
     inbox = kitchen.channel("chat").subscribe()
     run(server)
