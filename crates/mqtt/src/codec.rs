@@ -177,6 +177,7 @@ fn upgrade_connect(connect: v3::Connect) -> v5::Connect {
 
 /// Appends a packet other than PUBLISH to `out`. MQTT 3 has no DISCONNECT from a server, so that is omitted.
 pub(crate) fn encode(packet: Packet, version: Version, out: &mut Vec<u8>) {
+    let codes = if let Packet::Suback(suback) = &packet { suback.topics.len() } else { 0 };
     let encoded = match version {
         Version::V5 => Some(packet.encode()),
         Version::V3 => downgrade(packet).map(|packet| packet.encode()),
@@ -184,6 +185,8 @@ pub(crate) fn encode(packet: Packet, version: Version, out: &mut Vec<u8>) {
     // Encoding fails only above 256 MiB, and a reply is smaller than its request.
     if let Some(Ok(bytes)) = encoded {
         out.extend_from_slice(bytes.as_ref());
+        // mqtt-proto 0.4 encodes the failure code of MQTT 3's SUBACK as 3, which is no code in either version.
+        out.iter_mut().rev().take(codes).filter(|code| **code == 3).for_each(|code| *code = 0x80);
     }
 }
 
@@ -321,6 +324,18 @@ mod tests {
             assert_eq!((publish.payload.len(), publish.dup, publish.retain), (size, true, true));
             let id = publish.properties.subscription_id.map(v5::VarByteInt::value);
             assert_eq!(id, (version == Version::V5).then_some(300));
+        }
+    }
+
+    #[test]
+    fn refused_subscription_has_the_failure_code_of_its_version() {
+        let codes = vec![SubscribeReasonCode::NotAuthorized, SubscribeReasonCode::GrantedQoS2];
+        for (version, expected) in
+            [(Version::V3, &[0x90, 4, 0, 3, 0x80, 2][..]), (Version::V5, &[0x90, 5, 0, 3, 0, 0x87, 2])]
+        {
+            let mut bytes = Vec::new();
+            encode(v5::Suback::new(Pid::try_from(3).unwrap(), codes.clone()).into(), version, &mut bytes);
+            assert_eq!(bytes, expected);
         }
     }
 
