@@ -48,7 +48,7 @@ impl Acl {
                 }
                 (("topic", rule), None) => acl.anonymous.push(Rule::parse(rule)?),
                 (("pattern", rule), _) => acl.patterns.push(Rule::parse(rule)?),
-                _ => return Err("expected `user`, `topic` or `pattern`".to_owned()),
+                ((word, _), _) => return Err(format!("expected `user`, `topic` or `pattern`, not {word:?}")),
             }
             Ok(())
         })?;

@@ -19,6 +19,7 @@ mod requests;
 
 mod publisher;
 mod retained;
+mod status;
 
 mod hub;
 mod router;
@@ -54,6 +55,7 @@ pub(crate) use self::publisher::{Accepted, Placement, Rejection, Uplink};
 use self::requests::{Outcome, Request};
 pub(crate) use self::sessions::Replay;
 use self::sessions::{Sessions, TAKEN_OVER};
+use self::status::Status;
 use crate::auth::{Acl, Login};
 use crate::codec::{Fault, Frame, Version};
 use crate::message::Message;
@@ -65,9 +67,6 @@ const CONNECT_MAX: usize = 80 << 10;
 
 /// Interval between updates of `$SYS`, and of this listener's record if it has changed.
 const STATUS_INTERVAL_MS: u64 = 10_000;
-
-/// Interval at which the record is written in any case, so that listeners of meshes that merge notice each other.
-const REFRESH_INTERVAL_MS: u64 = 120_000;
 
 /// The settings of an [`Engine`].
 #[derive(Debug)]
@@ -100,11 +99,10 @@ pub(crate) struct Engine<U> {
     sessions: Sessions,
     publisher: Publisher<U>,
     run: Run,
-    listener: ListenerRecord,
+    status: Status,
     sessions_max: usize,
     packet_max: usize,
     next_status_ms: u64,
-    next_refresh_ms: u64,
     /// Whether the mesh has refused a record of the open batch.
     has_failed_write: bool,
 }
@@ -121,11 +119,10 @@ impl<U: Uplink> Engine<U> {
             publisher: Publisher::new(uplink, checkpoint.wall_ms),
             sessions: Sessions::new(run, checkpoint),
             run,
-            listener,
+            status: Status::new(run, listener),
             sessions_max,
             packet_max,
             next_status_ms: 0,
-            next_refresh_ms: 0,
             has_failed_write: false,
         }
     }
@@ -151,7 +148,7 @@ impl<U: Uplink> Engine<U> {
 
     pub(crate) fn open(&mut self, address: &str) -> ConnectionId {
         let id = self.connections.open(&mut self.cx, address);
-        if self.listener.is_stopped {
+        if self.status.record().is_stopped {
             self.connections.close(&mut self.cx, id);
         }
         id
@@ -370,7 +367,7 @@ impl<U: Uplink> Engine<U> {
 
     /// Disconnects all clients, and saves their sessions for other listeners.
     pub(crate) fn stop(&mut self) {
-        self.listener.is_stopped = true;
+        self.status.stop();
         for id in self.connections.select(|_| true) {
             self.dismiss(
                 id,
@@ -470,8 +467,8 @@ impl<U: Uplink> Engine<U> {
 
     /// Checks which other listeners have stopped, and cleans up after them.
     pub(crate) fn review(&mut self, liveness: impl Fn(&[u8]) -> Liveness) {
-        self.sessions.directory().review(self.cx.now, &self.listener, liveness);
-        if !self.listener.is_stopped {
+        self.sessions.directory().review(self.cx.now, self.status.record(), liveness);
+        if !self.status.record().is_stopped {
             self.sessions.clean_up(&mut self.cx);
         }
     }
@@ -489,7 +486,7 @@ impl<U: Uplink> Engine<U> {
         while let Some(key) = self.cx.next_unsaved() {
             let is_own = key == Key::Listener(self.run);
             if let Some(value) =
-                if is_own { Some(self.listener.encode_to_vec()) } else { self.sessions.record(key) }
+                if is_own { Some(self.status.record().encode_to_vec()) } else { self.sessions.record(key) }
             {
                 let is_deletion = value.is_empty();
                 self.write(Some(key), value)?;
@@ -558,37 +555,15 @@ impl<U: Uplink> Engine<U> {
 
     fn publish_status(&mut self) {
         let stats = self.stats();
-        let BrokerStats { clients, sessions, received, sent, lost, .. } = stats;
-        let listener = ListenerRecord { clients, sessions, received, sent, lost, ..self.listener.clone() };
-        if std::mem::replace(&mut self.listener, listener) != self.listener
-            || self.cx.now.ms >= self.next_refresh_ms
-        {
-            self.announce();
-        }
-        for (topic, text) in [
-            ("version", format!("peerchannel version {}", env!("CARGO_PKG_VERSION"))),
-            ("uptime", format!("{} seconds", self.cx.now.ms / 1000)),
-            ("clients/connected", clients.to_string()),
-            ("clients/total", sessions.to_string()),
-            ("subscriptions/count", stats.subscriptions.to_string()),
-            ("retained messages/count", stats.retained.to_string()),
-            ("publish/messages/received", received.to_string()),
-            ("publish/messages/sent", sent.to_string()),
-            ("publish/messages/dropped", lost.to_string()),
-        ] {
-            self.publisher.publish_status(
-                &mut self.cx,
-                &mut self.sessions,
-                &format!("$SYS/broker/{topic}"),
-                text,
-            );
+        self.status.update(&mut self.cx, &stats);
+        for (topic, text) in status::topics(&stats, self.cx.now.ms) {
+            self.publisher.publish_status(&mut self.cx, &mut self.sessions, topic, text);
         }
     }
 
     /// Has this listener's record written.
     pub(crate) fn announce(&mut self) {
-        self.next_refresh_ms = self.cx.now.ms + REFRESH_INTERVAL_MS;
-        self.cx.save(Key::Listener(self.run));
+        self.status.announce(&mut self.cx);
     }
 
     pub(crate) fn stats(&mut self) -> BrokerStats {

@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use super::credential::Credential;
 use super::mesh::Mesh;
 use super::node::NodeOptions;
-use super::spelling;
+use super::{role, spelling};
 use crate::driver::{self, CertificateFiles, CheckedChoice, ResolverChoice};
 use crate::net::{LocalNode, WebSocketOptions};
 use crate::platform::Cache;
@@ -522,25 +522,10 @@ impl Join {
     async fn join(mut self) -> Result<Mesh, JoinError> {
         let mesh = MeshName::new(&self.mesh)?;
         let name = MemberName::new(&self.name)?.normalized();
-        if let Some(echo) = self.echo {
-            self.config.mesh.echo = echo;
-        }
+        self.config.mesh.echo = self.echo.unwrap_or(self.config.mesh.echo);
         self.config.mesh.standalone |= self.standalone;
         self.config.validate()?;
-        let has_outbox_only = self.outbox.is_some()
-            || self.store.as_ref().is_some_and(|store| !store.archives || self.role == Role::Transient);
-        if self.config.mesh.standalone && has_outbox_only {
-            return Err(JoinError::StandaloneOutbox);
-        }
-        if self.config.mesh.intermittent {
-            if self.role != Role::Transient && self.store.as_ref().is_some_and(|store| store.archives) {
-                return Err(JoinError::IntermittentArchive);
-            }
-            self.role = Role::Transient;
-        }
-        if self.store.is_some() && self.outbox.is_some() {
-            return Err(JoinError::TwoStores);
-        }
+        let (role, store) = role::resolve(&self.config.mesh, self.role, self.store, self.outbox)?;
         if self.resolvers.is_empty() {
             self.resolvers.push(ResolverChoice::Uri("lan".to_owned()));
         }
@@ -553,7 +538,7 @@ impl Join {
             return Err(JoinError::TicketOfOtherMesh { ticket: ticket.to_string(), mesh: mesh.to_string() });
         }
         CheckedChoice::add_resolvers_of_tickets(&mut resolvers, self.credential.certificate.is_some())?;
-        let cache = self.cache.as_ref().filter(|_| self.role == Role::Transient);
+        let cache = self.cache.as_ref().filter(|_| role == Role::Transient);
         let password = self.credential.secret(&mesh, &resolvers, cache).await?;
         let public = resolvers.iter().any(CheckedChoice::is_public);
         let weak_password = self.credential.allow_weak_password && !public;
@@ -583,8 +568,8 @@ impl Join {
             filter,
             config,
             private,
-            role: self.role,
-            store: self.store.or(self.outbox),
+            role,
+            store,
             dials_only: false,
         };
         if !self.literal_name {

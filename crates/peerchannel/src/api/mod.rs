@@ -21,6 +21,7 @@ mod node;
 mod published;
 mod publisher;
 mod request;
+mod role;
 mod spelling;
 mod streams;
 mod subscription;
