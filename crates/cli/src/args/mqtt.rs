@@ -100,7 +100,9 @@ impl MqttOptions {
             Err(error @ StartError::Unauthenticated(_)) => Err(Failure::usage(format!(
                 "{error}: give --mqtt-password-file or --mqtt-client-ca, or else --mqtt-allow-anonymous"
             ))),
-            Err(error) => Err(Failure::usage(format!("{error}; `peerchannel mqtt -h` lists the options"))),
+            Err(error) => {
+                Err(Failure::usage(format!("{error}; see the --mqtt-* options in `peerchannel mqtt -h`")))
+            }
         }
     }
 }

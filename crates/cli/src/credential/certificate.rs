@@ -18,8 +18,10 @@ pub(super) fn files(options: &MeshOptions) -> Result<Option<CertificateFiles>, F
         let given = [options.ca.is_some(), options.cert.is_some(), key.is_some()];
         let missing = ["--ca FILE", "--cert FILE", "--key FILE"].into_iter().zip(given);
         let missing: Vec<_> = missing.filter(|(_, given)| !given).map(|(option, _)| option).collect();
+        let is_typo = options.cert.is_none() && key.is_some_and(|key| !key.exists());
+        let hint = if is_typo { ". To publish a latest value, use --keyed instead of --key" } else { "" };
         return Err(Failure::usage(format!(
-            "a mesh with certificates also needs {}; `peerchannel cert --help` shows how to create them",
+            "a mesh with certificates also needs {}; `peerchannel cert --help` shows how to create them{hint}",
             missing.join(" and ")
         )));
     };

@@ -62,6 +62,11 @@ pub(crate) async fn start(
     if timeout(MESH_TIMEOUT, mesh.wait_online()).await.is_ok() {
         let _ = timeout(MESH_TIMEOUT, mesh.wait_members()).await;
     }
+    if let Some(copies @ 2..) = options.copies.filter(|_| !mesh.is_online()) {
+        tracing::warn!(
+            "no other member is online, so no MQTT message can be acknowledged with {copies} copies yet"
+        );
+    }
     let wall_ms = unix_ms(mesh.wall_time());
     let mut records = Records::open(mesh).await.map_err(|_| StartError::Left)?;
     let listener = ListenerRecord {

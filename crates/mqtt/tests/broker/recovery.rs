@@ -160,6 +160,29 @@ async fn message_is_not_acknowledged_without_its_copies() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lone_listener_stores_what_it_missed_as_soon_as_its_disk_has_room() {
+    let mut site = Site::new();
+    let listener = site.stored().await;
+    Client::subscriber(&listener, persistent("client"), "a", Level1).await.disconnect().await;
+    let mut publisher = Client::connect(&listener, clean("publisher")).await;
+    publisher.publish("a", "0", Level1).await;
+    listener.disk.as_ref().unwrap().set_full(true);
+    let (large, waiting) =
+        (publisher.message("b", "x".repeat(500_000), Level0), publisher.message("a", "1", Level1));
+    publisher.send(large).await;
+    publisher.send(waiting).await;
+    wait(4).await;
+    listener.disk.as_ref().unwrap().set_full(false);
+    let began = tokio::time::Instant::now();
+    assert!(matches!(publisher.reply().await, Some(Packet::Puback(_))) && began.elapsed().as_secs() < 3);
+    publisher.publish("a", "2", Level1).await;
+    let listener = site.restart(listener).await;
+    Client::connect(&listener, clean("publisher")).await.publish("a", "3", Level1).await;
+    assert_eq!(Client::resume(&listener, "client").await.rest().await, numbers(0..4));
+    assert_eq!(listener.stats().lost, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn stopped_listener_tells_its_clients_and_hands_over_their_exact_positions() {
     let mut site = Site::new();
     let (first, second) = (site.listener(None).await, site.listener(None).await);

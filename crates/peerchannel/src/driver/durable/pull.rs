@@ -60,7 +60,7 @@ impl Demands {
 pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
     let (mut peers, mut missed) = (host.peers.clone(), demands.missed());
     let (mut plan, mut tasks) = (PullPlan::default(), JoinSet::new());
-    while host.settled().await.is_ok() {
+    while host.can_replay().await.is_ok() {
         let waiting: Vec<_> = std::iter::from_fn(|| demands.take_pull()).take(plan.room()).collect();
         let sweep = plan.start_sweep(Instant::now(), &host.neighbors()).map(|pull| (pull, Vec::new()));
         let start = |(publisher, offered)| Some((plan.start_publisher(publisher)?, offered));
