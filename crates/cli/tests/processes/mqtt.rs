@@ -161,10 +161,15 @@ fn listener_that_cannot_start_names_the_cause_and_the_remedy() {
         (&["--mqtt-listen", "mqtts://127.0.0.1:0"], 2, "needs a certificate"),
         (&["--mqtt-listen", "http://127.0.0.1:0"], 2, "ws://"),
         (&["--outbox", place.path("outbox").to_str().unwrap()], 2, "--store"),
-        (&["--key", "retained"], 2, "use --keyed"),
         (&["--mqtt-listen", &taken], 1, "another broker"),
         (&["--mqtt-password-file", plain.to_str().unwrap()], 1, "line 1: the password is not hashed"),
     ] {
         run(command(args), "", ONLINE).expect(status, &[text]);
     }
+}
+
+#[test]
+fn key_option_for_a_retained_message_is_answered_with_keyed() {
+    let publish = peerchannel(["publish", "m", "on", "--channel=lamp", "--key=retained", "--resolver=none"]);
+    run(publish, "", ONLINE).expect(2, &["use --keyed"]);
 }

@@ -40,6 +40,7 @@ __all__ = [
     "Log",
     "Mesh",
     "Message",
+    "MqttListener",
     "Pause",
     "Pending",
     "Published",

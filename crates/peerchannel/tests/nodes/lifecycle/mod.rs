@@ -29,8 +29,13 @@ fn same_seed_produces_an_identical_run() {
 
 mod full {
     #[test]
-    fn stored_messages_survive_more_schedules_and_twenty_archives() {
-        let name = "full::stored_messages_survive_more_schedules_and_twenty_archives";
-        super::Runs::new(name, super::durable::run).check(3..8);
+    fn stored_messages_survive_more_schedules() {
+        super::Runs::new("full::stored_messages_survive_more_schedules", super::durable::run).check(3..7);
+    }
+
+    #[test]
+    fn stored_messages_survive_with_twenty_archives() {
+        super::Runs::new("full::stored_messages_survive_with_twenty_archives", super::durable::run)
+            .check(7..8);
     }
 }
