@@ -7,14 +7,14 @@ use bytes::Bytes;
 use peerchannel::channel::Channels;
 use peerchannel::error::{HistoryError, Left};
 use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::LOAD_TIMEOUT;
 use super::records::Relisting;
 use super::shared::Shared;
 use super::uplink::MeshUplink;
 use crate::engine::Engine;
-use crate::message::{Message, RETAINED_KEY};
+use crate::message::{Message, RETAINED_KEY, unix_ms};
 
 /// Interval between checkpoints. After a crash, a client can get again what it has acknowledged in this time.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,11 +79,14 @@ impl Feed {
 
     /// Reads the retained messages, skips the history, and takes the first checkpoints. Cancel safe.
     pub(super) async fn load(&mut self, shared: &Shared) {
-        while let Ok(Some(item)) = timeout(LOAD_TIMEOUT, self.values.next_in_history()).await {
+        let mut deadline = Instant::now() + LOAD_TIMEOUT;
+        while let Ok(Some(item)) = timeout_at(deadline, self.values.next_in_history()).await {
+            deadline = Instant::now() + LOAD_TIMEOUT;
             self.read_values(shared, Some(item));
         }
         // Each session gets these messages, and reports their losses, in its own replay.
-        while let Ok(Some(item)) = timeout(LOAD_TIMEOUT, self.messages.next_in_history()).await {
+        while let Ok(Some(item)) = timeout_at(deadline, self.messages.next_in_history()).await {
+            deadline = Instant::now() + LOAD_TIMEOUT;
             if let Some(id) = item.message().as_ref().and_then(peerchannel::Message::id) {
                 shared.with(|engine| engine.on_message_id(id));
             }
@@ -163,16 +166,20 @@ impl Feed {
         let mut values = Vec::new();
         for item in first.into_iter().chain(ready) {
             match item {
-                Incoming::Message(message) if message.key == RETAINED_KEY => values.extend(convert(&message)),
+                Incoming::Message(message) if message.key == RETAINED_KEY => {
+                    values.extend(convert(&message).map(|value| (value, unix_ms(message.published))));
+                }
                 Incoming::Incomplete(report) => {
                     tracing::warn!("retained MQTT messages may be missing: {report}");
                 }
                 _ => {}
             }
         }
-        values.retain(|message| message.retain);
+        values.retain(|(value, _)| value.retain);
         if !values.is_empty() {
-            shared.with(|engine| values.into_iter().for_each(|message| engine.on_retained(message)));
+            shared.with(|engine| {
+                values.into_iter().for_each(|(value, date_ms)| engine.on_retained(value, date_ms));
+            });
         }
     }
 

@@ -395,9 +395,9 @@ impl<U: Uplink> Engine<U> {
         u64::from_str_radix(id, 16).into_iter().for_each(|id| self.publisher.note_retry_id(id));
     }
 
-    pub(crate) fn on_retained(&mut self, message: Message) {
+    pub(crate) fn on_retained(&mut self, message: Message, date_ms: u64) {
         let message = Arc::new(message);
-        if !self.publisher.retained().update(message.clone(), self.cx.now.ms) {
+        if !self.publisher.retained().update(message.clone(), date_ms, self.cx.now.ms) {
             self.cx.report(
                 Incident::Lost(1),
                 &message.topic,

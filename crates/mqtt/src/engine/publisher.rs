@@ -197,7 +197,7 @@ impl<U: Uplink> Publisher<U> {
         let Some(topic) = topic.try_into().ok().filter(|_| !is_current) else { return };
         let packet = Publish { retain: true, ..Publish::new(mqtt_proto::QosPid::Level0, topic, text.into()) };
         let message = Arc::new(Message::new(packet, cx.now.wall_ms));
-        self.retained.update(message.clone(), cx.now.ms);
+        self.retained.update(message.clone(), 0, cx.now.ms);
         sessions.route(cx, &message);
     }
 

@@ -25,6 +25,8 @@ struct Value {
     message: Arc<Message>,
     /// Until when only the echo of `message` replaces it.
     awaits_echo_until_ms: u64,
+    /// The date of the newest value that the mesh has yielded for the topic, in ms since 1970.
+    date_ms: u64,
 }
 
 #[derive(Debug, Default)]
@@ -43,14 +45,16 @@ impl Retained {
 
     /// Applies a publish of this listener.
     pub(super) fn set_local(&mut self, message: Arc<Message>, now_ms: u64) {
-        self.insert(Value { message, awaits_echo_until_ms: now_ms + ECHO_TIMEOUT_MS });
+        let date_ms = self.values.get(&*message.topic).map_or(0, |old| old.date_ms);
+        self.insert(Value { message, awaits_echo_until_ms: now_ms + ECHO_TIMEOUT_MS, date_ms });
     }
 
-    /// Applies a latest value of the mesh. Returns `false` if there is no room for it.
-    pub(super) fn update(&mut self, message: Arc<Message>, now_ms: u64) -> bool {
+    /// Applies a latest value of the mesh, unless its date is older, as it can be at the start of a new listing.
+    /// Returns `false` if there is no room for it.
+    pub(super) fn update(&mut self, message: Arc<Message>, date_ms: u64, now_ms: u64) -> bool {
         let is_outdated = |value: &Value| {
             let is_echo = value.message.id.zip(message.id).is_some_and(|(own, id)| own.is_up_to(id));
-            now_ms < value.awaits_echo_until_ms && !is_echo
+            date_ms < value.date_ms || (now_ms < value.awaits_echo_until_ms && !is_echo)
         };
         if self.values.get(&*message.topic).is_some_and(is_outdated) {
             return true;
@@ -59,7 +63,7 @@ impl Retained {
         if message.payload.is_empty() || !has_room {
             self.bytes -= self.values.remove(&*message.topic).map_or(0, |old| old.message.size());
         } else {
-            self.insert(Value { message, awaits_echo_until_ms: 0 });
+            self.insert(Value { message, awaits_echo_until_ms: 0, date_ms });
         }
         has_room
     }
@@ -90,7 +94,7 @@ impl Retained {
 
     /// Removes expired messages, and deletions whose echo has not come.
     pub(super) fn purge(&mut self, now: super::Now) {
-        self.values.retain(|_, Value { message, awaits_echo_until_ms }| {
+        self.values.retain(|_, Value { message, awaits_echo_until_ms, .. }| {
             let is_void = message.payload.is_empty() || message.is_expired(now.wall_ms);
             let is_kept = !is_void || now.ms < *awaits_echo_until_ms;
             self.bytes -= if is_kept { 0 } else { message.size() };
@@ -101,5 +105,23 @@ impl Retained {
     /// Returns the number of messages, without those of `$SYS`.
     pub(super) fn len(&self) -> usize {
         self.values.len() - self.matching("$SYS/#").count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mqtt_proto::QosPid;
+    use mqtt_proto::v5::Publish;
+
+    use super::*;
+
+    #[test]
+    fn value_with_an_older_date_does_not_replace_a_newer_one() {
+        let mut retained = Retained::default();
+        for (payload, date_ms, expected) in [("b", 2, "b"), ("a", 1, "b"), ("c", 3, "c")] {
+            let packet = Publish::new(QosPid::Level0, "t".try_into().unwrap(), payload.into());
+            retained.update(Arc::new(Message::new(packet, 0)), date_ms, 0);
+            assert_eq!(retained.matching("t").next().unwrap().payload, expected);
+        }
     }
 }

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use peerchannel::{History, Join};
 use peerchannel_simnet::Conditions;
 use rand::{RngExt, SeedableRng};
@@ -79,8 +80,10 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         partitions: Mutex::default(),
         end: Instant::now() + FAULTS_FOR,
     };
-    let mut archives = Archives::start(&site, if seed % 32 == 7 { 17 } else { 0 }).await;
-    let mqtt = mqtt::Clients::start(&site, seed).await;
+    let has_many_archives = seed % 32 == 7;
+    let mut archives = Archives::start(&site, if has_many_archives { 17 } else { 0 }).await;
+    // The listeners are two more archives, and the cost of a run grows with the square of their number.
+    let mqtt = if has_many_archives { None } else { Some(mqtt::Clients::start(&site, seed).await) };
     let burst = match seed % 64 {
         5 => 1100,
         0 | 17 | 34 | 51 => 280,
@@ -103,7 +106,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         values::identity_runs(&site),
         values::resuming_reader(&site),
         jobs.run(&site),
-        mqtt.run(&site),
+        OptionFuture::from(mqtt.as_ref().map(|mqtt| mqtt.run(&site))),
         workers.run(&site),
         archives.inject_faults(),
         faults::step_clocks(&site, seed % 2 == 1),
@@ -113,18 +116,22 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     let readers =
         vec![(Reader::Cursor, Some(resumed)), (Reader::ValueLog, all), (Reader::LateLatest, latest)];
     clients::start_readers(&site, readers).await;
-    let mut quiet = 0;
-    for _ in 0..SETTLE_MAX {
-        let is_valid = site.oracle.verdict().violations.is_empty() && workers.violations(&site).is_empty();
-        quiet = if is_valid { quiet + 1 } else { 0 };
-        if quiet > QUIET_FOR {
-            break;
+    let settle = async {
+        let mut quiet = 0;
+        for _ in 0..SETTLE_MAX {
+            let is_valid =
+                site.oracle.verdict().violations.is_empty() && workers.violations(&site).is_empty();
+            quiet = if is_valid { quiet + 1 } else { 0 };
+            if quiet > QUIET_FOR {
+                break;
+            }
+            sleep(ms(1000)).await;
         }
-        sleep(ms(1000)).await;
-    }
-    let mqtt_violations = mqtt.settle(SETTLE_MAX).await;
+    };
+    let ((), mqtt_violations) =
+        tokio::join!(settle, OptionFuture::from(mqtt.as_ref().map(|mqtt| mqtt.settle(SETTLE_MAX))));
     let mut verdict = site.oracle.verdict();
-    verdict.violations.extend(mqtt_violations);
+    verdict.violations.extend(mqtt_violations.unwrap_or_default());
     verdict.violations.extend(jobs.violations(&site));
     verdict.violations.extend(workers.violations(&site));
     verdict

@@ -93,6 +93,7 @@ impl Clients {
                 let publish =
                     client.message(&format!("mqtt/{}", number % 3), number.to_string(), QoS::Level1);
                 if client.try_publish(Publish { retain: number % 3 == 0, ..publish }).await == Some(0) {
+                    tracing::info!(number, "an MQTT message was acknowledged");
                     self.acknowledged.borrow_mut().insert(number.to_string());
                 }
                 sleep(ms(self.below(600))).await;
@@ -110,6 +111,7 @@ impl Clients {
         }
         let read = async {
             while let Some(publish) = client.peek().await {
+                tracing::info!(number = text(&publish), "an MQTT message was received");
                 self.received.borrow_mut().insert(text(&publish));
                 client.acknowledge(&publish).await;
             }
@@ -124,9 +126,10 @@ impl Clients {
         let (deadline, mut retained) =
             (Instant::now() + ms(1000 * seconds), [Vec::new(), vec![String::new()]]);
         while Instant::now() < deadline && (!missing().is_empty() || retained[0] != retained[1]) {
-            self.read_for(10_000).await;
+            self.read_for(4000).await;
             let (first, second) = tokio::join!(self.retained(0), self.retained(1));
             retained = [first, second];
+            tracing::info!(missing = ?missing(), ?retained, "MQTT clients have read");
         }
         let mut violations = self.violations.take();
         if self.acknowledged.borrow().is_empty() || !missing().is_empty() {
@@ -144,11 +147,13 @@ impl Clients {
         client.send(clean("")).await;
         client.packet().await;
         client.subscribe("mqtt/#", mqtt_proto::v5::SubscriptionOptions::new(QoS::Level0)).await;
-        client.rest().await
+        let message = timeout(ms(1000), client.peek()).await.ok().flatten();
+        message.iter().map(text).collect()
     }
 
     fn open(&self) -> Client {
         let (listeners, index) = (self.listeners.borrow(), usize::from(self.below(2) == 0));
+        tracing::info!(index, "connecting to an MQTT listener");
         Client::open(&listeners[index].as_ref().or(listeners[1 - index].as_ref()).unwrap().broker)
     }
 
