@@ -260,8 +260,8 @@ impl Progress {
         let is_expected = !survey.has_archive() && (survey.may_be_archived() || self.relies_on_archive());
         self.is_unsurveyed = is_expected && self.has_cursor() && self.ledger.scanned().is_empty();
         self.ledger.review(survey);
-        // If this node's clock is ahead of every archive's, new messages would look older than the subscription.
-        let Some(archive_ms) = survey.pages().map(|page| page.now_ms).max() else { return };
+        // An archive whose clock is behind the cursor's start time would store new messages with older dates.
+        let Some(archive_ms) = survey.pages().map(|page| page.now_ms).min() else { return };
         if self.is_open() {
             self.began_ms = self.began_ms.min(archive_ms);
             self.positions.cursor_mut().since_ms = self.began_ms;

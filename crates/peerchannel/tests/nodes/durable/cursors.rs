@@ -381,6 +381,29 @@ async fn reader_misses_nothing_if_its_cursor_was_created_with_a_fast_clock() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reader_misses_nothing_if_one_archive_shares_its_fast_clock() {
+    let (mut world, disk, fast) = (World::new(), SimulatedDisk::default(), || SystemTime::now() + 3 * DAY);
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let join = world.join("fast").wall_clock(fast).store_with(on(&SimulatedDisk::default()));
+    let fast_archive = join_via(&archive, join).await;
+    let reader = join_via(&archive, world.join("reader").wall_clock(fast)).await;
+    sleep(Duration::from_secs(2)).await;
+    let cursor = settled(history(&reader, "c", History::Last(0)).await).await;
+    reader.leave().await;
+    // The other archive fetches the messages later, so only their timestamps show that they are new.
+    let disk = crash(&world, archive, &disk);
+    let publisher = join_via(&fast_archive, world.join("publisher")).await;
+    publish(&publisher, "c", 0..2, 1).await;
+    publisher.leave().await;
+    sleep(Duration::from_secs(120)).await;
+    let archive = join_via(&fast_archive, world.join("archive").store_with(on(&disk))).await;
+    sleep(Duration::from_secs(10)).await;
+    fast_archive.leave().await;
+    let reader = join_via(&archive, world.join("reader")).await;
+    expect(&mut history(&reader, "c", History::From(cursor)).await, 0..2).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn reader_with_a_fast_clock_misses_nothing_when_resuming_from_a_large_archive() {
     let (mut world, fast) = (World::new(), || *NOW + 3 * DAY);
     let member = unsigned(&mut world, "member").await.unwrap();

@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
 use peerchannel::{History, Join};
 use peerchannel_simnet::Conditions;
 use rand::{RngExt, SeedableRng};
@@ -80,10 +79,8 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         partitions: Mutex::default(),
         end: Instant::now() + FAULTS_FOR,
     };
-    let has_many_archives = seed % 32 == 7;
-    let mut archives = Archives::start(&site, if has_many_archives { 17 } else { 0 }).await;
-    // The listeners are two more archives, and the cost of a run grows with the square of their number.
-    let mqtt = if has_many_archives { None } else { Some(mqtt::Clients::start(&site, seed).await) };
+    let mut archives = Archives::start(&site, if seed % 32 == 7 { 17 } else { 0 }).await;
+    let mqtt = mqtt::Clients::start(&site, seed).await;
     let burst = match seed % 64 {
         5 => 1100,
         0 | 17 | 34 | 51 => 280,
@@ -106,7 +103,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         values::identity_runs(&site),
         values::resuming_reader(&site),
         jobs.run(&site),
-        OptionFuture::from(mqtt.as_ref().map(|mqtt| mqtt.run(&site))),
+        mqtt.run(&site),
         workers.run(&site),
         archives.inject_faults(),
         faults::step_clocks(&site, seed % 2 == 1),
@@ -128,10 +125,9 @@ pub(crate) async fn run(seed: u64) -> Verdict {
             sleep(ms(1000)).await;
         }
     };
-    let ((), mqtt_violations) =
-        tokio::join!(settle, OptionFuture::from(mqtt.as_ref().map(|mqtt| mqtt.settle(SETTLE_MAX))));
+    let ((), mqtt_violations) = tokio::join!(settle, mqtt.settle(SETTLE_MAX));
     let mut verdict = site.oracle.verdict();
-    verdict.violations.extend(mqtt_violations.unwrap_or_default());
+    verdict.violations.extend(mqtt_violations);
     verdict.violations.extend(jobs.violations(&site));
     verdict.violations.extend(workers.violations(&site));
     verdict
