@@ -65,6 +65,21 @@ pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
 }
 
+/// What the copies of a retried message have in common: the hash of its topic and id, and roughly the time.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct MessageId {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) hash: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) published_ms: u64,
+}
+
+impl MessageId {
+    pub(crate) fn new(topic: &str, id: &str, published_ms: u64) -> Self {
+        Self { hash: hash(&[topic.as_bytes(), &[0], id.as_bytes()]), published_ms }
+    }
+}
+
 /// A client, and the packet identifier of a QoS 2 message from it.
 pub(crate) type Exchange = (ClientKey, u16);
 
@@ -140,6 +155,7 @@ pub(crate) struct Message {
     pub(crate) client: Option<Arc<str>>,
     /// The position in its stream, or `None` if the mesh cannot replay it.
     pub(crate) id: Option<Position>,
+    pub(crate) message_id: Option<MessageId>,
     /// In a replay, the hash that names the publisher.
     pub(crate) publisher: Option<u64>,
     /// In a replay, [`Publication::order`], or 0 without one. `None` if the publisher is a native member.
@@ -172,6 +188,7 @@ impl Message {
             expires_ms,
             client: None,
             id: None,
+            message_id: None,
             publisher: None,
             order: None,
         }
@@ -186,6 +203,8 @@ impl Message {
         if message.lane == peerchannel::channel::Lane::Reliable {
             converted.id =
                 Some(Position { series: series(*from, *epoch, channel), number: message.sequence.get() });
+            converted.message_id =
+                message.id().map(|id| MessageId::new(&converted.topic, id, unix_ms(*published)));
         } else {
             (converted.qos, converted.retain) = (QoS::Level0, false);
         }

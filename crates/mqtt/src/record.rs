@@ -181,6 +181,9 @@ pub(crate) struct ProgressRecord {
     pub(crate) acknowledged: Vec<u64>,
     #[prost(message, repeated, tag = "5")]
     pub(crate) flights: Vec<FlightRecord>,
+    /// The ids of the newest acknowledged messages that have one.
+    #[prost(message, repeated, tag = "6")]
+    pub(crate) message_ids: Vec<crate::message::MessageId>,
 }
 
 /// A QoS 2 message to the client that is beyond the acknowledged position of its stream.
@@ -243,7 +246,7 @@ mod tests {
         );
         let SubscriptionRecord { filter, qos, id, .. } = &record.subscriptions[0];
         assert_eq!((filter.as_str(), *qos, *id), ("a", 1, Some(2)));
-        let ProgressRecord { pin, checkpoint_ms, streams, acknowledged, flights } = record.progress;
+        let ProgressRecord { pin, checkpoint_ms, streams, acknowledged, flights, .. } = record.progress;
         assert_eq!((pin, checkpoint_ms, streams, acknowledged), (Some(1), 6, vec![7], vec![8]));
         assert_eq!(flights, [FlightRecord { pid: 1, stream: 0, sequence: 0, is_received: true }]);
     }

@@ -6,14 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel::channel::Channels;
 use peerchannel::error::{HistoryError, Left};
+use peerchannel::membership::Epoch;
 use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::LOAD_TIMEOUT;
+use super::rebase::{Overlap, lacks_archive};
 use super::records::Relisting;
 use super::shared::Shared;
 use super::uplink::MeshUplink;
-use crate::engine::Engine;
+use crate::engine::{Engine, SessionId};
 use crate::message::{Message, RETAINED_KEY, unix_ms};
 
 /// Interval between checkpoints. After a crash, a client can get again what it has acknowledged in this time.
@@ -33,11 +35,17 @@ const CONGESTION_POLL: Duration = Duration::from_millis(1);
 const WAIT_MAX: Duration = Duration::from_millis(250);
 const WAIT_DIVISOR: u32 = 10;
 
+/// The longest time for which a rebase may hold up the mesh's messages. It allows for one silent source.
+const REBASE_TIMEOUT: Duration = Duration::from_secs(8);
+
 pub(super) struct Feed {
     /// Every message, with a cursor. It includes this node's own, so that the cursor passes them.
     messages: Subscription,
     /// The same channels without superseded values.
     values: Subscription,
+    overlap: Overlap,
+    /// The node's epoch when the listener started.
+    epoch: Epoch,
 }
 
 /// Subscribes to the channels of all topics.
@@ -74,7 +82,7 @@ impl Feed {
             Ok(messages) => messages,
             Err(_) => subscribe(mesh, History::Last(0)).await?,
         };
-        Ok(Self { values, messages })
+        Ok(Self { values, messages, overlap: Overlap::default(), epoch: mesh.epoch() })
     }
 
     /// Reads the retained messages, skips the history, and takes the first checkpoints. Cancel safe.
@@ -102,12 +110,19 @@ impl Feed {
         let (mut relisting, mut checkpoint_at) = (Relisting::new(&shared), Instant::now());
         // The time at which the whole of `WAIT_MAX` is available again.
         let mut refilled_at = Instant::now();
+        let mut rebases = shared.start_time.requests();
         loop {
             if Instant::now() >= checkpoint_at {
                 checkpoint_at = Instant::now() + self.checkpoint(&shared);
             }
             tokio::select! {
                 biased;
+                Ok(()) = rebases.changed() => {
+                    let older = rebases.borrow_and_update().clone();
+                    if let Some(older) = older.filter(|older| older.since_ms < shared.start_time.since_ms()) {
+                        let _ = timeout(REBASE_TIMEOUT, self.rebase(&shared, older)).await;
+                    }
+                }
                 item = self.messages.next() => {
                     let Some(item) = item else { break };
                     if let Some(session) = self.read_messages(&shared, item) {
@@ -133,15 +148,48 @@ impl Feed {
         shared.with(Engine::stop);
     }
 
+    /// Replaces the subscription with one that continues `older`. Each message is still routed once, also if this
+    /// fails or is cancelled.
+    async fn rebase(&mut self, shared: &Shared, older: Cursor) -> Option<()> {
+        let (mesh, since_ms) = (shared.mesh(), older.since_ms);
+        let mut rebased = subscribe(mesh, History::From(older)).await.ok()?;
+        while let Some(item) = rebased.next_in_history().await {
+            (!lacks_archive(mesh, &item)).then_some(())?;
+        }
+        // This history begins where the old subscription stands, and ends after the one that was just skipped.
+        let mut bridge = subscribe(mesh, History::From(self.messages.cursor()?)).await.ok()?;
+        while let Some(item) = bridge.next_in_history().await {
+            (!lacks_archive(mesh, &item)).then_some(())?;
+            if !self.overlap.contains(&item) {
+                self.overlap.note(&item);
+                self.route(shared, vec![item]);
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        self.messages = rebased;
+        shared.with(Engine::on_rebase);
+        self.checkpoint(shared);
+        self.checkpoint(shared);
+        shared.start_time.lower_to(since_ms);
+        Some(())
+    }
+
     /// Routes `first` and the items that are ready behind it. Returns a session to wait for.
-    fn read_messages(&mut self, shared: &Shared, first: Incoming) -> Option<crate::engine::SessionId> {
-        let (mut messages, mut ids, mut losses) = (Vec::new(), Vec::new(), Vec::new());
+    fn read_messages(&mut self, shared: &Shared, first: Incoming) -> Option<SessionId> {
         let ready = std::iter::from_fn(|| self.messages.try_next()).take(BATCH_MAX);
-        for item in std::iter::once(first).chain(ready) {
+        let items = std::iter::once(first).chain(ready).filter(|item| !self.overlap.contains(item)).collect();
+        self.route(shared, items)
+    }
+
+    fn route(&mut self, shared: &Shared, items: Vec<Incoming>) -> Option<SessionId> {
+        let (mut messages, mut ids, mut losses) = (Vec::new(), Vec::new(), Vec::new());
+        for item in items {
             match item {
-                // The engine has routed the messages of its own clients. Earlier runs' messages count as history.
+                // The engine has routed the messages of its own clients, except for those of earlier runs.
                 Incoming::Message(message)
-                    if message.own && !message.history && super::is_from_listener(&message.headers) => {}
+                    if message.own
+                        && (!message.history || message.epoch >= self.epoch)
+                        && super::is_from_listener(&message.headers) => {}
                 Incoming::Message(message) => {
                     ids.extend(message.id().map(str::to_owned));
                     messages.extend(convert(&message));
@@ -185,15 +233,16 @@ impl Feed {
 
     /// Takes a checkpoint, and returns the time until the next one.
     fn checkpoint(&self, shared: &Shared) -> Duration {
-        let mut size = 0;
+        let (mut size, mut since_ms) = (0, u64::MAX);
         let cursor = || {
-            let cursor =
-                self.messages.cursor().map(|cursor| Bytes::from(cursor.to_bytes())).unwrap_or_default();
+            let cursor = self.messages.cursor().inspect(|cursor| since_ms = cursor.since_ms);
+            let cursor = cursor.map(|cursor| Bytes::from(cursor.to_bytes())).unwrap_or_default();
             size = cursor.len();
             // Without its cursor, a checkpoint has only its time.
             Some(cursor).filter(|cursor| cursor.len() + 64 <= shared.mesh().max_message()).unwrap_or_default()
         };
         shared.with(|engine| engine.checkpoint(cursor));
+        shared.start_time.lower_to(since_ms);
         CHECKPOINT_INTERVAL * (size / CHECKPOINT_RATE).clamp(1, 16) as u32
     }
 }

@@ -14,6 +14,7 @@ mod websocket;
 
 mod commit;
 mod feed;
+mod rebase;
 mod records;
 mod replay;
 mod shares;

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use peerchannel::channel::IncompleteReason;
 use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::feed::{self, BATCH_MAX};
+use super::rebase;
 use super::shared::Shared;
 use crate::engine::Replay;
 use crate::message::Message;
@@ -25,7 +25,8 @@ const WINDOW_BYTES_MAX: usize = 4 << 20;
 /// How long a replay waits for clients that read nothing, before it makes room for another.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a replay that lacks an archive passes on new messages, before another one starts from its checkpoint.
+/// How long a replay that waits for an archive or a rebase passes on new messages, before another one starts from
+/// its checkpoint.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How much earlier than a checkpoint without a cursor a replay starts, to allow for clocks and delays.
@@ -53,6 +54,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 /// Returns `None` if the replay is incomplete.
 async fn read(shared: &Shared, replay: &Replay) -> Option<()> {
+    let listener_since_ms = shared.start_time.since_ms();
     let Some(mut history) = open(shared.mesh(), replay.from.record()).await else {
         // The node has left the mesh, and the listener is about to stop.
         sleep(STALL_TIMEOUT).await;
@@ -72,19 +74,30 @@ async fn read(shared: &Shared, replay: &Replay) -> Option<()> {
         tokio::task::coop::consume_budget().await;
     }
     deliver(shared, replay, restore_order(window)).await?;
-    if !lacks_archive {
+    if lacks_archive {
+        tracing::info!("MQTT sessions wait for an archive that may have more of their messages");
+        let _ = timeout(RETRY_INTERVAL, pass_on(shared, replay, history)).await;
+    } else if let Some(older) = history.cursor().filter(|cursor| cursor.since_ms < listener_since_ms) {
+        tokio::select! {
+            biased;
+            _ = timeout(RETRY_INTERVAL, shared.start_time.request(older)) => {}
+            _ = pass_on(shared, replay, history) => {}
+        }
+    } else {
         return Some(());
     }
-    // The sessions must keep their checkpoint until the archive returns. This subscription supplies them meanwhile,
-    // because it holds back the streams whose earlier messages are missing.
-    tracing::info!("MQTT sessions wait for an archive that may have more of their messages");
-    let deadline = Instant::now() + RETRY_INTERVAL;
-    while let Ok(Some(first)) = timeout_at(deadline, history.next()).await {
+    None
+}
+
+/// Supplies sessions that must keep their checkpoint with new messages. Unlike the listener's subscription, this one
+/// holds back the streams whose earlier messages are missing.
+async fn pass_on(shared: &Shared, replay: &Replay, mut history: Subscription) -> Option<()> {
+    loop {
+        let first = history.next().await?;
         let items = std::iter::once(first).chain(std::iter::from_fn(|| history.try_next()).take(BATCH_MAX));
-        let messages = items.filter_map(|item| convert(shared, item, &mut lacks_archive)).collect();
+        let messages = items.filter_map(|item| convert(shared, item, &mut false)).collect();
         deliver(shared, replay, restore_order(messages)).await?;
     }
-    None
 }
 
 /// Returns the message of an item if a session may need it, and reports a loss unless an archive may yet repair it.
@@ -94,11 +107,7 @@ fn convert(shared: &Shared, item: Incoming, lacks_archive: &mut bool) -> Option<
             message.id().inspect(|id| shared.with(|engine| engine.on_message_id(id)));
             return Message::from_history(&message).filter(|message| message.qos > mqtt_proto::QoS::Level0);
         }
-        Incoming::Incomplete(report)
-            if report.reason == IncompleteReason::HistoryUnanswered && feed::is_archived(shared.mesh()) =>
-        {
-            *lacks_archive = true;
-        }
+        report if rebase::lacks_archive(shared.mesh(), &report) => *lacks_archive = true,
         loss => shared.with(|engine| feed::report(engine, &loss)),
     }
     None

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::gate::Gate;
+use super::rebase::StartTime;
 use super::shares::Requests;
 use super::uplink::MeshUplink;
 use crate::engine::{ConnectionId, Effect, Engine, JobId, Now};
@@ -28,6 +29,7 @@ pub(crate) struct Shared {
     pub(super) replay: Notify,
     pub(super) relist: watch::Sender<()>,
     pub(super) shares: Requests,
+    pub(super) start_time: StartTime,
 }
 
 struct State {
@@ -50,6 +52,7 @@ impl Shared {
             replay: Notify::new(),
             relist: watch::Sender::default(),
             shares: Requests::default(),
+            start_time: StartTime::new(),
         }
     }
 

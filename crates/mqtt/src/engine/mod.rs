@@ -11,6 +11,7 @@
 //! ```
 
 mod context;
+mod copies;
 
 mod connection;
 mod connections;
@@ -436,6 +437,11 @@ impl<U: Uplink> Engine<U> {
     /// Advances the sessions' positions. `cursor` must cover no message that has yet to be routed.
     pub(crate) fn checkpoint(&mut self, cursor: impl FnOnce() -> Bytes) {
         self.sessions.checkpoint(&mut self.cx, cursor);
+    }
+
+    /// Makes the next checkpoints take a cursor, because the listener has replaced its subscription.
+    pub(crate) const fn on_rebase(&mut self) {
+        self.sessions.on_rebase();
     }
 
     /// Returns the checkpoint from which this listener should read the mesh, if there are sessions that it may adopt.

@@ -54,8 +54,8 @@ impl Outbound {
 
     pub(super) fn offer(&mut self, entry: Entry, limit: usize, now_ms: u64) -> Offer {
         let has_room = self.queue.has_room(&entry, limit);
-        if let Some((progress, tracking)) = self.progress.as_mut().zip(entry.tracking()) {
-            if !progress.admit(tracking, has_room, now_ms) {
+        if let Some(progress) = self.progress.as_mut().filter(|_| entry.tracking().is_some()) {
+            if !progress.admit(&entry, has_room, now_ms) {
                 return Offer::Skipped;
             }
         } else if !has_room {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::checkpoints::{Checkpoint, Checkpoints, Slot};
 use super::context::Context;
+use super::copies::Copies;
 use super::queue::{Entry, Queue};
 use crate::message::Position;
 use crate::record::ProgressRecord;
@@ -22,6 +23,9 @@ const REPLAY_MARGIN_MS: u64 = 60_000;
 /// Maximum number of marks in memory, which is the default limit of streams in a mesh, and in a record.
 const MARKS_MAX: usize = 65_536;
 const SAVED_MARKS_MAX: usize = 16_384;
+
+/// Number of message ids in the record of a session without a pin. The floor's cursor soon has them too.
+const FLOOR_IDS_MAX: usize = 16;
 
 /// The number of a replay.
 pub(crate) type ReplayId = u64;
@@ -60,14 +64,21 @@ pub(super) struct Progress {
     /// The session's checkpoint, if the listener's floor is too new for it.
     pin: Option<Arc<Checkpoint>>,
     marks: BTreeMap<u64, Mark>,
+    copies: Copies,
     backlog: Backlog,
     /// Whether a mark has advanced since the last checkpoint.
     has_advanced: bool,
 }
 
 impl Progress {
-    pub(super) const fn new() -> Self {
-        Self { pin: None, marks: BTreeMap::new(), backlog: Backlog::Live, has_advanced: false }
+    pub(super) fn new() -> Self {
+        Self {
+            pin: None,
+            marks: BTreeMap::new(),
+            copies: Copies::default(),
+            backlog: Backlog::Live,
+            has_advanced: false,
+        }
     }
 
     pub(super) fn restore(record: &ProgressRecord, pin: Arc<Checkpoint>, now_ms: u64) -> Self {
@@ -77,13 +88,18 @@ impl Progress {
             needed_until_ms: now_ms + REPLAY_MARGIN_MS,
         };
         let marks = record.streams.iter().copied().zip(record.acknowledged.iter().map(mark)).collect();
-        Self { backlog: Backlog::Behind(pin.slot()), pin: Some(pin), marks, has_advanced: false }
+        let copies = Copies::restore(&record.message_ids);
+        Self { backlog: Backlog::Behind(pin.slot()), pin: Some(pin), marks, copies, has_advanced: false }
     }
 
     pub(super) fn record(&self, checkpoints: &Checkpoints) -> ProgressRecord {
         let marks = self.marks.iter().filter(|(_, mark)| mark.acknowledged > 0).take(SAVED_MARKS_MAX);
         let (streams, acknowledged) = marks.map(|(stream, mark)| (*stream, mark.acknowledged)).unzip();
+        let is_acknowledged =
+            |id: Position| self.marks.get(&id.series).is_none_or(|mark| id.number <= mark.acknowledged);
+        let ids_max = if self.pin.is_some() { usize::MAX } else { FLOOR_IDS_MAX };
         ProgressRecord {
+            message_ids: self.copies.acknowledged(is_acknowledged).take(ids_max).collect(),
             pin: self.pin.as_ref().and_then(|pin| checkpoints.index_of(pin)),
             checkpoint_ms: self.checkpoint(checkpoints).record().wall_ms,
             streams,
@@ -108,8 +124,12 @@ impl Progress {
     }
 
     /// Returns whether to queue a tracked message, and marks it if so. Without room, the session falls behind.
-    pub(super) fn admit(&mut self, (id, slot): (Position, Slot), has_room: bool, now_ms: u64) -> bool {
-        let is_known = self.marks.get(&id.series).is_some_and(|mark| id.number <= mark.queued);
+    pub(super) fn admit(&mut self, entry: &Entry, has_room: bool, now_ms: u64) -> bool {
+        let (Some((id, slot)), message_id) = (entry.tracking(), entry.message.message_id) else {
+            return false;
+        };
+        let is_known = self.marks.get(&id.series).is_some_and(|mark| id.number <= mark.queued)
+            || message_id.is_some_and(|id| self.copies.contains(id));
         if is_known || self.is_behind() {
             return false;
         }
@@ -121,6 +141,9 @@ impl Progress {
             let margin = if self.is_live() { LIVE_MARGIN_MS } else { REPLAY_MARGIN_MS };
             let mark = self.marks.entry(id.series).or_default();
             (mark.queued, mark.needed_until_ms) = (id.number, mark.needed_until_ms.max(now_ms + margin));
+        }
+        if let Some(message_id) = message_id {
+            self.copies.insert(message_id, id);
         }
         true
     }
@@ -160,10 +183,7 @@ impl Progress {
             return;
         };
         while let Some(entry) = held.pop(now_ms) {
-            if entry
-                .tracking()
-                .is_some_and(|tracking| self.admit(tracking, queue.has_room(&entry, limit), now_ms))
-            {
+            if self.admit(&entry, queue.has_room(&entry, limit), now_ms) {
                 queue.push(entry, now_ms);
             }
         }
@@ -188,6 +208,9 @@ impl Progress {
         if self.is_live() {
             let covered_ms = self.checkpoint(checkpoints).taken_ms();
             self.marks.retain(|_, mark| mark.needed_until_ms >= covered_ms);
+            if self.marks.is_empty() && self.pin.is_none() {
+                self.copies.clear();
+            }
         }
         std::mem::take(&mut self.has_advanced) || has_moved
     }

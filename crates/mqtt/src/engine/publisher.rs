@@ -14,7 +14,7 @@ use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
 use super::retained::Retained;
 use super::sessions::Sessions;
-use crate::message::{Exchange, Message, Position, Publication};
+use crate::message::{Exchange, Message, MessageId, Position, Publication};
 use crate::record::Key;
 use crate::topic::TOPIC_MAX;
 
@@ -132,9 +132,10 @@ impl<U: Uplink> Publisher<U> {
         self.count += u64::from(is_ordered);
         retry_id.into_iter().for_each(|id| self.note_retry_id(id));
         cx.stats.received += 1;
-        let client = publication.client;
-        let message =
-            Arc::new(Message { client, id: Some(accepted.id), ..Message::new(packet, cx.now.wall_ms) });
+        let message_id =
+            publication.retry_id.map(|id| MessageId::new(&packet.topic_name, &id, cx.now.wall_ms));
+        let (client, id) = (publication.client, Some(accepted.id));
+        let message = Arc::new(Message { client, id, message_id, ..Message::new(packet, cx.now.wall_ms) });
         if message.retain {
             self.retained.set_local(message.clone(), cx.now.ms);
         }

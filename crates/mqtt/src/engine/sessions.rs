@@ -393,6 +393,10 @@ impl Sessions {
         self.hub.route(cx, message, Origin::Live(self.checkpoints.slot()))
     }
 
+    pub(super) const fn on_rebase(&mut self) {
+        self.checkpoints_due = SETTLING_CHECKPOINTS;
+    }
+
     /// Advances all sessions. If messages have been routed, first takes a checkpoint from `cursor`.
     pub(super) fn checkpoint(&mut self, cx: &mut Context, cursor: impl FnOnce() -> Bytes) {
         if self.checkpoints_due > 0 {

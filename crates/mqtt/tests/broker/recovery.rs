@@ -112,6 +112,45 @@ async fn messages_acknowledged_in_a_partition_arrive_even_if_everything_restarts
 }
 
 #[tokio::test(start_paused = true)]
+async fn session_gets_old_messages_that_arrive_after_it_moved_to_a_listener_that_started_alone() {
+    let mut site = Site::new();
+    let (remote, home) = (site.stored().await, site.stored().await);
+    Client::subscriber(&home, persistent("client"), "a", Level1).await.disconnect().await;
+    let mut publisher = Client::connect(&remote, clean("publisher")).await;
+    site.isolate(&remote);
+    for number in 0..3 {
+        publisher.publish("a", number.to_string(), Level1).await;
+    }
+    let disk = site.kill(remote);
+    // A listener that starts now does not know that an archive is missing.
+    wait(2 * 3600).await;
+    site.isolate(&home);
+    let late = site.listener(None).await;
+    site.heal();
+    wait(60).await;
+    let mut watcher = Client::subscriber(&late, clean("watcher"), "b", Level1).await;
+    let (mut near, mut far) =
+        (Client::connect(&late, clean("")).await, Client::connect(&home, clean("")).await);
+    let publishing = async {
+        for number in 0..100 {
+            near.publish("b", format!("near {number}"), Level1).await;
+            far.publish("b", format!("far {number}"), Level1).await;
+        }
+    };
+    let (mut client, (), mut texts) =
+        tokio::join!(Client::resume(&late, "client"), publishing, watcher.texts(200));
+    texts.extend(watcher.rest().await);
+    for publisher in ["near ", "far "] {
+        let sent: Vec<_> = texts.iter().filter_map(|text| text.strip_prefix(publisher)).collect();
+        assert_eq!(sent, numbers(0..100), "other clients notice nothing");
+    }
+    wait(60).await;
+    let _remote = site.listener(disk).await;
+    assert_eq!(client.texts(3).await, numbers(0..3));
+    assert!(client.rest().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn will_is_published_once_when_its_listener_fails() {
     let mut site = Site::new();
     let (first, second, third) =
