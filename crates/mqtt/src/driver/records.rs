@@ -47,19 +47,42 @@ impl Relisting {
 pub(super) struct Records {
     subscription: Subscription,
     was_online: bool,
+    /// Whether no listing has ended yet.
+    is_loading: bool,
 }
 
 impl Records {
     pub(super) async fn open(mesh: &Mesh) -> Result<Self, HistoryError> {
         let subscription = mesh.subscribe_matching(ALL_RECORDS).map_err(|_| Left)?.lossless();
-        Ok(Self { was_online: mesh.is_online(), subscription: subscription.history(History::Latest).await? })
+        let was_online = mesh.is_online();
+        Ok(Self { was_online, subscription: subscription.history(History::Latest).await?, is_loading: true })
     }
 
     /// Reads the existing records. Cancel safe.
     pub(super) async fn load(&mut self, shared: &Shared) {
-        while let Some(item) = self.subscription.next_in_history().await {
+        shared.with(|engine| engine.set_loading(true));
+        while let Some(item) = self.next_existing(shared).await {
             apply(shared, item);
         }
+    }
+
+    async fn next_existing(&mut self, shared: &Shared) -> Option<Incoming> {
+        let item = self.subscription.next_in_history().await;
+        if item.is_none() {
+            self.is_loading = false;
+            shared.with(|engine| engine.set_loading(false));
+        }
+        item
+    }
+
+    /// Cancel safe.
+    async fn next(&mut self, shared: &Shared) -> Option<Incoming> {
+        if self.is_loading
+            && let Some(item) = self.next_existing(shared).await
+        {
+            return Some(item);
+        }
+        self.subscription.next().await
     }
 
     /// Runs until the node leaves the mesh.
@@ -74,7 +97,7 @@ impl Records {
                         return;
                     }
                 }
-                item = self.subscription.next() => {
+                item = self.next(&shared) => {
                     let Some(item) = item else { return };
                     apply(&shared, item);
                     tokio::task::coop::consume_budget().await;

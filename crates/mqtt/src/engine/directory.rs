@@ -83,11 +83,29 @@ pub(super) struct Directory {
     runs: BTreeMap<Run, RunState>,
     /// The sessions that have shared subscriptions.
     sharing: BTreeSet<ClientKey>,
+    /// Whether the mesh is still listing the records that existed when this listener started.
+    is_loading: bool,
 }
 
 impl Directory {
     pub(super) const fn new(own: Run) -> Self {
-        Self { own, records: BTreeMap::new(), bytes: 0, runs: BTreeMap::new(), sharing: BTreeSet::new() }
+        Self {
+            own,
+            records: BTreeMap::new(),
+            bytes: 0,
+            runs: BTreeMap::new(),
+            sharing: BTreeSet::new(),
+            is_loading: false,
+        }
+    }
+
+    pub(super) const fn set_loading(&mut self, is_loading: bool) {
+        self.is_loading = is_loading;
+    }
+
+    /// Returns whether a client may have a session that this listener has yet to read.
+    pub(super) fn may_lack(&self, client: ClientKey) -> bool {
+        self.is_loading && !self.contains(Key::Session(client))
     }
 
     /// Stores or deletes a record, unless it is one of this run.

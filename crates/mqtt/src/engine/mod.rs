@@ -276,17 +276,22 @@ impl<U: Uplink> Engine<U> {
             connect.client_id = format!("auto-{:016x}-{}", self.run, self.cx.stats.connects).into();
             connect.client_id.clone()
         });
-        let existing = self.sessions.hub().find(ClientKey::of(&connect.client_id));
+        let key = ClientKey::of(&connect.client_id);
+        let existing = self.sessions.hub().find(key);
+        let resumes = !connect.clean_start && assigned_id.is_none();
         let login = match login {
             Ok(_) if existing.is_none() && self.sessions.hub().len() >= self.sessions_max => {
                 let text = format!("the listener has its maximum of {} sessions", self.sessions_max);
-                return self.connections.refuse(
-                    &mut self.cx,
-                    id,
-                    Some(ConnectReasonCode::QuotaExceeded),
-                    &text,
-                );
+                Err((ConnectReasonCode::QuotaExceeded, text))
             }
+            // A new session would replace the one that the listener has not read yet.
+            Ok(_) if existing.is_none() && resumes && self.sessions.directory().may_lack(key) => Err((
+                ConnectReasonCode::ServerUnavailable,
+                "the listener is still reading the sessions".into(),
+            )),
+            login => login,
+        };
+        let login = match login {
             Ok(login) => login,
             Err((code, text)) => return self.connections.refuse(&mut self.cx, id, Some(code), &text),
         };
@@ -464,6 +469,11 @@ impl<U: Uplink> Engine<U> {
 
     pub(crate) fn end_replay(&mut self, replay: &Replay, is_complete: bool) {
         self.sessions.end_replay(&mut self.cx, replay, is_complete);
+    }
+
+    /// Sets whether the mesh is still listing the records that existed at the start.
+    pub(crate) fn set_loading(&mut self, is_loading: bool) {
+        self.sessions.directory().set_loading(is_loading);
     }
 
     /// Returns whether there are other listeners to [`review`](Self::review).

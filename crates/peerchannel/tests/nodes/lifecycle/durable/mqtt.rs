@@ -2,7 +2,7 @@
 //!
 //! The listeners are killed and restarted with their disks, and both clients keep moving between them. The oracle
 //! requires that:
-//! * the subscriber's persistent session is always present;
+//! * the subscriber's persistent session is present whenever a listener accepts it;
 //! * it gets every acknowledged message at least once;
 //! * in the end, both listeners retain the same message.
 
@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use mqtt_proto::QoS;
-use mqtt_proto::v5::{Packet, Publish};
+use mqtt_proto::v5::{ConnectReasonCode, Packet, Publish};
 use peerchannel::{Limits, Mesh, SimulatedDisk, StoreOptions};
 use peerchannel_mqtt::{Broker, BrokerOptions};
 use rand::{RngExt, SeedableRng};
@@ -106,7 +106,12 @@ impl Clients {
     async fn read_for(&self, time_ms: u64) {
         let mut client = self.open();
         client.send(persistent("subscriber")).await;
-        if matches!(client.packet().await, Some(Packet::Connack(connack)) if !connack.session_present) {
+        if let Some(Packet::Connack(connack)) = client.packet().await
+            && !connack.session_present
+        {
+            if connack.reason_code == ConnectReasonCode::ServerUnavailable {
+                return sleep(ms(time_ms)).await;
+            }
             self.violations.borrow_mut().push("the MQTT session was lost".to_owned());
         }
         let read = async {
