@@ -98,6 +98,7 @@ mod versions;
 
 use std::path::PathBuf;
 
+use peerchannel::error::MissingRight;
 use peerchannel::{Channel, Left, NodeId};
 use thiserror::Error;
 use tokio::sync::mpsc;
@@ -176,6 +177,9 @@ pub enum OfferError {
     /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
+    /// This member may not both read and publish in the channel.
+    #[error(transparent)]
+    Forbidden(#[from] MissingRight),
 }
 
 /// A handle for offering and receiving files in one channel. Offers, downloads and relaying stop when the
@@ -188,6 +192,7 @@ pub enum OfferError {
 pub struct Contents {
     commands: mpsc::Sender<Command>,
     events: mpsc::Receiver<ContentEvent>,
+    permission: Result<(), MissingRight>,
 }
 
 impl Contents {
@@ -198,10 +203,20 @@ impl Contents {
         let (commands, commands_in) = mpsc::channel(1);
         let (events_in, events) = mpsc::channel(EVENTS_MAX);
         let (notices, streams) = (channel.subscribe(), channel.streams());
+        let permission = channel.name().map_or(Ok(()), |name| channel.rights().check_exchange(name));
         let exchange = Exchange::new(channel, options, events_in);
         // The task ends when the handle is dropped, and aborts all transfers.
         tokio::spawn(exchange.run(commands_in, notices, streams));
-        Self { commands, events }
+        Self { commands, events, permission }
+    }
+
+    /// Checks that this member may send and receive files, which needs the rights to read and to publish in the
+    /// channel. Otherwise nothing is offered or fetched.
+    ///
+    /// # Errors
+    /// [`MissingRight`] if not.
+    pub fn check_rights(&self) -> Result<(), MissingRight> {
+        self.permission.clone()
     }
 
     /// Hashes a file or folder and offers it to every member, including those that join later.
@@ -211,6 +226,7 @@ impl Contents {
     /// # Errors
     /// [`OfferError`].
     pub async fn offer(&self, path: impl Into<PathBuf> + Send) -> Result<Info, OfferError> {
+        self.check_rights()?;
         Ok(self.offer_source(Source::read(path).await?, None).await?)
     }
 
@@ -225,6 +241,7 @@ impl Contents {
         member: NodeId,
         path: impl Into<PathBuf> + Send,
     ) -> Result<Info, OfferError> {
+        self.check_rights()?;
         Ok(self.offer_source(Source::read(path).await?, Some(member)).await?)
     }
 

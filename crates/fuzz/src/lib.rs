@@ -21,6 +21,7 @@ mod directory;
 mod dns;
 mod endpoint;
 mod frames;
+mod permissions;
 mod relay;
 mod replay;
 mod steps;
@@ -113,6 +114,13 @@ impl Target {
             length_max: 1024,
             run: peerchannel_mqtt::fuzz::run,
             seeds: peerchannel_mqtt::fuzz::seeds,
+        },
+        Self {
+            name: "permissions",
+            about: "rights, expulsions, enrollment messages, member files and certificates with rights",
+            length_max: 4096,
+            run: permissions::run,
+            seeds: permissions::seeds,
         },
         Self {
             name: "dns",

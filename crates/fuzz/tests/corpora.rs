@@ -98,6 +98,11 @@ fn mqtt_fuzz_target_passes_on_known_and_mutated_inputs() {
 }
 
 #[test]
+fn permissions_fuzz_target_passes_on_known_and_mutated_inputs() {
+    replay("permissions", 2000);
+}
+
+#[test]
 fn dns_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("dns", 100);
 }
@@ -120,6 +125,7 @@ fn every_target_is_replayed() {
         "diagnostics",
         "relay",
         "mqtt",
+        "permissions",
         "dns",
         "endpoint",
     ];

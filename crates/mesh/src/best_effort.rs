@@ -143,7 +143,7 @@ impl BestEffort {
             env.cx.stats.duplicates += 1;
             return;
         }
-        if self.lacks_certificate(env, from, origin) {
+        if self.lacks_certificate(env, from, &content.stream) {
             return;
         }
         if let Some(Verification { job, signer, transcript, signature }) =
@@ -216,7 +216,7 @@ impl BestEffort {
             env.cx.stats.duplicates += 1;
             return;
         }
-        if self.lacks_certificate(env, from, origin) {
+        if self.lacks_certificate(env, from, &volatile.message.content().stream) {
             return;
         }
         if let Some(Verification { job, signer, transcript, signature }) =
@@ -355,10 +355,11 @@ impl BestEffort {
         verdict.propagates()
     }
 
-    /// Returns whether the certificate of the publisher `origin` is rejected or not yet accepted. If the
-    /// publisher is unknown, also requests its member record from the neighbor on `link`.
-    fn lacks_certificate(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
-        let certification = env.membership.certification(env.cx, origin);
+    /// Returns whether this node lacks an accepted certificate that allows `stream`. If the publisher is unknown,
+    /// also requests its member record from the neighbor on `link`.
+    fn lacks_certificate(&mut self, env: &mut Env<'_>, link: LinkId, stream: &StreamId) -> bool {
+        let (certification, origin) = (env.membership.certification(env.cx, stream), stream.origin);
+        env.cx.stats.forbidden += u64::from(certification == Certification::Forbidden);
         if certification == Certification::Unknown {
             self.events.push_back(BestEffortEvent::UnknownPublisher { link, origin });
         }

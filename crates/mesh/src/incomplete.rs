@@ -25,6 +25,8 @@ pub enum IncompleteReason {
     /// The archives that the subscription's cursor refers to were replaced or restored from a backup.
     /// Messages older than the cursor are treated as already read.
     ArchiveReplaced,
+    /// This member may not read any of the subscribed channels. The subscription ends.
+    Forbidden,
 }
 
 impl IncompleteReason {
@@ -40,6 +42,7 @@ impl IncompleteReason {
             Self::InvalidChannel => "invalid_channel",
             Self::HistoryInterrupted => "history_interrupted",
             Self::ArchiveReplaced => "archive_replaced",
+            Self::Forbidden => "forbidden",
         }
     }
 }
@@ -57,6 +60,7 @@ impl fmt::Display for IncompleteReason {
             Self::InvalidChannel => "the channel name is invalid",
             Self::HistoryInterrupted => "the subscription ended before all history was read",
             Self::ArchiveReplaced => "the archive that this reader last used was replaced or restored",
+            Self::Forbidden => "this member lacks the right to read the channel",
         })
     }
 }

@@ -99,7 +99,9 @@ pub use output::{
     CloseCause, Delivery, DeliveryLane, DirectError, Event, Farewell, GapReason, MemberLoss, NeighborLoss,
     Output, Past, PastItem, VOLATILE_LIFETIME,
 };
-pub use policy::{BANS_MAX, BanError, Filter, FilterView, Origination, Verdict};
+pub use policy::{
+    BANS_MAX, BanError, EXPULSIONS_MAX, Filter, FilterView, Origination, TooManyExpulsions, Verdict,
+};
 pub use publish::{Priority, Role, TooManyCounts, Unsent};
 pub use publish_error::{PublishError, Published};
 pub use stats::Stats;

@@ -451,6 +451,9 @@ pub enum Event {
     /// A ticket's grant was revoked. The driver must pass the revocation to its admission handshake, so that
     /// the ticket is refused.
     GrantRevoked(Revocation),
+    /// A neighbor has sent an expulsion that this node lacks. The driver must verify it, and pass it to
+    /// [`Node::add_expulsion`](crate::Node::add_expulsion) if it is valid.
+    ExpulsionReceived(Box<peerchannel_wire::Expulsion>),
     /// An internal table or queue reached its limit, and an item was dropped. The string names the resource.
     /// Not every occurrence causes this event, but the node's statistics count them all.
     Overloaded(&'static str),

@@ -47,6 +47,8 @@ pub struct Stats {
     pub streams: u64,
     /// Batches or messages with a bad signature.
     pub bad_signatures: u64,
+    /// Batches or messages that were dropped because their sender lacks a right.
+    pub forbidden: u64,
     /// Frames that broke the protocol; each closed its link.
     pub violations: u64,
     /// Items dropped because a limit was reached.

@@ -39,6 +39,7 @@ impl Broker {
         if !mesh.is_standalone() {
             return Err(StartError::NotStandalone);
         }
+        driver::check_rights(mesh.rights())?;
         let gate = Gate::load(&options).await?;
         let sockets = options
             .endpoints

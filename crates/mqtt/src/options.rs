@@ -229,6 +229,9 @@ pub enum StartError {
     /// The node has left the mesh.
     #[error("this node has left the mesh")]
     Left,
+    /// The member may not read and publish the listeners' records in `$mqtt/#`, or may not read any topic.
+    #[error(transparent)]
+    Forbidden(#[from] peerchannel::error::MissingRight),
 }
 
 #[cfg(test)]

@@ -179,15 +179,17 @@ pub mod membership {
     pub use crate::types::{MemberInfo, MeshSize};
 }
 
-/// Identities, tickets, certificates, bans, and the reasons for refusing a node.
+/// Identities, tickets, certificates, rights, bans, and the reasons for refusing a node.
 ///
-/// Start with [`Join::identity`], [`Mesh::invite`] or [`Join::certificate`].
+/// Start with [`Join::identity`], [`Mesh::invite`], [`Join::certificate`] or [`Mesh::invite_member`].
 pub mod security {
     pub use peerchannel_security::{
-        Applicant, CertificateFault, Identity, Text, TextEncoding, X509File, exposed_mode,
+        Applicant, CertificateFault, Identity, Invitee, MemberCredential, Text, TextEncoding, X509File,
+        exposed_mode,
     };
-    pub use peerchannel_wire::Ticket;
+    pub use peerchannel_wire::{Right, Rights, Ticket};
 
+    pub use crate::api::{MemberInvitation, create_mesh};
     pub use crate::driver::CertificateFiles;
     pub use crate::types::{Ban, CertificateRefusal, Refusal, TicketRefusal};
 }
@@ -230,25 +232,26 @@ pub mod diagnostics {
 pub mod error {
     pub use peerchannel_mesh::{
         BanError as BanRejectReason, ConfigError, DirectError as DirectFailureReason, MetadataTooLong,
-        PublishError as PublishRejectReason, TooManyCounts,
+        PublishError as PublishRejectReason, TooManyCounts, TooManyExpulsions,
     };
     pub use peerchannel_nat::TrustedProxyError;
     pub use peerchannel_security::{
-        CertificateError, GrantError, IdentityError, PasswordError, StretchError, TextError,
+        CertificateError, CredentialError, ExpulsionFault, GrantError, IdentityError, IssueError,
+        PasswordError, StretchError, TextError,
     };
     pub use peerchannel_store::StoreError;
     pub use peerchannel_transport::BindError;
     pub use peerchannel_wire::{
-        HeaderError, NameError, ParseCursorError, ParseNodeIdError, ParseTicketError, ParseWebSocketUrlError,
-        PatternError, TicketError,
+        HeaderError, MissingRight, NameError, ParseCursorError, ParseNodeIdError, ParseRightsError,
+        ParseTicketError, ParseWebSocketUrlError, PatternError, TicketError,
     };
 
     pub use crate::platform::{ContactsError, ParseAddressError};
     pub use crate::types::{
         BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DiagnosticsError,
-        DirectError, HistoryError, InviteError, JoinError, LeaveError, Left, MetadataError,
-        ParseQuantityError, PublishError, ReloadError, ReplyError, RequestError, RevokeError, StartError,
-        StoredError, StreamError,
+        DirectError, EnrollError, ExpelError, HistoryError, InviteError, InviteMemberError, JoinError,
+        LeaveError, Left, MemberFileError, MetadataError, ParseQuantityError, PublishError, ReloadError,
+        ReplyError, RequestError, RevokeError, StartError, StoredError, StreamError,
     };
 }
 

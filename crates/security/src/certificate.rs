@@ -7,17 +7,26 @@
 
 mod authorities;
 mod chain;
+mod credential;
 mod crl;
 #[cfg_attr(not(feature = "key-formats"), path = "certificate/encrypted_off.rs")]
 mod encrypted;
+mod expelled;
+mod expulsion_folder;
 mod file;
+#[cfg(all(test, feature = "aws-lc-rs"))]
+mod forgery_tests;
 mod hierarchy;
 mod history;
 mod holder;
+mod inviter;
+#[cfg_attr(not(feature = "aws-lc-rs"), path = "certificate/issue_off.rs")]
+mod issue;
 mod revocation;
 mod shared;
 mod store;
 mod subject;
+mod terms;
 
 use std::time::Duration;
 
@@ -25,13 +34,18 @@ use peerchannel_wire::{AdmissionRefusal, DecodeError, MemberName, MeshId};
 use thiserror::Error;
 
 pub use authorities::Authorities;
+pub use credential::{CredentialError, MemberCredential};
 pub use crl::Revocations;
+pub use expelled::ExpulsionFault;
+pub use expulsion_folder::ExpulsionFolder;
 pub use file::X509File;
 pub(crate) use file::is_der;
 pub use history::HistoryTrust;
 pub use holder::CertificateHolder;
+pub use inviter::{Invitee, IssueError};
 pub use shared::Certification;
 pub use store::{TrustStore, TrustUpdate};
+pub use terms::{RESTRICTED_USAGE_OID, RIGHTS_OID, rights_extension};
 
 /// Tolerated clock skew between members. A certificate is accepted for this long before and after its
 /// validity period. The value is that of Kerberos (RFC 4120 section 8.2).
@@ -102,6 +116,12 @@ pub enum CertificateFault {
     /// cover it or cannot be verified.
     #[error("the certificate's revocation status is unknown: no configured CRL covers it")]
     RevocationUnknown,
+    /// The rights in a certificate are malformed, exceed those of its issuer, or differ from the stated ones.
+    #[error("the rights in the certificate are invalid: {0}")]
+    BadRights(String),
+    /// A member has expelled the certificate's name, or that of a member that invited it.
+    #[error("the member was expelled")]
+    Expelled,
 }
 
 impl CertificateFault {
@@ -112,7 +132,7 @@ impl CertificateFault {
             Self::UnknownIssuer => AdmissionRefusal::UnknownIssuer,
             Self::Expired => AdmissionRefusal::Expired,
             Self::NotYetValid => AdmissionRefusal::NotYetValid,
-            Self::Revoked => AdmissionRefusal::Revoked,
+            Self::Revoked | Self::Expelled => AdmissionRefusal::Revoked,
             Self::Declined => AdmissionRefusal::Declined,
             Self::WrongUsage
             | Self::NameNotPermitted
@@ -121,6 +141,7 @@ impl CertificateFault {
             | Self::Missing
             | Self::OtherName
             | Self::RevocationUnknown
+            | Self::BadRights(_)
             | Self::Invalid(_) => AdmissionRefusal::BadCertificate,
         }
     }

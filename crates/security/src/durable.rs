@@ -18,6 +18,23 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     sync_parent(path)
 }
 
+/// Like [`replace`], for a file that several processes may write at once.
+pub(crate) fn replace_unlocked(path: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = beside(path, &format!("tmp-{:016x}", rand::random::<u64>()));
+    write_new(&temporary, content)?;
+    fs::rename(&temporary, path).inspect_err(|_| _ = fs::remove_file(&temporary))?;
+    sync_parent(path)
+}
+
+/// Durably creates a folder, unless it exists.
+pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    fs::create_dir_all(path)?;
+    sync_parent(path)
+}
+
 /// Atomically and durably creates `path` with `content`. Never replaces a file. The file is readable only by
 /// its owner.
 ///

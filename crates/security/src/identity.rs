@@ -191,7 +191,7 @@ impl Identity {
     /// [`IdentityError::Exists`] (nothing is overwritten) or [`IdentityError::Unwritable`].
     pub fn save_new(&self, path: impl AsRef<Path>) -> Result<(), IdentityError> {
         let path = path.as_ref();
-        let seed = Zeroizing::new(self.key.to_bytes());
+        let seed = self.seed();
         // Preallocate, because a reallocation would leave copies of the secret in memory.
         let mut text = Zeroizing::new(String::with_capacity(128));
         text.push_str(KIND);
@@ -225,6 +225,10 @@ impl Identity {
     #[must_use]
     pub fn derive_key(&self, context: &'static str) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(blake3::derive_key(context, self.key.as_bytes()))
+    }
+
+    pub(crate) fn seed(&self) -> Zeroizing<[u8; 32]> {
+        Zeroizing::new(self.key.to_bytes())
     }
 
     /// Returns the private key as PKCS#8 DER, for the TLS library.

@@ -83,6 +83,12 @@
 //! an attacker that sees either can test names offline, and finds a common word immediately. Members are
 //! trusted with the password: each of them can admit other nodes.
 //!
+//! # Permissions
+//!
+//! A certificate can limit its holder's [rights](peerchannel_wire::Rights). A [`MemberCredential`] creates a mesh, and
+//! issues and renews the certificates of the members that it invites. [`Certification`] verifies and applies
+//! expulsions, and an [`ExpulsionFolder`] keeps them across restarts.
+//!
 //! # Signatures
 //!
 //! [`Identity::sign`] signs and [`verify`] checks the transcripts that the wire crate builds. Strict Ed25519
@@ -120,7 +126,8 @@ pub use admission::{
 };
 pub use certificate::{
     Authorities, CLOCK_SKEW, CertificateError, CertificateFault, CertificateHolder, Certification, Certified,
-    HistoryTrust, Revocations, TrustStore, TrustUpdate, X509File,
+    CredentialError, ExpulsionFault, ExpulsionFolder, HistoryTrust, Invitee, IssueError, MemberCredential,
+    RESTRICTED_USAGE_OID, RIGHTS_OID, Revocations, TrustStore, TrustUpdate, X509File, rights_extension,
 };
 pub use exposure::exposed_mode;
 pub use identity::{Identity, IdentityError};

@@ -11,6 +11,7 @@ use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::id::{Epoch, MeshId, NodeId};
 use crate::limits::{CERTIFICATE_CHAIN_MAX, MEMBER_CERTIFICATE_MAX};
+use crate::rights::Rights;
 use crate::transcript::Transcript;
 
 const CONTEXT: &str = "peerchannel/1 delegation";
@@ -27,6 +28,7 @@ pub struct MemberCertificate {
     delegation: Delegation,
     scheme: u16,
     signature: Bytes,
+    rights: Rights,
 }
 
 /// The terms under which a certificate's key authorizes a node to use the certificate. The signature also
@@ -69,7 +71,15 @@ impl MemberCertificate {
             return Err(DecodeError::Missing("certificate"));
         }
         limit("certificate chain", chain.len(), CERTIFICATE_CHAIN_MAX)?;
-        let certificate = Self { chain, delegation, scheme, signature };
+        Self { chain, delegation, scheme, signature, rights: Rights::ALL }.with_rights(Rights::ALL)
+    }
+
+    /// States the rights in the member's certificate, so that they can be read without parsing X.509.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if the encoding exceeds [`MEMBER_CERTIFICATE_MAX`].
+    pub fn with_rights(self, rights: Rights) -> Result<Self, DecodeError> {
+        let certificate = Self { rights, ..self };
         limit("certificate", certificate.to_proto().encoded_len(), MEMBER_CERTIFICATE_MAX)?;
         Ok(certificate)
     }
@@ -78,6 +88,12 @@ impl MemberCertificate {
     #[must_use]
     pub fn own(&self) -> &Bytes {
         &self.chain[0]
+    }
+
+    /// Returns the member's rights. Verification checks that they are those of its certificate.
+    #[must_use]
+    pub const fn rights(&self) -> &Rights {
+        &self.rights
     }
 
     /// Returns the intermediate CA certificates in DER.
@@ -111,6 +127,7 @@ impl MemberCertificate {
             expires: self.delegation.expires,
             scheme: self.scheme.into(),
             signature: self.signature.clone(),
+            rights: if self.rights.is_restricted() { self.rights.to_string() } else { String::new() },
         }
     }
 
@@ -120,7 +137,13 @@ impl MemberCertificate {
             field: "signature scheme",
             why: "not a TLS signature scheme",
         })?;
-        Self::new(message.chain, delegation, scheme, message.signature)
+        let certificate = Self::new(message.chain, delegation, scheme, message.signature)?;
+        if message.rights.is_empty() {
+            return Ok(certificate);
+        }
+        // Rights of a later release are not the forwarder's fault. Verification rejects the certificate.
+        let rights = message.rights.parse().or_else(|_| Rights::only([])).unwrap_or(Rights::ALL);
+        certificate.with_rights(rights)
     }
 }
 

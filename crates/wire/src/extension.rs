@@ -12,6 +12,7 @@ use prost::Message as _;
 use crate::control::ControlFrame;
 use crate::epoch_notice::EpochNotice;
 use crate::error::{DecodeError, limit};
+use crate::expulsion::ExpulsionFrame;
 use crate::features::Features;
 use crate::generated as proto;
 use crate::generated::extension::Kind;
@@ -62,6 +63,8 @@ pub enum Extension {
         /// The neighbor that forwards the batch.
         forwarder: NodeId,
     },
+    /// A step in the exchange of expulsions.
+    Expulsions(ExpulsionFrame),
 }
 
 /// The status that a neighbor reports about itself, such as its uptime and whether it is a custodian.
@@ -131,6 +134,7 @@ impl Extension {
             | Self::HistoryTruncated(_) => Features::CUSTODY,
             Self::EpochNotice(_) => Features::EPOCH_RECOVERY,
             Self::Stripe { .. } => Features::STRIPES,
+            Self::Expulsions(_) => Features::EXPULSIONS,
         }
     }
 
@@ -160,6 +164,7 @@ impl Extension {
                 nonce: *nonce,
                 positions: positions_to_proto(positions),
             }),
+            Self::Expulsions(frame) => frame.to_proto(),
             Self::HistoryTruncated(nonce) => Kind::HistoryTruncated(*nonce),
             Self::PartitionLoss(age) => Kind::PartitionLossAgeUs(micros(*age)),
             Self::EpochNotice(notice) => Kind::EpochNotice(notice.to_proto()),
@@ -206,6 +211,8 @@ impl Extension {
                 limit("positions", reply.positions.len(), EXTENSION_STREAMS_MAX)?;
                 Self::CustodyReply { nonce: reply.nonce, positions: positions_from_proto(&reply.positions)? }
             }
+            Kind::ExpulsionPull(pull) => Self::Expulsions(ExpulsionFrame::from_pull(&pull)?),
+            Kind::Expulsions(list) => Self::Expulsions(ExpulsionFrame::from_list(list)?),
             Kind::HistoryTruncated(nonce) => Self::HistoryTruncated(nonce),
             Kind::PartitionLossAgeUs(age) => Self::PartitionLoss(Duration::from_micros(age)),
             Kind::EpochNotice(notice) => Self::EpochNotice(EpochNotice::from_proto(&notice)?),

@@ -76,6 +76,9 @@ impl Features {
     /// That happens if the node was cloned or restored from a backup (docs/protocol.md section 3.12).
     pub const EPOCH_RECOVERY: Self = Self(1 << 20);
 
+    /// Signed expulsions, which neighbors exchange in a mesh with certificates (docs/protocol.md section 12.3).
+    pub const EXPULSIONS: Self = Self(1 << 12);
+
     /// Every feature this release knows.
     pub const SUPPORTED: Self = Self(
         Self::NEIGHBORHOOD.0
@@ -91,6 +94,7 @@ impl Features {
             | Self::GRANTS.0
             | Self::INTRODUCTIONS.0
             | Self::CUSTODY.0
+            | Self::EXPULSIONS.0
             | Self::STRIPES.0,
     );
 

@@ -66,8 +66,10 @@ mod data;
 mod dht;
 mod diagnostics;
 mod digest;
+mod enrollment;
 mod epoch_notice;
 mod error;
+mod expulsion;
 mod extension;
 mod features;
 mod frame;
@@ -89,6 +91,7 @@ mod relay;
 mod relay_address;
 mod replay;
 mod resolver;
+mod rights;
 mod roster;
 mod scan;
 mod sequence_set;
@@ -125,8 +128,10 @@ pub use diagnostics::{
     RuleDiagnostics,
 };
 pub use digest::{DigestContent, DigestRange, Fingerprint};
+pub use enrollment::{EnrollmentRequest, IssuedCertificates, MemberFile, RenewalTerms};
 pub use epoch_notice::{EpochNotice, JoinState};
 pub use error::DecodeError;
+pub use expulsion::{Expulsion, ExpulsionFrame};
 pub use extension::{Checkpoint, CustodyRequest, Extension, PeerStatus, StreamTimeline};
 pub use features::Features;
 pub use frame::FrameDecoder;
@@ -150,6 +155,7 @@ pub use resolver::{
     MeshKey, RESOLVER_ALPN, RegistrationId, ResolverRefusal, ResolverRefusalKind, ResolverReply,
     ResolverRequest,
 };
+pub use rights::{MissingRight, ParseRightsError, Right, Rights};
 pub use roster::{MemberContent, MemberDigest, MemberMark, MemberRange, MemberSum};
 pub use scan::{Growth, Scan, ScanEnd, Scanned, Watermark};
 pub use sequence_set::SequenceSet;

@@ -27,6 +27,15 @@ pub const CERTIFICATE_CHAIN_MAX: usize = 4;
 /// member stores. It fits three elliptic-curve certificates, or one with an RSA key of 4096 bits.
 pub const MEMBER_CERTIFICATE_MAX: usize = 2880;
 
+/// Bytes of a member's rights in their text form. A member's record has them twice.
+pub const RIGHTS_TEXT_MAX: usize = 1024;
+
+/// Earlier inviters that a renewed certificate can name.
+pub const SPONSORS_MAX: usize = 8;
+
+/// Expulsions in one frame.
+pub const EXPULSIONS_PER_FRAME_MAX: usize = 8;
+
 /// Maximum size of the signed content of a member record, in bytes. This release uses at most 1.1 KiB, plus a
 /// certificate if the mesh requires one. The remaining space is for fields of later releases, which this
 /// release stores and forwards unread. Without a limit, one member could bloat the member table of every

@@ -15,6 +15,7 @@ use crate::generated as proto;
 use crate::id::{Epoch, MeshId, NodeId, Signature};
 use crate::limits::{MEMBER_FACTS_MAX, MEMBER_METADATA_MAX, NODE_ADDRESSES_MAX};
 use crate::name::MemberName;
+use crate::rights::{Right, Rights};
 use crate::transcript::Transcript;
 use crate::websocket_url::WebSocketUrl;
 
@@ -232,16 +233,24 @@ impl MemberRecord {
         self.0.instance
     }
 
-    /// Returns whether the node stores messages on disk and serves them.
+    /// Returns whether the node stores messages on disk and serves them. The claim counts only with the right to
+    /// be an archive.
     #[must_use]
     pub fn is_archive(&self) -> bool {
-        self.0.archive
+        self.0.archive && self.rights().holds(&Right::Archive)
+    }
+
+    /// Returns the rights in the node's certificate. Without a certificate it has all.
+    #[must_use]
+    pub fn rights(&self) -> &Rights {
+        static ALL: Rights = Rights::ALL;
+        self.facts().certificate.as_ref().map_or(&ALL, |certificate| certificate.rights())
     }
 
     /// Returns an archive's store id and channels. `None` in records of release 0.2.0.
     #[must_use]
     pub fn archive_scope(&self) -> Option<&ArchiveScope> {
-        self.0.scope.as_deref()
+        self.0.scope.as_deref().filter(|_| self.is_archive())
     }
 
     /// Returns the URL at which the node accepts WebSockets, if it does.

@@ -62,6 +62,11 @@ impl ChannelPattern {
         if name.has_wildcards() { Self::new(text) } else { Ok(name) }
     }
 
+    /// Returns the pattern with the text of a channel name, for messages.
+    pub(crate) const fn of_name(name: ChannelName) -> Self {
+        Self(name)
+    }
+
     /// Returns whether `channel` matches.
     #[must_use]
     pub fn matches(&self, channel: &ChannelName) -> bool {

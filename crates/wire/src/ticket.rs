@@ -18,7 +18,7 @@ use crate::address::NodeAddress;
 use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::grant::{Grant, GrantTerms};
-use crate::id::{NodeId, Signature};
+use crate::id::{NodeId, Signature, array};
 use crate::limits::{
     TICKET_DIRECTORIES_MAX, TICKET_DIRECTORY_MAX, TICKET_NODES_MAX, TICKET_TEXT_MAX, TICKET_WEBSOCKETS_MAX,
 };
@@ -93,9 +93,11 @@ impl TicketFacts {
             grant: self.grant.map(Grant::to_proto),
             directories: directories.clone(),
             websocket_urls: Vec::new(),
+            enrollment: Bytes::new(),
         }
         .encode_to_vec();
-        Ok(UnsignedTicket { facts: self, directories, websocket_urls: Vec::new(), encoded: encoded.into() })
+        let (websocket_urls, encoded) = (Vec::new(), encoded.into());
+        Ok(UnsignedTicket { facts: self, directories, websocket_urls, enrollment: None, encoded })
     }
 }
 
@@ -120,10 +122,30 @@ pub struct UnsignedTicket {
     facts: TicketFacts,
     directories: Vec<String>,
     websocket_urls: Vec<WebSocketUrl>,
+    enrollment: Option<EnrollmentSecret>,
     encoded: Bytes,
 }
 
+#[derive(Clone, PartialEq, Eq)]
+struct EnrollmentSecret([u8; 32]);
+
+impl fmt::Debug for EnrollmentSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("redacted")
+    }
+}
+
 impl UnsignedTicket {
+    /// Adds the secret for which the inviter issues a certificate. Call this before adding WebSocket URLs.
+    #[must_use]
+    pub fn with_enrollment(mut self, secret: [u8; 32]) -> Self {
+        let field =
+            proto::TicketContent { enrollment: Bytes::copy_from_slice(&secret), ..Default::default() };
+        self.encoded = [&self.encoded[..], &field.encode_to_vec()].concat().into();
+        self.enrollment = Some(EnrollmentSecret(secret));
+        self
+    }
+
     /// Adds the URLs of members that accept WebSockets, best first. Only the first four distinct ones are
     /// included, and only as many as the ticket's text has room for.
     #[must_use]
@@ -150,8 +172,8 @@ impl UnsignedTicket {
     /// Attaches the signature.
     #[must_use]
     pub fn sign(self, signature: Signature) -> Ticket {
-        let Self { facts, directories, websocket_urls, encoded } = self;
-        Ticket { facts, directories, websocket_urls, encoded, signature }
+        let Self { facts, directories, websocket_urls, enrollment, encoded } = self;
+        Ticket { facts, directories, websocket_urls, enrollment, encoded, signature }
     }
 }
 
@@ -162,6 +184,7 @@ pub struct Ticket {
     facts: TicketFacts,
     directories: Vec<String>,
     websocket_urls: Vec<WebSocketUrl>,
+    enrollment: Option<EnrollmentSecret>,
     encoded: Bytes,
     signature: Signature,
 }
@@ -211,6 +234,12 @@ impl Ticket {
         Some((GrantTerms { id, inviter: *inviter, expires_ms: (*expires_ms)?, uses }, secret))
     }
 
+    /// Returns the secret for which the inviter issues a certificate, if the ticket enrolls its holder.
+    #[must_use]
+    pub fn enrollment(&self) -> Option<&[u8; 32]> {
+        self.enrollment.as_ref().map(|secret| &secret.0)
+    }
+
     fn decode(bytes: Bytes) -> Result<Self, ParseTicketError> {
         let message = proto::Ticket::decode(bytes).map_err(DecodeError::from)?;
         let content = proto::TicketContent::decode(message.content.clone()).map_err(DecodeError::from)?;
@@ -220,8 +249,12 @@ impl Ticket {
         limit("directories", content.directories.len(), TICKET_DIRECTORIES_MAX)?;
         content.directories.iter().try_for_each(|uri| limit("directory", uri.len(), TICKET_DIRECTORY_MAX))?;
         limit("WebSocket URLs", content.websocket_urls.len(), TICKET_WEBSOCKETS_MAX)?;
+        let enrollment = Some(&content.enrollment).filter(|secret| !secret.is_empty());
         Ok(Self {
             facts: facts_from_proto(&content)?,
+            enrollment: enrollment
+                .map(|secret| array("enrollment", secret).map(EnrollmentSecret))
+                .transpose()?,
             // A later release may allow more kinds of URL.
             websocket_urls: content.websocket_urls.iter().filter_map(|url| url.parse().ok()).collect(),
             directories: content.directories,

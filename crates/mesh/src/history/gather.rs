@@ -379,7 +379,7 @@ impl Histories {
         // Ignore batches that are not awaited: another neighbor may have sent them first.
         let pulled = self.fetches.values().any(awaits)
             || env.publish.backfills().awaits(from, &flood.stream, (first, last));
-        if !pulled || env.membership.certificates().has_expelled(key.0) {
+        if !pulled || !env.membership.accepts_history(env.cx, &flood.stream) {
             env.cx.stats.duplicates += flood.batch.count() as u64;
             return;
         }

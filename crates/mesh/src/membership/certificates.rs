@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{ControlFrame, Member, MemberCertificate, MemberStatus, NodeId};
+use peerchannel_wire::{ControlFrame, Member, MemberCertificate, MemberStatus, NodeId, StreamId};
 
 use super::{Env, Membership, MembershipEvent};
 use crate::context::{Context, Job};
@@ -29,6 +29,8 @@ pub(crate) enum Certification {
     /// The publisher's record has not arrived yet.
     Unknown,
     Expelled,
+    /// The publisher lacks the right to publish in the channel.
+    Forbidden,
 }
 
 /// Maximum number of expelled nodes that this node remembers. If a node has been dropped from that list, its
@@ -40,6 +42,8 @@ const EXPELLED_MAX: usize = 4096;
 pub(crate) struct Certificates {
     /// This node's certificate. `None` if the mesh does not use certificates.
     own: Option<Arc<MemberCertificate>>,
+    /// Whether a publisher's record is needed even where the member table is not expected to have it.
+    requires_records: bool,
 
     expelled: BTreeSet<NodeId>,
     // Invariant: the nodes of `expelled`, in the order of expulsion.
@@ -79,6 +83,11 @@ impl Membership {
         self.amend_own_record(cx, now);
     }
 
+    /// Implements `Node::require_publisher_records`.
+    pub(crate) const fn require_publisher_records(&mut self) {
+        self.certificates.requires_records = true;
+    }
+
     /// Asks the driver to verify a member record.
     pub(super) fn verify_member(&mut self, cx: &mut Context, from: LinkId, member: Member) {
         let record = member.record.clone();
@@ -100,16 +109,32 @@ impl Membership {
         member.status == MemberStatus::Alive && known < Some(facts.epoch)
     }
 
-    pub(crate) fn certification(&self, cx: &Context, origin: NodeId) -> Certification {
+    pub(crate) fn certification(&self, cx: &Context, stream: &StreamId) -> Certification {
+        let origin = stream.origin;
         if self.certificates.own.is_none() || origin == cx.me.node {
             return Certification::Accepted;
         }
         if self.certificates.has_expelled(origin) {
             return Certification::Expelled;
         }
-        // A sampled table does not hold every record.
-        let unknown = self.members.is_complete() && self.members.get(origin).is_none();
-        if unknown { Certification::Unknown } else { Certification::Accepted }
+        match self.members.get(origin) {
+            Some(member) if member.record.rights().may_publish(&stream.channel) => Certification::Accepted,
+            Some(_) => Certification::Forbidden,
+            // A sampled table does not hold every record.
+            None if self.members.is_complete() || self.certificates.requires_records => {
+                Certification::Unknown
+            }
+            None => Certification::Accepted,
+        }
+    }
+
+    /// Returns whether this node accepts a stream's past messages, whose publisher may have left long ago.
+    pub(crate) fn accepts_history(&self, cx: &Context, stream: &StreamId) -> bool {
+        match self.certification(cx, stream) {
+            Certification::Accepted => true,
+            Certification::Unknown => !self.certificates.requires_records,
+            Certification::Expelled | Certification::Forbidden => false,
+        }
     }
 
     /// Requests the member record of `origin` from a neighbor that forwards the messages of `origin`.

@@ -42,6 +42,9 @@ impl Node {
             Extension::CustodyReply { nonce, positions } => {
                 self.publish.on_custody_reply(&mut publish_env!(self), now, nonce, positions);
             }
+            Extension::Expulsions(frame) if self.membership.certificates().own().is_some() => {
+                self.policy.expulsions_mut().on_frame(&mut self.cx, &self.links, now, from, frame);
+            }
             Extension::HistoryTruncated(token) => self.history.on_history_truncated(from, token),
             Extension::PartitionLoss(age) => {
                 self.broadcast.report_absence(&mut broadcast_env!(self), now, age);

@@ -311,6 +311,9 @@ impl Node {
         self.broadcast.advertise_trees(&mut broadcast_env!(self), now, id);
         self.broadcast.resume_for_neighbor(&mut broadcast_env!(self), now, id);
         self.policy.send_all_revocations(&mut self.cx, &self.links, id);
+        if self.membership.certificates().own().is_some() {
+            self.policy.expulsions_mut().pull(&mut self.cx, &self.links, id);
+        }
         self.publish.send_acks(&mut publish_env!(self), id);
         self.publish.send_unconfirmed(&mut publish_env!(self), now, id);
         self.direct.send_waiting_directs(&mut direct_env!(self), now, peer, id);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use peerchannel_wire::{ChannelName, NodeId, StreamId};
+use peerchannel_wire::{ChannelName, NodeId, Rights, StreamId};
 
 use super::Policy;
 use super::bans::Bans;
@@ -101,6 +101,8 @@ impl<F: FnMut(&FilterView<'_>) -> Verdict + Send> Filter for F {
 pub(crate) struct Filters {
     mesh: Option<Box<dyn Filter>>,
     channels: BTreeMap<ChannelName, Box<dyn Filter>>,
+    /// This node's rights, if they have limits. It forwards the channels that it may not read.
+    rights: Option<Rights>,
 }
 
 impl Filters {
@@ -113,6 +115,10 @@ impl Filters {
             Some(filter) => drop(self.channels.insert(channel, filter)),
             None => drop(self.channels.remove(&channel)),
         }
+    }
+
+    fn may_read(&self, channel: &ChannelName) -> bool {
+        self.rights.as_ref().is_none_or(|rights| rights.may_read(channel))
     }
 
     /// Returns whether any filter applies to a channel.
@@ -128,7 +134,8 @@ impl Filters {
             Some(filter) if of_mesh != Verdict::None => of_mesh.and(filter.judge(message)),
             _ => of_mesh,
         };
-        bans.restrict_verdict(message, of_both)
+        let verdict = bans.restrict_verdict(message, of_both);
+        if self.may_read(message.channel) { verdict } else { verdict.and(Verdict::Remote) }
     }
 }
 
@@ -150,15 +157,22 @@ impl Policy {
         self.filters.set_for_channel(channel, filter);
     }
 
+    /// Implements `Node::set_rights`.
+    pub(crate) fn set_rights(&mut self, rights: Rights) {
+        self.filters.rights = rights.is_restricted().then_some(rights);
+    }
+
     /// Returns the combined verdict of the filters and bans for a message.
     pub(crate) fn judge(&mut self, message: &FilterView<'_>) -> Verdict {
         self.filters.judge(message, &self.bans)
     }
 
     /// Returns whether all messages of another node's stream pass unchecked, because no filter or ban
-    /// applies.
+    /// applies, and this node may read them.
     pub(crate) fn passes_all(&self, stream: &StreamId) -> bool {
-        !self.filters.applies_to(&stream.channel) && !self.bans.has(stream.origin)
+        !self.filters.applies_to(&stream.channel)
+            && !self.bans.has(stream.origin)
+            && self.filters.may_read(&stream.channel)
     }
 
     /// Returns whether any filter applies to a channel.

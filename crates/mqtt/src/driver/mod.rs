@@ -24,7 +24,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel::Mesh;
-use peerchannel::channel::Headers;
+use peerchannel::channel::{ChannelPattern, Channels, Headers};
+use peerchannel::error::MissingRight;
+use peerchannel::security::{Right, Rights};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -37,7 +39,7 @@ use self::uplink::MeshUplink;
 use crate::engine::{Engine, Setup};
 use crate::message::unix_ms;
 use crate::options::{BrokerOptions, Endpoint, StartError};
-use crate::record::{CheckpointRecord, ListenerRecord};
+use crate::record::{ALL_RECORDS, CheckpointRecord, ListenerRecord};
 use crate::stats;
 
 /// How long a listener without a neighbor waits for one, and then for the member list. A client that connects
@@ -96,6 +98,15 @@ pub(crate) async fn start(
     tasks.spawn(gate::reload(shared.clone()));
     tasks.spawn(tick(shared.clone()));
     Ok(shared)
+}
+
+/// Checks that a member may run a listener.
+pub(crate) fn check_rights(rights: &Rights) -> Result<(), MissingRight> {
+    let [records, topics] =
+        [ALL_RECORDS, "#"].map(|text| ChannelPattern::new(text).expect("a valid pattern"));
+    rights.check(Right::Read(records.clone()))?;
+    rights.check(Right::Publish(records))?;
+    rights.check_read(&Channels::Matching(topics))
 }
 
 fn packet_max(mesh: &Mesh) -> usize {

@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
+use mqtt_proto::TopicFilter;
 use mqtt_proto::v5::PubackReasonCode;
 use mqtt_proto::{QoS, TopicName};
+use peerchannel::channel::ChannelPattern;
 use peerchannel::channel::{ChannelName, Channels, Headers};
+use peerchannel::error::MissingRight;
 use peerchannel::error::{PublishError, PublishRejectReason};
 use peerchannel::membership::Epoch;
+use peerchannel::security::Right;
 use peerchannel::{Channel, Mesh, Published};
 
 use crate::engine::{Accepted, Placement, Rejection, Uplink};
@@ -94,6 +98,10 @@ impl Uplink for MeshUplink {
         let (packet, used, mut new) = (publication.packet, self.targets.len(), None);
         let target = match (self.targets.get_mut(&packet.topic_name), placement) {
             (Some(target), _) => target,
+            // The overflow channel must not bypass the rights in the topic's own.
+            (None, _) if let Err(missing) = check_publish(&self.mesh, &packet.topic_name) => {
+                return Err(refusal(&missing.into()));
+            }
             (None, Placement::Usual) if used >= USUAL_CHANNELS_MAX => return Err(Rejection::Crowded),
             (None, Placement::Reserve) if used >= CHANNELS_MAX => {
                 let problem =
@@ -174,9 +182,37 @@ impl Uplink for MeshUplink {
         self.receipts.extend(self.unconfirmed.get(&exchange).cloned());
     }
 
+    fn may_subscribe(&self, filter: &TopicFilter) -> bool {
+        let rights = self.mesh.rights();
+        if !rights.is_restricted() || filter.starts_with("$SYS") {
+            return true;
+        }
+        if filter.is_shared() {
+            let holds = |text: &str, right: fn(ChannelPattern) -> Right| {
+                ChannelPattern::new(text).is_ok_and(|pattern| rights.holds(&right(pattern)))
+            };
+            return holds(&topic::pattern_of(topic::unshared(filter)), Right::Read)
+                && holds("$groups/#", Right::Read)
+                && holds("$groups/#", Right::Publish)
+                && holds("$dead/#", Right::Publish);
+        }
+        let overlaps = |text: &str| {
+            ChannelPattern::new(text)
+                .is_ok_and(|pattern| rights.check_read(&Channels::Matching(pattern)).is_ok())
+        };
+        overlaps(filter)
+            || overlaps(&topic::channel_of(filter))
+            || (filter.starts_with('$') && overlaps(&topic::pattern_of(filter)))
+    }
+
     fn series(&self) -> u64 {
         self.series
     }
+}
+
+fn check_publish(mesh: &Mesh, topic: &str) -> Result<(), MissingRight> {
+    ChannelName::new(&topic::channel_of(topic))
+        .map_or(Ok(()), |channel| mesh.rights().check_publish(&channel))
 }
 
 fn refusal(error: &PublishError) -> Rejection {
@@ -191,6 +227,7 @@ fn refusal(error: &PublishError) -> Rejection {
             return Rejection::Refused(PubackReasonCode::QuotaExceeded, problem);
         }
         PublishError::Rejected(PublishRejectReason::ChannelsExhausted(_)) => PubackReasonCode::QuotaExceeded,
+        PublishError::Forbidden(_) => PubackReasonCode::NotAuthorized,
         _ => PubackReasonCode::ImplementationSpecificError,
     };
     Rejection::Refused(code, error.to_string())

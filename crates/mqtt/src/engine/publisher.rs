@@ -7,8 +7,8 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mqtt_proto::QoS;
 use mqtt_proto::v5::{PubackReasonCode, Publish};
+use mqtt_proto::{QoS, TopicFilter};
 
 use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
@@ -34,6 +34,11 @@ pub(crate) trait Uplink {
 
     /// Adds a QoS 2 message to the open batch again, unless it is known to be stored.
     fn confirm_again(&mut self, exchange: Exchange);
+
+    /// Returns whether the mesh lets this listener supply a subscription.
+    fn may_subscribe(&self, _filter: &TopicFilter) -> bool {
+        true
+    }
 
     /// Returns the hash that names this listener's publishes.
     fn series(&self) -> u64;
@@ -219,6 +224,10 @@ impl<U: Uplink> Publisher<U> {
     /// Returns the position of this listener's last publish.
     pub(super) fn position(&self) -> Position {
         Position { series: self.uplink.series(), number: self.count }
+    }
+
+    pub(super) fn may_subscribe(&self, filter: &TopicFilter) -> bool {
+        self.uplink.may_subscribe(filter)
     }
 
     pub(super) fn has_wills(&self) -> bool {

@@ -253,6 +253,8 @@ impl<U: Uplink> Request<'_, U> {
             Some((SubscribeReasonCode::TopicFilterInvalid, "a filter may have 2,048 bytes and 200 levels"))
         } else if !hub.allows_filter(self.id, topic::unshared(filter)) {
             Some((SubscribeReasonCode::NotAuthorized, "the ACL denies reading every topic that it matches"))
+        } else if !self.publisher.may_subscribe(filter) {
+            Some((SubscribeReasonCode::NotAuthorized, "the listener's rights in the mesh do not allow it"))
         } else if is_new && !hub.has_room(self.id, filter) {
             Some((SubscribeReasonCode::QuotaExceeded, "there are too many subscriptions"))
         } else {

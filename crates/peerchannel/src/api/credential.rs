@@ -4,6 +4,7 @@ use peerchannel_security::{Password, mesh_id};
 use peerchannel_wire::{CredentialKind, MeshName};
 use zeroize::Zeroizing;
 
+use super::member::MemberOption;
 use crate::driver::{CertificateFiles, CheckedChoice, Secret};
 use crate::platform::{Cache, KeyCache, blocking};
 use crate::types::{JoinError, StartError};
@@ -15,9 +16,20 @@ pub(super) struct Credential {
     pub(super) allow_weak_password: bool,
     pub(super) certificate: Option<CertificateFiles>,
     pub(super) open: bool,
+    pub(super) member: Option<MemberOption>,
+    /// Whether the node breaks its own rights, as an attacker would.
+    pub(super) ignores_own_rights: bool,
 }
 
 impl Credential {
+    /// Checks that a join as an enrolled member has no other credential.
+    pub(super) const fn check_unused(&self) -> Result<(), JoinError> {
+        if self.password.is_some() || self.certificate.is_some() || self.open {
+            return Err(JoinError::MemberAndCredential);
+        }
+        Ok(())
+    }
+
     /// Validates the options, and returns the password or ticket secret, if the mesh uses one.
     pub(super) async fn secret(
         &self,

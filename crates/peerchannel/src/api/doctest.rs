@@ -17,6 +17,23 @@ macro_rules! doctest_setup {
             "# let loopback: std::net::SocketAddr = \"127.0.0.1:0\".parse()?;",
         )
     };
+    (certificates) => {
+        concat!(
+            doctest_setup!(),
+            "\n# let folder = tempfile::tempdir()?;",
+            "\n# let (ca_key, key) = (rcgen::KeyPair::generate()?, rcgen::KeyPair::generate()?);",
+            "\n# let mut ca = rcgen::CertificateParams::default();",
+            "\n# ca.distinguished_name.push(rcgen::DnType::CommonName, \"plant CA\");",
+            "\n# ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);",
+            "\n# let ca = rcgen::CertifiedIssuer::self_signed(ca, ca_key)?;",
+            "\n# let mut leaf = rcgen::CertificateParams::new([\"ann\".to_owned()])?;",
+            "\n# leaf.distinguished_name.push(rcgen::DnType::CommonName, \"ann\");",
+            "\n# let folder = folder.path();",
+            "\n# std::fs::write(folder.join(\"ca.pem\"), ca.pem())?;",
+            "\n# std::fs::write(folder.join(\"ann.pem\"), leaf.signed_by(&key, &ca)?.pem())?;",
+            "\n# std::fs::write(folder.join(\"ann.key\"), key.serialize_pem())?;",
+        )
+    };
     (ann) => {
         concat!(
             doctest_setup!(),

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use peerchannel_runtime::time::timeout;
-use peerchannel_wire::{Diagnostics, NodeId};
+use peerchannel_wire::{Diagnostics, NodeId, Right};
 
 use crate::driver::{Command, DriverHandle, connect_to_member};
 use crate::net::diagnostics::Session;
@@ -48,6 +48,7 @@ impl Inspector {
         if self.member == self.driver.info().node {
             return Ok(self.driver.ask(Command::Diagnostics).await?);
         }
+        self.driver.info().rights.check(Right::Diagnostics)?;
         let timed_out = |_| DiagnosticsError::Unreachable("timed out".to_owned());
         timeout(TIMEOUT, self.request()).await.map_err(timed_out)?
     }

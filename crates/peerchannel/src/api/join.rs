@@ -9,16 +9,18 @@ use std::sync::Arc;
 
 use peerchannel_mesh::{Filter, Role};
 use peerchannel_resolver::Resolver;
-use peerchannel_security::{AdmissionRule, Applicant, Identity};
+use peerchannel_security::{AdmissionRule, Applicant, Identity, MemberCredential};
 use peerchannel_transport::{CongestionControl, DatagramSocket};
 use peerchannel_wire::{Features, MemberName, MeshName, Ticket};
 use zeroize::Zeroizing;
 
 use super::credential::Credential;
+use super::member::{Member, MemberOption};
 use super::mesh::Mesh;
 use super::node::NodeOptions;
-use super::{role, spelling};
-use crate::driver::{self, CertificateFiles, CheckedChoice, ResolverChoice};
+use super::resolvers::Spelling;
+use super::{resolvers, role, spelling};
+use crate::driver::{self, CertificateFiles, CertificateSource, CheckedChoice, ResolverChoice};
 use crate::net::{LocalNode, WebSocketOptions};
 use crate::platform::Cache;
 use crate::types::{Config, JoinError, StoreOptions};
@@ -150,20 +152,8 @@ impl Join {
     ///
     /// # Examples
     /// ```
-    #[doc = doctest_setup!()]
+    #[doc = doctest_setup!(certificates)]
     /// # use peerchannel::Mesh;
-    /// # let folder = tempfile::tempdir()?;
-    /// # let (ca_key, key) = (rcgen::KeyPair::generate()?, rcgen::KeyPair::generate()?);
-    /// # let mut ca = rcgen::CertificateParams::default();
-    /// # ca.distinguished_name.push(rcgen::DnType::CommonName, "plant CA");
-    /// # ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    /// # let ca = rcgen::CertifiedIssuer::self_signed(ca, ca_key)?;
-    /// # let mut leaf = rcgen::CertificateParams::new(["ann".to_owned()])?;
-    /// # leaf.distinguished_name.push(rcgen::DnType::CommonName, "ann");
-    /// # let folder = folder.path();
-    /// # std::fs::write(folder.join("ca.pem"), ca.pem())?;
-    /// # std::fs::write(folder.join("ann.pem"), leaf.signed_by(&key, &ca)?.pem())?;
-    /// # std::fs::write(folder.join("ann.key"), key.serialize_pem())?;
     /// use peerchannel::security::CertificateFiles;
     ///
     /// let [ca, certificate, key] = ["ca.pem", "ann.pem", "ann.key"].map(|file| folder.join(file));
@@ -174,6 +164,26 @@ impl Join {
     /// ```
     pub fn certificate(mut self, files: CertificateFiles) -> Self {
         self.credential.certificate = Some(files);
+        self
+    }
+
+    /// Joins as the enrolled member in a file, which is updated when its certificate is renewed. If there is none, a
+    /// ticket from [`Mesh::invite_member`] creates it. Expulsions are kept beside it, in `PATH.expulsions`.
+    pub fn member_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.credential.member = Some(MemberOption::File(path.into()));
+        self
+    }
+
+    /// Joins as an enrolled member, like [`member_file`](Self::member_file), but stores nothing.
+    pub fn member(mut self, credential: MemberCredential) -> Self {
+        self.credential.member = Some(MemberOption::Credential(Box::new(credential)));
+        self
+    }
+
+    /// Skips the checks of this node's own rights, to test that other members enforce them.
+    #[doc(hidden)]
+    pub fn ignore_own_rights(mut self) -> Self {
+        self.credential.ignores_own_rights = true;
         self
     }
 
@@ -526,20 +536,15 @@ impl Join {
         self.config.mesh.standalone |= self.standalone;
         self.config.validate()?;
         let (role, store) = role::resolve(&self.config.mesh, self.role, self.store, self.outbox)?;
-        if self.resolvers.is_empty() {
-            self.resolvers.push(ResolverChoice::Uri("lan".to_owned()));
-        }
-        let resolvers: Result<Vec<CheckedChoice>, _> =
-            std::mem::take(&mut self.resolvers).into_iter().map(|choice| choice.check(&mesh)).collect();
-        let mut resolvers = resolvers?;
-        let other_spelling =
-            resolvers.iter().filter_map(CheckedChoice::mesh_name).find(|name| **name != mesh);
-        if let Some(ticket) = other_spelling.filter(|_| self.literal_name) {
-            return Err(JoinError::TicketOfOtherMesh { ticket: ticket.to_string(), mesh: mesh.to_string() });
-        }
-        CheckedChoice::add_resolvers_of_tickets(&mut resolvers, self.credential.certificate.is_some())?;
+        let member = Member::choose(self.credential.member.take(), &mesh, &mut self.resolvers).await?;
+        let spelling = if self.literal_name { Spelling::Literal } else { Spelling::OfTicket };
+        let has_authorities = member.is_some() || self.credential.certificate.is_some();
+        let resolvers = resolvers::check(self.resolvers, (&mesh, spelling), has_authorities)?;
         let cache = self.cache.as_ref().filter(|_| role == Role::Transient);
-        let password = self.credential.secret(&mesh, &resolvers, cache).await?;
+        let password = match member {
+            Some(_) => self.credential.check_unused().map(|()| None)?,
+            None => self.credential.secret(&mesh, &resolvers, cache).await?,
+        };
         let public = resolvers.iter().any(CheckedChoice::is_public);
         let weak_password = self.credential.allow_weak_password && !public;
         let private = self.node.is_none();
@@ -555,23 +560,25 @@ impl Join {
                 self.options.low_power_connections(self.config.low_power_connections).start().await?.local
             }
         };
-        let (filter, config, certificate, rule) =
-            (self.filter, self.config, self.credential.certificate, self.rule);
         let mut plan = driver::Plan {
             mesh,
             name,
             password,
             weak_password,
-            certificate,
-            rule,
+            certificate: self.credential.certificate.map(CertificateSource::Files),
+            checks_own_rights: !self.credential.ignores_own_rights,
+            rule: self.rule,
             resolvers,
-            filter,
-            config,
+            filter: self.filter,
+            config: self.config,
             private,
             role,
             store,
             dials_only: false,
         };
+        if let Some(member) = member {
+            member.complete(&node, &mut plan).await?;
+        }
         if !self.literal_name {
             spelling::choose(&node, &mut plan).await?;
         }

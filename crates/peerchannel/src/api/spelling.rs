@@ -15,7 +15,7 @@ use peerchannel_wire::MeshId;
 use tokio::sync::watch;
 
 use super::mesh::Mesh;
-use crate::driver::{self, CheckedChoice, Plan};
+use crate::driver::{self, CertificateSource, CheckedChoice, Plan};
 use crate::net::LocalNode;
 use crate::platform::blocking;
 use crate::types::{JoinError, StoreOptions};
@@ -33,6 +33,10 @@ const DHT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(14);
 pub(super) async fn choose(node: &LocalNode, plan: &mut Plan) -> Result<(), JoinError> {
     if let Some(of_ticket) = plan.resolvers.iter().find_map(CheckedChoice::mesh_name) {
         plan.mesh = of_ticket.clone();
+        return Ok(());
+    }
+    if let Some(CertificateSource::Member(member)) = &plan.certificate {
+        plan.mesh = member.credential().mesh().clone();
         return Ok(());
     }
     let (written, normalized) = (plan.mesh.clone(), plan.mesh.normalized());
@@ -64,6 +68,7 @@ fn lookup_of(plan: &Plan) -> Plan {
         password: plan.password.clone(),
         weak_password: plan.weak_password,
         certificate: plan.certificate.clone(),
+        checks_own_rights: true,
         rule: None,
         resolvers: plan.resolvers.clone(),
         filter: None,

@@ -411,6 +411,7 @@ impl Subscribed<Incoming> {
         let resumes_latest = mode == Mode::ResumeLatest;
         let (largest, lossless) = (before.largest(), before.is_lossless());
         let channels = channels?;
+        driver.info().rights.check_read(&channels)?;
         let name = match &channels {
             Channels::All => return Err(HistoryError::AllChannels),
             Channels::Matching(pattern) => pattern.as_name(),

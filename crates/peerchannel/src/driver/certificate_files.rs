@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 use peerchannel_runtime::HAS_FILES;
 use peerchannel_runtime::time::{Instant, sleep_until};
 use peerchannel_security::{
-    Authorities, CertificateError, CertificateHolder, Certification, HistoryTrust, Revocations, TrustStore,
-    X509File,
+    Authorities, CertificateError, CertificateHolder, Certification, HistoryTrust, MemberCredential,
+    Revocations, TrustStore, X509File,
 };
 use peerchannel_transport::Ticks;
 use peerchannel_wire::{Epoch, MemberName, MeshId, NodeId};
@@ -38,16 +38,32 @@ pub struct CertificateFiles {
     key_password_file: Option<PathBuf>,
     revocations: Vec<PathBuf>,
     history: Vec<PathBuf>,
+    expulsions: Option<PathBuf>,
 }
 
 /// The contents of the certificate files, as loaded when joining a mesh.
 pub(crate) struct Loaded {
-    pub(crate) holder: CertificateHolder,
+    pub(crate) holder: Arc<CertificateHolder>,
     pub(crate) history: HistoryTrust,
     authorities: Authorities,
     foreign: Vec<PathBuf>,
-    stamps: Stamps,
-    store: TrustStore,
+    /// `None` for an enrolled member, whose certificates change only by renewal.
+    watched: Option<Watched>,
+}
+
+/// The certificate files of a running node.
+struct Watched {
+    files: CertificateFiles,
+    // The stamps of the files at the last check.
+    stamps: Mutex<Stamps>,
+    // Held throughout a reload, so that an earlier one cannot overwrite the result of a later one.
+    store: Mutex<TrustStore>,
+}
+
+impl Watched {
+    fn lock_stamps(&self) -> MutexGuard<'_, Stamps> {
+        self.stamps.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The parsed contents of the certificate files. Each file is parsed separately, so that one bad file does
@@ -81,6 +97,7 @@ impl CertificateFiles {
             key_password_file: None,
             revocations: Vec::new(),
             history: Vec::new(),
+            expulsions: None,
         }
     }
 
@@ -110,6 +127,18 @@ impl CertificateFiles {
     pub fn trust_history(mut self, path: impl Into<PathBuf>) -> Self {
         self.history.push(path.into());
         self
+    }
+
+    /// Sets the folder in which the node keeps [expulsions](crate::Mesh::expel). It is created with the first one.
+    /// Default: the certificate's path with `.expulsions` appended.
+    #[must_use]
+    pub fn expulsions(mut self, folder: impl Into<PathBuf>) -> Self {
+        self.expulsions = Some(folder.into());
+        self
+    }
+
+    pub(super) fn expulsion_folder(&self) -> PathBuf {
+        self.expulsions.clone().unwrap_or_else(|| self.certificate.with_added_extension("expulsions"))
     }
 
     /// Parses one file that holds certificates, CRLs or a key, without validating them. It accepts the same
@@ -150,9 +179,10 @@ impl CertificateFiles {
             let mut store = TrustStore::new(files.authorities.clone(), configured);
             let Contents { authorities, errors, foreign, holder } =
                 files.contents(&mut store, Ok(passphrase));
-            let holder = holder?;
+            let holder = Arc::new(holder?);
             errors.into_iter().next().map_or(Ok(()), Err)?;
-            Ok(Loaded { holder, history, authorities, foreign, stamps, store })
+            let watched = Some(Watched { files, stamps: Mutex::new(stamps), store: Mutex::new(store) });
+            Ok(Loaded { holder, history, authorities, foreign, watched })
         })
         .await
         .map_err(|error| CertificateFileError::Unreadable { path: self.certificate.clone(), error })?
@@ -288,35 +318,33 @@ pub(crate) struct Delegate {
 
 /// Reloads a mesh's certificates when their files change.
 pub(crate) struct Reloader {
-    files: CertificateFiles,
+    watched: Option<Watched>,
     // The delegation target, and the holder of the certificate that this node presents.
-    delegate: Mutex<(Delegate, CertificateHolder)>,
+    delegate: Mutex<(Delegate, Arc<CertificateHolder>)>,
     certification: Certification,
     registry: Arc<Registry>,
     // Number of reloads so far.
     changes: watch::Sender<u64>,
-    // The stamps of the files at the last check.
-    stamps: Mutex<Stamps>,
-    // Held throughout a reload, so that an earlier one cannot overwrite the result of a later one.
-    store: Mutex<TrustStore>,
 }
 
 impl Loaded {
+    pub(super) fn of_member(credential: &MemberCredential) -> Result<Self, CertificateError> {
+        let (holder, authorities) = (credential.holder(), credential.authorities()?);
+        Ok(Self { holder, history: HistoryTrust::default(), authorities, foreign: Vec::new(), watched: None })
+    }
+
     /// Binds the certificate to a node with a signed delegation. Returns the reloader that updates it when
     /// the files change.
     pub(crate) fn delegate(
         self,
-        files: CertificateFiles,
         delegate: Delegate,
         registry: Arc<Registry>,
     ) -> Result<Arc<Reloader>, CertificateError> {
         let own = self.holder.delegate(&delegate.mesh, &delegate.node, delegate.epoch)?;
         report_foreign_crls(&registry, self.foreign);
         let certification = Certification::new(own, self.authorities);
-        let (changes, stamps, store) =
-            (watch::Sender::new(0), Mutex::new(self.stamps), Mutex::new(self.store));
-        let delegate = Mutex::new((delegate, self.holder));
-        Ok(Arc::new(Reloader { files, delegate, certification, registry, changes, stamps, store }))
+        let (changes, delegate) = (watch::Sender::new(0), Mutex::new((delegate, self.holder)));
+        Ok(Arc::new(Reloader { watched: self.watched, delegate, certification, registry, changes }))
     }
 }
 
@@ -329,16 +357,17 @@ impl Reloader {
         &self.certification
     }
 
-    /// Reloads the certificate files whenever they change. Never completes.
+    /// Reloads the certificate files whenever they change. Completes only if there are none.
     pub(crate) async fn watch(self: Arc<Self>, ticks: Ticks) {
+        let Some(watched) = &self.watched else { return };
         // Unreadable files are retried, because a read error can clear without a change to the file.
         let mut unread: Vec<PathBuf> = Vec::new();
         loop {
             sleep_until(ticks.every(POLL_INTERVAL).after(Instant::now())).await;
-            let (files, retried) = (self.files.clone(), unread.clone());
+            let (files, retried) = (watched.files.clone(), unread.clone());
             let poll = move || (files.stamps(), retried.iter().any(|path| bytes_of(path).is_ok()));
             let Ok((stamps, recovered)) = blocking(poll).await else { continue };
-            let seen = std::mem::replace(&mut *self.lock_stamps(), stamps.clone());
+            let seen = std::mem::replace(&mut *watched.lock_stamps(), stamps.clone());
             if seen == stamps && !recovered {
                 continue;
             }
@@ -363,7 +392,8 @@ impl Reloader {
 
     /// Reloads the certificate files, and returns the first error in each file.
     async fn reload_all(self: &Arc<Self>) -> Vec<CertificateFileError> {
-        let (reloader, path) = (self.clone(), self.files.certificate.clone());
+        let Some(watched) = &self.watched else { return Vec::new() };
+        let (reloader, path) = (self.clone(), watched.files.certificate.clone());
         let errors = blocking(move || reloader.reload_blocking()).await;
         let mut errors =
             errors.unwrap_or_else(|error| vec![CertificateFileError::Unreadable { path, error }]);
@@ -373,44 +403,49 @@ impl Reloader {
     }
 
     fn reload_blocking(&self) -> Vec<CertificateFileError> {
-        if !HAS_FILES {
-            return Vec::new();
-        }
-        let mut store = self.store.lock().unwrap_or_else(PoisonError::into_inner);
-        let stamps = self.files.stamps();
-        let passphrase = self.files.read_passphrase();
-        let trusted = self.files.read_authorities(passphrase.as_ref().ok().and_then(Option::as_ref));
+        let Some(watched) = self.watched.as_ref().filter(|_| HAS_FILES) else { return Vec::new() };
+        let (files, mut store) =
+            (&watched.files, watched.store.lock().unwrap_or_else(PoisonError::into_inner));
+        let stamps = files.stamps();
+        let passphrase = files.read_passphrase();
+        let trusted = files.read_authorities(passphrase.as_ref().ok().and_then(Option::as_ref));
         let trusted = trusted.map(|authorities| store.set_authorities(authorities));
-        let Contents { authorities, errors, foreign, holder } = self.files.contents(&mut store, passphrase);
+        let Contents { authorities, errors, foreign, holder } = files.contents(&mut store, passphrase);
         self.certification.replace_authorities(authorities);
-        let presented = holder.and_then(|holder| self.present(holder));
+        let presented = holder.and_then(|holder| self.present_from_file(holder, &files.certificate));
         self.changes.send_modify(|count| *count += 1);
         report_foreign_crls(&self.registry, foreign);
         let errors: Vec<_> = trusted.err().into_iter().chain(errors).chain(presented.err()).collect();
         if errors.is_empty() {
-            *self.lock_stamps() = stamps;
+            *watched.lock_stamps() = stamps;
             self.registry.event(MeshEvent::CertificatesReloaded);
         }
         errors
     }
 
-    fn lock_stamps(&self) -> MutexGuard<'_, Stamps> {
-        self.stamps.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Switches to a replaced certificate file. Fails if the certificate has another name or other rights.
+    fn present_from_file(&self, holder: CertificateHolder, path: &Path) -> Result<(), CertificateFileError> {
+        let joined = self.delegate.lock().unwrap_or_else(PoisonError::into_inner).0.name.clone();
+        if *holder.name() != joined {
+            let (found, joined) = (holder.name().as_str().to_owned(), joined.as_str().to_owned());
+            return Err(CertificateFileError::OtherHolder { path: path.to_owned(), found, joined });
+        }
+        if holder.rights() != self.certification.own().rights() {
+            return Err(CertificateFileError::OtherRights { path: path.to_owned() });
+        }
+        self.present(Arc::new(holder)).map_err(unusable(path))
     }
 
-    /// Switches to a renewed certificate, which this node presents to peers from now on. Fails if the
-    /// certificate has a different name.
-    fn present(&self, holder: CertificateHolder) -> Result<(), CertificateFileError> {
-        let path = || self.files.certificate.clone();
-        let (Delegate { mesh, node, epoch, name }, presented) =
+    /// Switches to a certificate that an inviter has renewed.
+    pub(super) fn present_renewed(&self, holder: Arc<CertificateHolder>) -> Result<(), CertificateError> {
+        self.present(holder).inspect(|()| self.changes.send_modify(|count| *count += 1))
+    }
+
+    /// Presents a certificate to peers from now on.
+    fn present(&self, holder: Arc<CertificateHolder>) -> Result<(), CertificateError> {
+        let (Delegate { mesh, node, epoch, .. }, presented) =
             &mut *self.delegate.lock().unwrap_or_else(PoisonError::into_inner);
-        if holder.name() != name {
-            let (found, joined) = (holder.name().as_str().to_owned(), name.as_str().to_owned());
-            return Err(CertificateFileError::OtherHolder { path: path(), found, joined });
-        }
-        let own = holder
-            .delegate(mesh, node, *epoch)
-            .map_err(|error| CertificateFileError::Unusable { path: path(), error })?;
+        let own = holder.delegate(mesh, node, *epoch)?;
         // The delegation's signature may differ each time, so only the certificates are compared.
         let before = self.certification.own();
         if (own.own(), own.intermediates()) != (before.own(), before.intermediates()) {

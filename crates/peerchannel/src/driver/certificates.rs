@@ -8,14 +8,17 @@ use peerchannel_mesh::{Input, JobId};
 use peerchannel_runtime::time::Instant;
 use peerchannel_security::{Applicant, CLOCK_SKEW, CertificateError, CertificateFault};
 use peerchannel_transport::Ticks;
-use peerchannel_wire::{Epoch, MemberCertificate, MemberRecord, NodeId};
+use peerchannel_wire::{
+    Epoch, Expulsion, MemberCertificate, MemberName, MemberRecord, NodeId, PublisherRecord,
+};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::certificate_files::Reloader;
 use super::context::Context;
-use crate::platform::unix_time;
-use crate::types::{CertificateRefusal, MeshEvent};
+use super::permissions::{ExpulsionStore, Expulsions};
+use crate::platform::{unix_time, wall_ms};
+use crate::types::{CertificateRefusal, ExpelError, MeshEvent};
 
 /// Maximum number of member certificates that the driver revalidates per wakeup. The limit corresponds to
 /// about 5 ms of extra work (a guess).
@@ -79,6 +82,7 @@ pub(super) struct Certificates {
     budget: usize,
     /// The certificate in this node's member record.
     own: Arc<MemberCertificate>,
+    expulsions: Expulsions,
     expiries: Expiries,
     /// Size above which `expiries` is rebuilt by revalidating all members.
     expiries_max: usize,
@@ -87,12 +91,13 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
-    pub(super) fn new(reloader: Arc<Reloader>, ticks: Ticks) -> Self {
+    pub(super) fn new(reloader: Arc<Reloader>, store: Arc<ExpulsionStore>, ticks: Ticks) -> Self {
         let mut watcher = JoinSet::new();
         watcher.spawn(reloader.clone().watch(ticks));
         Self {
             changes: reloader.changes(),
             own: reloader.certification().own(),
+            expulsions: Expulsions::new(reloader.certification().clone(), store),
             reloader,
             rechecks: VecDeque::new(),
             budget: 0,
@@ -126,6 +131,10 @@ impl Certificates {
     /// [`next_expelled`](Self::next_expelled) may perform. The driver calls this once per wakeup.
     pub(super) fn start_rechecks(&mut self, cx: &Context) {
         self.budget = RECHECKS_PER_WAKE;
+        let expelled = self.expulsions.verify_some(cx);
+        if !expelled.is_empty() {
+            return self.queue_expelled(cx, &expelled);
+        }
         if self.expiries.len() > self.expiries_max {
             return self.queue_all(cx);
         }
@@ -157,6 +166,34 @@ impl Certificates {
         }
     }
 
+    pub(super) fn receive_expulsion(&mut self, expulsion: Expulsion) {
+        self.expulsions.receive(expulsion);
+    }
+
+    /// Expels a name. [`next_expelled`](Self::next_expelled) then yields its nodes.
+    pub(super) fn expel(
+        &mut self,
+        cx: &Context,
+        name: &MemberName,
+    ) -> Result<(Vec<NodeId>, Arc<ExpulsionStore>), ExpelError> {
+        let nodes = self.expulsions.expel(cx, name)?;
+        self.budget = RECHECKS_PER_WAKE;
+        self.queue_expelled(cx, std::slice::from_ref(name));
+        Ok((nodes, self.expulsion_store().clone()))
+    }
+
+    pub(super) const fn expulsion_store(&self) -> &Arc<ExpulsionStore> {
+        self.expulsions.store()
+    }
+
+    /// Queues the members with these names first, and then all others, which those may have invited.
+    fn queue_expelled(&mut self, cx: &Context, names: &[MemberName]) {
+        self.queue_all(cx);
+        let is_named =
+            |record: &MemberRecord| names.iter().any(|name| record.facts().name.matches(name.as_str()));
+        self.rechecks.make_contiguous().sort_by_cached_key(|record| !is_named(record));
+    }
+
     /// Signs a new delegation that binds this node's certificate to a higher epoch, and uses it from now on.
     pub(super) fn delegate_for(&mut self, epoch: Epoch) -> Result<Arc<MemberCertificate>, CertificateError> {
         self.reloader.delegate_for(epoch)?;
@@ -186,7 +223,7 @@ impl Certificates {
     /// Returns when members need to be revalidated next.
     pub(super) fn due(&self) -> Instant {
         let now = Instant::now();
-        if self.rechecks.is_empty() {
+        if self.rechecks.is_empty() && !self.expulsions.has_pending() {
             let expiry = self.expiries.first().unwrap_or(Duration::MAX);
             now + expiry.saturating_sub(unix_time()).min(CHECK_INTERVAL_MAX)
         } else {
@@ -207,9 +244,16 @@ impl Certificates {
     /// Checks the certificate in a member record against the trusted CAs and the application's admission
     /// rule. Also schedules a recheck for the time when the certificate expires.
     fn validate(&mut self, cx: &Context, record: &MemberRecord) -> Result<(), CertificateFault> {
-        let authorities = self.reloader.certification().authorities();
+        let certification = self.reloader.certification();
         let (now, node) = (unix_time(), record.facts().node);
-        let certified = authorities.check_record(&cx.info.mesh, record, now)?;
+        let certified = certification.check_record(&cx.info.mesh, record, now)?;
+        if certification.has_restricted() {
+            cx.core.with(|core, _| core.require_publisher_records());
+        }
+        cx.durable
+            .host()
+            .former_records
+            .insert(PublisherRecord { record: record.clone(), seen_ms: wall_ms() });
         self.expiries.set(node, certified.expires.saturating_add(CLOCK_SKEW).max(now + RECHECK_DELAY));
         let applicant = Applicant::new(node, Some(certified.name));
         if cx.entry.admission.rule().is_some_and(|rule| !rule.admits(&applicant)) {

@@ -9,19 +9,21 @@ use bytes::Bytes;
 use peerchannel_mesh::{BanError, Filter, History, MetadataTooLong, Priority, Reader};
 use peerchannel_security::StretchedPassword;
 use peerchannel_wire::{
-    Attributes, ChannelName, Channels, Diagnostics, NodeId, Revocation, Sequence, StreamId,
+    Attributes, ChannelName, Channels, Diagnostics, MemberName, NodeId, Revocation, Sequence, StreamId,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::certificate_files::Reloader;
 use super::durable::Receipt;
 use super::invite::Invitation;
+use super::permissions::ExpulsionStore;
 use super::reachability::NetworkProbe;
 use crate::dispatch::{Prelude, QueueReceiver};
+use crate::net::LocalNode;
 use crate::net::PeerRoute;
 use crate::types::{
-    Ban, DeliveryError, DirectError, Incoming, InviteError, Left, MemberInfo, MeshSize, MeshStats,
-    PublishError, Reached, Status,
+    Ban, DeliveryError, DirectError, ExpelError, Incoming, InviteError, Left, MemberInfo, MeshSize,
+    MeshStats, PublishError, Reached, Status,
 };
 
 /// A request from a handle to the driver.
@@ -96,6 +98,12 @@ pub(crate) enum Command {
     Revoke { revocation: Revocation, reply: oneshot::Sender<()> },
     /// Returns the reloader of the certificate files, if the mesh uses certificates.
     Reloader(oneshot::Sender<Option<Arc<Reloader>>>),
+    /// Expels a name. Replies with its nodes, and with the store that the caller must flush.
+    Expel { name: MemberName, reply: oneshot::Sender<Result<(Vec<NodeId>, Arc<ExpulsionStore>), ExpelError>> },
+    /// Lists the expelled names.
+    Expelled(oneshot::Sender<Vec<MemberName>>),
+    /// Returns the node that the mesh is joined on.
+    Node(oneshot::Sender<LocalNode>),
     /// Returns the statistics.
     Stats(oneshot::Sender<MeshStats>),
     /// Returns a report of links and counters.

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use peerchannel_mesh::Node;
+use peerchannel_wire::Rights;
 
 use super::certificates::Certificates;
 use super::command::Command;
 use super::history::Request;
 use super::{Driver, access};
+use crate::types::{DirectError, ExpelError};
 
 impl Driver {
     /// Executes a command. Errors in sending a reply are ignored: they only mean that the caller stopped waiting.
@@ -30,8 +32,16 @@ impl Driver {
                 self.replies.await_count(token, reply);
             }
             Command::Direct { to, payload, reply } => {
-                let token = cx.core.with(|core, now| core.send_direct(now, to, payload));
-                self.replies.await_direct(token, reply);
+                let recipient =
+                    cx.core.with(|core, _| core.record_of(to).map(|record| record.rights().clone()));
+                match cx.info.rights.check_direct(&recipient.unwrap_or(Rights::ALL)) {
+                    Ok(()) => {
+                        let token = cx.core.with(|core, now| core.send_direct(now, to, payload));
+                        self.replies.await_direct(token, reply);
+                    }
+                    Err(missing) if missing.is_remote => _ = reply.send(Err(DirectError::RecipientForbidden)),
+                    Err(_) => _ = reply.send(Err(DirectError::Forbidden)),
+                }
             }
             Command::Reach { member, silent, reply } => self.replies.find_route(cx, member, silent, reply),
             Command::SetFilter { channel, filter, reply } => {
@@ -73,6 +83,14 @@ impl Driver {
             Command::Reloader(reply) => {
                 let _ = reply.send(self.credentials.certificates().map(Certificates::reloader));
             }
+            Command::Expel { name, reply } => {
+                let certificates = self.credentials.certificates_mut().ok_or(ExpelError::NoCertificates);
+                let result = certificates.and_then(|certificates| certificates.expel(cx, &name));
+                self.expel_rejected();
+                let _ = reply.send(result);
+            }
+            Command::Expelled(reply) => _ = reply.send(self.view().expelled()),
+            Command::Node(reply) => _ = reply.send(cx.node.clone()),
             Command::Stats(reply) => _ = reply.send(self.view().stats()),
             Command::Positions { channels, reply } => {
                 let positions = self.view().positions(&channels);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use peerchannel_mesh::{Filter, PublishError as Rejection, Unsent};
 use peerchannel_store::{OutboxEntry, OutboxMessage};
-use peerchannel_wire::{ChannelName, MemberName, NodeId};
+use peerchannel_wire::{ChannelName, Channels, MemberName, NodeId};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::command::{Accepted, Command, PublishLane, PublishRequest, WhenBusy};
@@ -17,9 +17,9 @@ use super::info::{MeshInfo, Readiness};
 use super::publish::PUBLISHERS_MAX;
 use super::requester::Requester;
 use super::shared::SharedCore;
-use crate::dispatch::Registry;
+use crate::dispatch::{QueueReceiver, Registry};
 use crate::net::Listeners;
-use crate::types::{HintLog, Left, PublishError};
+use crate::types::{HintLog, Incoming, Incomplete, Left, PublishError};
 
 /// A counted reference to a driver, which stops when the last clone is dropped.
 #[derive(Clone)]
@@ -71,6 +71,14 @@ impl DriverHandle {
         let inner = Arc::new(Inner { shared, publishers, background, requester, hints: HintLog::default() });
         inner.shared.durable.writes().attach(WeakHandle(Arc::downgrade(&inner)));
         Self { inner }
+    }
+
+    /// Opens the queue of a subscription. If this member may read none of `channels`, it yields only a report.
+    pub(crate) fn messages(&self, channels: &Channels, largest: usize) -> QueueReceiver<Incoming> {
+        match self.info().rights.check_read(channels) {
+            Ok(()) => self.registry().messages(channels, largest),
+            Err(missing) => self.registry().failed(Incomplete::forbidden(channels.name().cloned(), missing)),
+        }
     }
 
     pub(crate) fn hints(&self) -> &HintLog {

@@ -216,6 +216,8 @@ fn can_replay(cx: &Context, ReplayStart { channels, history, echo, .. }: &Replay
     let needs_replay = matches!(history, History::From(cursor)
         if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
     let needs_replay = needs_replay || *echo || host.is_standalone();
+    // Only a replay brings the certificates of publishers that have left.
+    let needs_replay = needs_replay || (host.has_restricted() && *history != History::Last(0));
     if needs_replay || channels.name().is_none() || host.knows_archive(&Channels::All) {
         return true;
     }

@@ -6,12 +6,15 @@ use std::sync::{Arc, Weak};
 use peerchannel_mesh::{Node, Time};
 use peerchannel_security::{AdmissionRule, Certification, HistoryTrust};
 use peerchannel_store::Store;
-use peerchannel_wire::{ChannelName, Channels, MemberStatus, NodeId, Sequence, StreamId, Watermark};
+use peerchannel_wire::{
+    ChannelName, Channels, MemberName, MemberStatus, NodeId, Sequence, StreamId, Watermark,
+};
 use tokio::sync::{mpsc, watch};
 
 use super::archives::{Archive, Archives};
 use super::command::{Command, ask};
 use super::info::{MeshInfo, Readiness};
+use super::permissions::FormerRecords;
 use super::shared::SharedCore;
 use crate::dispatch::Registry;
 use crate::types::Left;
@@ -41,6 +44,7 @@ pub(crate) struct Host {
     /// `None` unless the mesh requires certificates.
     pub(super) certification: Option<Certification>,
     pub(super) history_trust: HistoryTrust,
+    pub(super) former_records: FormerRecords,
     pub(super) rule: Option<AdmissionRule>,
     /// This node's store, if it archives any channel.
     pub(super) archive: Option<Arc<Store>>,
@@ -62,6 +66,15 @@ impl Host {
     /// Returns the wall-clock time, in milliseconds since the Unix epoch.
     pub(super) fn now_ms(&self) -> u64 {
         self.registry.clock().now_ms()
+    }
+
+    /// Returns whether members may have limited rights, so that every message needs its publisher's certificate.
+    pub(super) fn has_restricted(&self) -> bool {
+        self.certification.as_ref().is_some_and(Certification::has_restricted)
+    }
+
+    pub(crate) fn expelled_through(&self, name: &MemberName) -> Option<u64> {
+        self.certification.as_ref()?.expelled_through(name)
     }
 
     pub(super) fn is_online(&self) -> bool {

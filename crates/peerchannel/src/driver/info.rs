@@ -2,9 +2,13 @@
 
 use std::net::SocketAddr;
 
-use peerchannel_wire::{CredentialKind, Epoch, MemberName, MeshId, MeshName, NodeId};
+use peerchannel_mesh::Node;
+use peerchannel_wire::{
+    Channels, CredentialKind, Epoch, MemberName, MeshId, MeshName, NodeId, Rights, Sequence, StreamId,
+};
 use tokio::sync::watch;
 
+use super::MemberSource;
 use crate::platform::KeyCache;
 use crate::types::LeaveError;
 
@@ -23,6 +27,23 @@ pub(crate) struct MeshInfo {
     /// The current epoch, which a rejoin raises.
     pub(crate) epoch: watch::Sender<Epoch>,
     pub(crate) local_address: SocketAddr,
+    /// The rights to which this node holds itself.
+    pub(crate) rights: Rights,
+    /// The credential, if the node joined as an enrolled member.
+    pub(crate) member: Option<MemberSource>,
+}
+
+impl MeshInfo {
+    /// Returns the core's position in each stream of `channels` that this member may read.
+    pub(super) fn readable_positions(
+        &self,
+        core: &Node,
+        channels: &Channels,
+    ) -> impl Iterator<Item = (StreamId, Sequence)> {
+        let readable =
+            core.positions(channels).filter(|position| self.rights.may_read(&position.stream.channel));
+        readable.map(|position| (position.stream, position.contiguous))
+    }
 }
 
 /// The conditions that handles can wait for. The driver publishes it on a watch channel.

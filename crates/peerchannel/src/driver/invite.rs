@@ -28,6 +28,8 @@ pub(crate) enum Invitation {
     /// A ticket that admits its holder without the password. If `uses` is set, it limits the number of nodes
     /// admitted, and only this node accepts the ticket.
     Join { lifetime: Duration, uses: Option<NonZeroU32> },
+    /// A ticket for whose secret this node issues a certificate.
+    Enroll { lifetime: Duration, secret: [u8; 32] },
 }
 
 /// The nodes and services through which a mesh can be found.
@@ -52,6 +54,7 @@ pub(crate) fn ticket(
     let ends = |lifetime| now_ms.saturating_add(millis(lifetime));
     let (expires_ms, grant, others) = match invitation {
         Invitation::Find(lifetime) => (lifetime.map(ends), None, members),
+        Invitation::Enroll { lifetime, .. } => (Some(ends(lifetime)), None, &[][..]),
         Invitation::Join { lifetime, uses } => {
             let (id, expires_ms) = (GrantId::from_bytes(rand::random()), ends(lifetime));
             let terms = GrantTerms { id, inviter: info.node, expires_ms, uses };
@@ -61,14 +64,18 @@ pub(crate) fn ticket(
     };
     let (mesh, nodes) = (info.mesh_name.clone(), nodes(info, status, others));
     // Only the inviter accepts a limited-use ticket, so members found through a directory would refuse it.
-    let is_counted = matches!(invitation, Invitation::Join { uses: Some(_), .. });
+    let is_counted = matches!(invitation, Invitation::Join { uses: Some(_), .. } | Invitation::Enroll { .. });
     let directories = directories.into_iter().filter(|_| !is_counted);
     let facts = TicketFacts { mesh, nodes, inviter: info.node, expires_ms, grant };
     let alive = others.iter().filter(|member| member.status == MemberStatus::Alive);
     let urls = alive.filter_map(|member| member.websocket_url.clone());
     let urls = status.websocket_url.iter().cloned().chain(urls);
     let urls = urls.chain(websocket_urls.into_iter().filter(|_| !is_counted));
-    let unsigned = facts.unsigned_with_directories(directories)?.with_websocket_urls(urls);
+    let mut unsigned = facts.unsigned_with_directories(directories)?;
+    if let Invitation::Enroll { secret, .. } = invitation {
+        unsigned = unsigned.with_enrollment(secret);
+    }
+    let unsigned = unsigned.with_websocket_urls(urls);
     let signature = identity.sign(unsigned.transcript().as_bytes());
     Ok(unsigned.sign(signature).to_string())
 }

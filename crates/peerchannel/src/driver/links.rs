@@ -11,9 +11,10 @@ use peerchannel_transport::{
 use peerchannel_wire::limits::{CHANNEL_NAME_MAX, POSITIONS_MAX};
 use peerchannel_wire::{
     ControlFrame, DataFrame, EncodedFrame, LaneEncoder, LinkDiagnostics, LinkNumber, NodeId, PathKind,
-    Position, encode_datagram,
+    Position, Rights, encode_datagram,
 };
 
+use super::context::Context;
 use super::inbox::Inbox;
 use super::link_reader;
 use crate::net::{Opened, Use};
@@ -50,6 +51,8 @@ pub(super) struct Links {
 struct Entry {
     link: Link,
     number: LinkNumber,
+    // The rights in the certificate that the peer was admitted with.
+    rights: Rights,
     // The peer's address as last reported to the core.
     address: SocketAddr,
     interactive: LaneEncoder,
@@ -66,7 +69,7 @@ struct Entry {
 impl Links {
     /// Adds a link and passes its reader to the inbox. Returns the input that announces the link to the core.
     pub(super) fn open(&mut self, inbox: &mut Inbox, opened: Opened) -> Input {
-        let Opened { dial, link, reader, peer, address, rtt, features, usage } = opened;
+        let Opened { dial, link, reader, peer, address, rtt, features, rights, usage } = opened;
         self.opened += 1;
         let (id, number) = (LinkId(self.opened), link.number());
         tracing::debug!(
@@ -76,6 +79,7 @@ impl Links {
         inbox.add_reader(link_reader::events(id, link.clone(), reader));
         let entry = Entry {
             number,
+            rights,
             address: link.connection().remote_address(),
             link,
             interactive: LaneEncoder::new(),
@@ -87,6 +91,14 @@ impl Links {
         };
         self.entries.insert(id, entry);
         Input::LinkOpened(LinkOpened { link: id, peer, dial, address, number, rtt, features })
+    }
+
+    /// Returns whether a linked node may send this one a direct message.
+    pub(super) fn allows_direct(&self, cx: &Context, from: NodeId) -> bool {
+        let mut links =
+            self.entries.values().filter(|entry| entry.link.connection().peer() == from).peekable();
+        (links.peek().is_some() || cx.durable.host().certification.is_none())
+            && cx.listeners.permits(links.try_for_each(|entry| entry.rights.check_direct(&cx.info.rights)))
     }
 
     /// Removes a link whose reader has ended.

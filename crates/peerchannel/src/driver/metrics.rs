@@ -102,6 +102,8 @@ const METRICS: &[Metric] = &[
     total("peerchannel_request_failovers_total", |s| s.request_failovers, "Own requests that lost their worker and may run twice"),
     total("peerchannel_filter_panics_total", |s| s.filter_panics, "Propagation filter panics"),
     total("peerchannel_bad_signatures_total", |s| s.mesh.bad_signatures, "Batches or messages with a bad signature"),
+    total("peerchannel_forbidden_total", |s| s.mesh.forbidden + s.forbidden, "Messages, requests and streams refused for lack of a right"),
+    total("peerchannel_expulsions_total", |s| s.expulsions, "Expulsions that this node knows"),
     total("peerchannel_violations_total", |s| s.mesh.violations, "Protocol violations; each closed its link"),
     total("peerchannel_direct_ignored_total", |s| s.mesh.direct_ignored, "Neighbor frames ignored on direct links"),
     total("peerchannel_links_made_total", |s| s.mesh.links_made, "Outgoing links established"),

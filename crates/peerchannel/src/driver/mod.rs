@@ -28,6 +28,7 @@ mod anchors;
 mod archives;
 mod catch_up;
 mod certificate_files;
+mod certificate_source;
 mod certificates;
 mod checked_mutex;
 mod command;
@@ -56,6 +57,7 @@ mod network;
 mod notifier;
 mod offers;
 mod outputs;
+mod permissions;
 mod publish;
 mod queues;
 mod reachability;
@@ -106,6 +108,8 @@ use crate::platform::{Alarm, PauseWatch, SleepClock};
 use crate::types::MeshEvent;
 
 pub use self::certificate_files::CertificateFiles;
+pub(crate) use self::certificate_source::CertificateSource;
+pub(crate) use self::permissions::MemberSource;
 
 pub(crate) use self::command::{Accepted, Command, PublishLane, Started, WhenBusy, ask};
 pub(crate) use self::cooperate::cooperate;
@@ -260,10 +264,7 @@ impl Driver {
         }
         if let Some(certificates) = self.credentials.certificates_mut() {
             certificates.start_rechecks(&self.cx);
-        }
-        while let Some(node) = self.credentials.certificates_mut().and_then(|all| all.next_expelled(&self.cx))
-        {
-            self.reject(node, Input::Expelled { node });
+            self.expel_rejected();
         }
         self.credentials.password().poll(&self.cx, &self.links, &mut self.tasks);
         if let Some(anchors) = &mut self.anchors {
@@ -309,6 +310,9 @@ impl Driver {
 
     fn handle_link_opened(&mut self, opened: Opened) {
         let connection = opened.link.connection().clone();
+        if opened.rights.is_restricted() {
+            self.cx.core.with(|core, _| core.require_publisher_records());
+        }
         let input = self.links.open(&mut self.inbox, opened);
         self.feed(input);
         self.credentials.password().check_new_link(&self.cx, &mut self.tasks, connection);
@@ -430,6 +434,16 @@ impl Driver {
         has_address
     }
 
+    /// Expels the members whose certificates turn out to be invalid, as far as this wakeup may check them.
+    fn expel_rejected(&mut self) {
+        while let Some(node) = self.credentials.certificates_mut().and_then(|all| all.next_expelled(&self.cx))
+        {
+            self.reject(node, Input::Expelled { node });
+        }
+        // New expulsions are passed on.
+        self.drain();
+    }
+
     /// Disconnects a peer whose credential is no longer valid. `reason` is the input that makes the core
     /// close the peer's links.
     fn reject(&mut self, node: NodeId, reason: Input) {
@@ -447,6 +461,10 @@ impl Driver {
     async fn shut_down(mut self, writer: Option<JoinHandle<()>>) {
         if let Some(anchors) = &mut self.anchors {
             anchors.flush(&self.cx).await;
+        }
+        if let Some(certificates) = self.credentials.certificates() {
+            // A failure was reported when the expulsion arrived.
+            let _ = certificates.expulsion_store().flush().await;
         }
         self.tasks.await_writes().await;
         self.recording.end(&self.view().stats());

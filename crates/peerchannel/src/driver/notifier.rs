@@ -64,6 +64,7 @@ impl Notifier {
     /// Passes an event of the core to the application's event stream or subscriptions.
     pub(super) fn emit(&mut self, cx: &Context, event: Event) {
         match event {
+            Event::Gap { stream, .. } if !cx.info.rights.may_read(&stream.channel) => {}
             Event::Gap { stream, first, last, reason } => {
                 let (name, channel) = (cx.name_of(stream.origin), stream.channel.clone());
                 let gap = Gap::new(stream, name, first, last, reason);

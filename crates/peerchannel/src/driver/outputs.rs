@@ -115,6 +115,12 @@ impl Driver {
             Event::DirectDone { token, result } => self.replies.direct_done(cx, token, result),
             Event::Reached { token, members, of } => self.replies.counted(token, Reached { members, of }),
             Event::GrantRevoked(revocation) => access::revoke_ticket(cx, &revocation),
+            Event::ExpulsionReceived(expulsion) => {
+                if let Some(certificates) = self.credentials.certificates_mut() {
+                    certificates.receive_expulsion(*expulsion);
+                }
+            }
+            Event::Direct { from, .. } if !self.links.allows_direct(cx, from) => {}
             Event::EpochStale { known } => rejoin::raise_epoch(cx, tasks, known),
             Event::Misbehaved { node, .. } => access::penalize(cx, node),
             // The application receives `Left` as its last event, once the driver has shut down.

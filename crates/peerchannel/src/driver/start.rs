@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use peerchannel_mesh::{Filter, Me, Role};
 use peerchannel_security::{Admission, AdmissionRule, Password, StretchError, StretchedPassword, mesh_id};
-use peerchannel_wire::{ArchiveScope, CredentialKind, GrantTerms, MemberName, MeshName};
+use peerchannel_wire::{ArchiveScope, CredentialKind, GrantTerms, MemberName, MeshName, Right, Rights};
 use tokio::sync::watch;
 use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
 use super::Driver;
 use super::anchors::Anchors;
-use super::certificate_files::{CertificateFiles, Delegate, Loaded};
+use super::certificate_files::{Delegate, Loaded};
+use super::certificate_source::CertificateSource;
 use super::certificates::Certificates;
 use super::command::{Command, ask};
 use super::context::Context;
@@ -27,6 +28,7 @@ use super::links::Links;
 use super::metrics::Recording;
 use super::network::Network;
 use super::notifier::Notifier;
+use super::permissions::{self, FormerRecords};
 use super::publish::Publishing;
 use super::queues::Queues;
 use super::reachability::Reachability;
@@ -48,9 +50,11 @@ pub(crate) struct Plan {
     pub(crate) password: Option<Secret>,
     /// Whether passwords that are easy to guess are accepted in a later password change.
     pub(crate) weak_password: bool,
-    /// This member's certificate files, if the mesh requires certificates. A mesh with neither these nor a
+    /// This member's certificate, if the mesh requires certificates. A mesh with neither that nor a
     /// password is open.
-    pub(crate) certificate: Option<CertificateFiles>,
+    pub(crate) certificate: Option<CertificateSource>,
+    /// False only in tests of what other members enforce.
+    pub(crate) checks_own_rights: bool,
     /// The application's rule for admitting peers that have a valid credential.
     pub(crate) rule: Option<AdmissionRule>,
     pub(crate) resolvers: Vec<CheckedChoice>,
@@ -106,10 +110,20 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     };
     plan.resolvers.iter().try_for_each(|choice| choice.check_names(plan.certificate.is_some()))?;
     // The certificate files are validated before an epoch is consumed.
-    let mut loaded = match &plan.certificate {
-        Some(files) => Some(files.load().await?),
+    let (mut loaded, expulsions) = match &plan.certificate {
+        Some(source) => Some((source.load().await?, source.open_expulsions(mesh).await?)),
         None => None,
-    };
+    }
+    .unzip();
+    let (expulsion_store, expulsions) = expulsions.unwrap_or_default();
+    let member = plan.certificate.as_ref().and_then(CertificateSource::member).cloned();
+    let rights = loaded
+        .as_ref()
+        .filter(|_| plan.checks_own_rights)
+        .map_or(Rights::ALL, |it| it.holder.rights().clone());
+    if !plan.config.mesh.origin_auth && (rights.is_restricted() || member.is_some()) {
+        return Err(JoinError::RightsWithoutSignatures);
+    }
     if let Some(Loaded { holder, .. }) = &loaded {
         let asked = std::mem::replace(&mut plan.name, holder.name().clone());
         if !asked.as_str().is_empty() && !plan.name.matches(asked.as_str()) {
@@ -127,16 +141,23 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     .unzip();
     let archive = store.as_ref().and_then(durable::Local::archive);
     if archive.is_some() {
+        rights.check(Right::Archive)?;
         plan.role = Role::Custodian;
     }
     let epoch = node.next_epoch(mesh, store.as_ref().map_or(0, durable::Local::epoch_min)).await?;
     let delegate = Delegate { mesh, node: node.state().id, epoch, name: plan.name.clone() };
     let history_trust = loaded.as_mut().map(|loaded| std::mem::take(&mut loaded.history)).unwrap_or_default();
-    let reloader = match loaded.zip(plan.certificate) {
-        Some((loaded, files)) => Some(loaded.delegate(files, delegate, registry.clone())?),
-        None => None,
-    };
+    let reloader = loaded.map(|loaded| loaded.delegate(delegate, registry.clone())).transpose()?;
     let certification = reloader.as_ref().map(|reloader| reloader.certification().clone());
+    if let Some(certification) = &certification {
+        // Stored expulsions must apply before any peer can be admitted.
+        expulsions.iter().for_each(|expulsion| certification.expel(expulsion));
+        if member.is_some() {
+            certification.expect_restricted();
+        } else if !plan.config.mesh.origin_auth {
+            certification.refuse_restricted();
+        }
+    }
     let local = Local { node: node.state(), certification: certification.as_ref() };
     let (mut discovery, rendezvous) =
         Discovery::open(&mesh, plan.resolvers, &local, password.as_ref(), registry.clone())?;
@@ -177,9 +198,16 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     if state.endpoint.is_low_power() {
         core.confirm_links_after_every_pause();
     }
-    let certificates = reloader.map(|reloader| Certificates::new(reloader, ticks));
-    if let Some(certificates) = &certificates {
-        core.set_certificate(now, certificates.own());
+    let certificates =
+        reloader.clone().map(|reloader| Certificates::new(reloader, expulsion_store.clone(), ticks));
+    if let Some(certification) = &certification {
+        core.set_certificate(now, certification.own());
+        core.set_rights(rights.clone());
+        if certification.has_restricted() {
+            core.require_publisher_records();
+        }
+        // The folder holds no more than the table of an earlier run.
+        expulsions.iter().for_each(|expulsion| _ = core.add_expulsion(now, expulsion));
     }
     if let Some(store) = &archive {
         let scope = ArchiveScope::new(store.id(), store.rules().channels().cloned().collect());
@@ -215,6 +243,8 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         name: plan.name,
         epoch: watch::Sender::new(epoch),
         local_address: state.local_address,
+        rights,
+        member,
     });
     let (inbox, commands, arrivals) = Inbox::new();
     let (relays, suggested) =
@@ -252,6 +282,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         config: plan.config.mesh,
         certification,
         history_trust,
+        former_records: FormerRecords::default(),
         rule: plan.rule,
         archive,
         copied: watch::Sender::default(),
@@ -285,6 +316,19 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         shutdown: Shutdown::new(leave_timeout, plan.private),
     };
     span.in_scope(|| {
+        let Context { info, listeners, registry, .. } = &driver.cx;
+        if let Some(reloader) = reloader {
+            driver.tasks.spawn_background(expulsion_store.run(registry.clone()));
+            if let Some(member) = &info.member {
+                let requests = listeners.accept_builtin(Builtin::Renewal);
+                driver.tasks.spawn_background(permissions::serve_renewals(member.clone(), requests));
+                driver.tasks.spawn_background(permissions::renew(
+                    durable.host().clone(),
+                    member.clone(),
+                    reloader,
+                ));
+            }
+        }
         driver.tasks.spawn_background(replay::serve(durable, sessions));
         driver.tasks.spawn_background(diagnostics);
         // A custodian is in no hurry, and picks its neighbors from all answers.

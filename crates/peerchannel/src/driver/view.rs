@@ -2,7 +2,9 @@
 
 use peerchannel_mesh::{MemberView, NeighborView, Node, Time};
 use peerchannel_transport::Path;
-use peerchannel_wire::{Channels, Diagnostics, MemberRecord, RelayAddress, Sequence, StreamId};
+use peerchannel_wire::{
+    Channels, Diagnostics, MemberName, MemberRecord, RelayAddress, Rights, Sequence, StreamId,
+};
 
 use super::certificates::Certificates;
 use super::context::Context;
@@ -43,6 +45,11 @@ impl View<'_> {
                 store: record.and_then(|record| record.archive_scope()).map(|scope| StoreId(scope.store)),
                 websocket_url: record.and_then(MemberRecord::websocket_url).cloned(),
                 intermittent: record.is_some_and(MemberRecord::is_intermittent),
+                rights: if own {
+                    self.cx.info.rights.clone()
+                } else {
+                    record.map_or(Rights::ALL, |record| record.rights().clone())
+                },
                 node: member.node,
                 name: member.name,
                 status: member.status,
@@ -62,9 +69,14 @@ impl View<'_> {
 
     /// Returns the sequence number up to which this node has each stream in `channels` without a hole.
     pub(super) fn positions<C: FromIterator<(StreamId, Sequence)>>(&self, channels: &Channels) -> C {
-        self.cx.core.with(|core, _| {
-            core.positions(channels).map(|position| (position.stream, position.contiguous)).collect()
-        })
+        self.cx.core.with(|core, _| self.cx.info.readable_positions(core, channels).collect())
+    }
+
+    pub(super) fn expelled(&self) -> Vec<MemberName> {
+        let mut names: Vec<_> =
+            self.cx.core.with(|core, _| core.expulsions().map(|it| it.name.clone()).collect());
+        names.dedup();
+        names
     }
 
     pub(super) fn size(&self) -> MeshSize {
@@ -144,6 +156,8 @@ impl View<'_> {
             recovered: self.cx.registry.recovered(),
             deduplicated: self.cx.registry.deduplicated(),
             requests_refused: self.cx.listeners.counters().refused.get(),
+            forbidden: self.cx.listeners.counters().forbidden.get(),
+            expulsions: self.cx.core.with(|core, _| core.expulsions().len() as u64),
             requests_declined: self.cx.listeners.counters().declined.get(),
             request_failovers: self.cx.listeners.counters().failovers.get(),
             admissions_refused: self.cx.registry.admissions_refused(),

@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 
 use super::clones::CloneProbe;
 use super::inbox::{Arrival, Opened};
+use super::opener::Peer;
 use super::pool::{Use, Uses};
 use super::state::NodeState;
 use super::stream;
@@ -138,7 +139,9 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
                     if is_for_relay(control.connection()) {
                         return relay(&node, &admitted, control).await;
                     }
-                    return hand_over(&node, &admitted, control, usage, began).await;
+                    let certificate = responder.peer_certificate().cloned();
+                    let peer = Peer { features: admitted.features, certificate };
+                    return hand_over(&node, (&admitted, peer), control, usage, began).await;
                 }
                 Output::Refused(refused) => {
                     report_refusal(&node, &responder, peer, address, refused);
@@ -188,7 +191,7 @@ fn answer(node: &NodeState, control: &ControlStream, responder: &mut Responder, 
 
 async fn hand_over(
     node: &NodeState,
-    admitted: &Admitted,
+    (admitted, peer): (&Admitted, Peer),
     control: ControlStream,
     usage: Use,
     began: Instant,
@@ -199,9 +202,9 @@ async fn hand_over(
         // A request session may outlast the mesh, so it must not hold the mesh's entry.
         let listeners = entry.listeners.clone();
         drop(entry);
-        return stream::take(&listeners, control, usage, began).await;
+        return stream::take(&listeners, (control, peer, usage), began).await;
     }
-    let opened = Box::new(Opened::new(None, control, admitted.features, usage));
+    let opened = Box::new(Opened::new(None, control, &peer, usage));
     // If the driver has ended, the failed send drops the link, which closes it.
     let _ = entry.inbox.send(Arrival::Opened(opened)).await;
 }

@@ -12,12 +12,12 @@ use peerchannel_runtime::HAS_UDP;
 use peerchannel_runtime::time::{Instant, sleep, sleep_until, timeout};
 use peerchannel_security::{Admission, Refused, RefusedBy};
 use peerchannel_transport::{CloseReason, ConnectError, Connection, ControlStream, Path};
-use peerchannel_wire::{AdmissionRefusal, CredentialKind, Features, NodeId, RelayAddress};
+use peerchannel_wire::{AdmissionRefusal, CredentialKind, NodeId, RelayAddress};
 use tokio::task::JoinSet;
 
 use super::admit;
 use super::inbox::Opened;
-use super::opener::{AdmissionError, Purpose, run_admission};
+use super::opener::{AdmissionError, Peer, Purpose, run_admission};
 use super::pool::Use;
 use super::relayed::connect_through_relays;
 use super::state::{MeshEntry, NodeState};
@@ -75,9 +75,9 @@ impl fmt::Display for DialError {
     }
 }
 
-/// An admitted control stream, the features that both ends support, and a guard that keeps the connection
+/// An admitted control stream, what is known of its peer, and a guard that keeps the connection
 /// open.
-pub(crate) type AdmittedStream = (ControlStream, Features, Use);
+pub(crate) type AdmittedStream = (ControlStream, Peer, Use);
 
 /// How to reach a member for a byte stream or a request.
 pub(crate) struct PeerRoute {
@@ -100,7 +100,7 @@ pub(crate) async fn dial(
     dial: DialId,
     candidate: &Candidate,
 ) -> Result<Opened, DialError> {
-    let (control, features, usage) = reach(node, mesh, candidate, Purpose::Link).await?;
+    let (control, admitted, usage) = reach(node, mesh, candidate, Purpose::Link).await?;
     let connection = control.connection();
     if node.nat.is_some() && connection.opened_by_us() {
         match connection.path() {
@@ -116,7 +116,7 @@ pub(crate) async fn dial(
     if mesh.admission.kind() != CredentialKind::Open {
         node.gate().admitted(node.now(), peer, *mesh.admission.mesh());
     }
-    Ok(Opened::new(Some(dial), control, features, usage))
+    Ok(Opened::new(Some(dial), control, &admitted, usage))
 }
 
 /// Opens a control stream to a candidate and runs admission, reusing a pooled connection if possible.
@@ -174,7 +174,7 @@ async fn reuse(
     admission: &Admission,
     connection: &Connection,
     purpose: Purpose,
-) -> Option<Result<(ControlStream, Features), AdmissionError>> {
+) -> Option<Result<(ControlStream, Peer), AdmissionError>> {
     let reuse_timeout = REUSE_MIN.max(connection.rtt() * 8);
     match timeout(reuse_timeout, run_admission(node, admission, connection, purpose)).await {
         Err(_) | Ok(Err(AdmissionError::Lost(_))) => None,
@@ -183,12 +183,12 @@ async fn reuse(
 }
 
 fn finish(
-    ended: Result<(ControlStream, Features), AdmissionError>,
+    ended: Result<(ControlStream, Peer), AdmissionError>,
     connection: &Connection,
     usage: Use,
 ) -> Result<AdmittedStream, DialError> {
     let failure = match ended {
-        Ok((control, features)) => return Ok((control, features, usage)),
+        Ok((control, peer)) => return Ok((control, peer, usage)),
         Err(AdmissionError::Lost(why)) => DialFailure::Unreachable(why),
         Err(AdmissionError::Refused(Refused { reason: AdmissionRefusal::Duplicate, .. })) => {
             DialFailure::Oneself

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use peerchannel_mesh::{DialId, LinkId, LinkLoss};
 use peerchannel_transport::{ControlStream, InFlight, Link, LinkReader};
-use peerchannel_wire::{ControlFrame, DataFrame, Features, NodeId};
+use peerchannel_wire::{ControlFrame, DataFrame, Features, NodeId, Rights};
 
+use super::opener::{Peer, rights_of};
 use super::pool::Use;
 
 /// A message in the driver's inbox.
@@ -44,14 +45,16 @@ pub(crate) struct Opened {
     pub(crate) address: SocketAddr,
     pub(crate) rtt: Duration,
     pub(crate) features: Features,
+    pub(crate) rights: Rights,
     pub(crate) usage: Use,
 }
 
 impl Opened {
-    pub(super) fn new(dial: Option<DialId>, control: ControlStream, features: Features, usage: Use) -> Self {
+    pub(super) fn new(dial: Option<DialId>, control: ControlStream, admitted: &Peer, usage: Use) -> Self {
+        let (features, rights) = (admitted.features, rights_of(admitted.certificate.as_deref()).clone());
         let connection = control.connection();
         let (peer, address, rtt) = (connection.peer(), connection.remote_address(), connection.rtt());
         let (link, reader) = control.into_link();
-        Self { dial, link, reader, peer, address, rtt, features, usage }
+        Self { dial, link, reader, peer, address, rtt, features, rights, usage }
     }
 }

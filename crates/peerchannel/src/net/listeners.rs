@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerchannel_runtime::time::Instant;
-use peerchannel_wire::ChannelName;
+use peerchannel_wire::{ChannelName, MissingRight, Right, Rights};
 use tokio::sync::{mpsc, watch};
 
 use super::exchange::{RequestCounters, RequestQueue, SESSION_LIFETIME};
@@ -24,6 +24,7 @@ const WAITING_MAX: usize = 16;
 pub(crate) enum Builtin {
     Replay,
     Diagnostics,
+    Renewal,
 }
 
 impl Builtin {
@@ -32,7 +33,24 @@ impl Builtin {
         match self {
             Self::Replay => "$peerchannel/replay",
             Self::Diagnostics => "$peerchannel/diagnostics",
+            Self::Renewal => "$peerchannel/renewal",
         }
+    }
+
+    /// Checks that a member with `opener`'s rights may open a stream in `channel`, which may be that of a service.
+    /// The services check further rights themselves.
+    pub(super) fn check_opener(channel: &ChannelName, opener: &Rights) -> Result<(), MissingRight> {
+        match Self::of(channel) {
+            Some(Self::Diagnostics) => opener.check(Right::Diagnostics),
+            Some(Self::Replay | Self::Renewal) => Ok(()),
+            None => opener.check_exchange(channel),
+        }
+    }
+
+    pub(super) fn of(channel: &ChannelName) -> Option<Self> {
+        [Self::Replay, Self::Diagnostics, Self::Renewal]
+            .into_iter()
+            .find(|kind| kind.channel() == channel.as_str())
     }
 }
 
@@ -123,9 +141,21 @@ impl Listeners {
             && self.lock().sessions_expired.is_none_or(|expired| expired < began)
     }
 
+    /// Returns whether a peer passed a check of its rights, and counts it otherwise.
+    pub(crate) fn permits(&self, check: Result<(), MissingRight>) -> bool {
+        let refuse = |missing: MissingRight| {
+            tracing::debug!(right = %missing.right, "a member lacks a right");
+            self.counters.forbidden.increment();
+        };
+        check.map_err(refuse).is_ok()
+    }
+
     pub(super) fn stream_listener(&self, channel: &ChannelName) -> Option<StreamListener> {
         let tables = self.lock();
-        tables.builtin.get(channel.as_str()).or_else(|| tables.streams.get(&channel.normalized())).cloned()
+        match Builtin::of(channel) {
+            Some(kind) => tables.builtin.get(kind.channel()).cloned(),
+            None => tables.streams.get(&channel.normalized()).cloned(),
+        }
     }
 
     pub(super) fn request_queue(&self, channel: &ChannelName) -> Option<Arc<RequestQueue>> {

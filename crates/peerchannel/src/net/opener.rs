@@ -1,6 +1,7 @@
 //! The dialing side of admission, on an established connection.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_runtime::time::{Instant, sleep_until, timeout, timeout_at};
@@ -8,7 +9,7 @@ use peerchannel_security::{
     ADMISSION_DEADLINE, Admission, Context, EXPORTER_LABEL, Offer, Opener, Output, Refused, RefusedBy,
 };
 use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError};
-use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, Features};
+use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, Features, MemberCertificate, Rights};
 
 use super::state::NodeState;
 use crate::platform::unix_time;
@@ -25,6 +26,19 @@ pub(super) enum Purpose {
     /// An application byte stream. The dialer signals this purpose by offering only the features of byte
     /// streams and requests.
     Bytes,
+}
+
+/// What admission has established about a peer.
+#[derive(Debug, Clone)]
+pub(crate) struct Peer {
+    /// The features that both ends support.
+    pub(super) features: Features,
+    pub(super) certificate: Option<Arc<MemberCertificate>>,
+}
+
+pub(super) fn rights_of(certificate: Option<&MemberCertificate>) -> &Rights {
+    static ALL: Rights = Rights::ALL;
+    certificate.map_or(&ALL, MemberCertificate::rights)
 }
 
 impl Purpose {
@@ -94,7 +108,7 @@ pub(super) async fn run_admission(
     admission: &Admission,
     connection: &Connection,
     purpose: Purpose,
-) -> Result<(ControlStream, Features), AdmissionError> {
+) -> Result<(ControlStream, Peer), AdmissionError> {
     let mut ended = try_admission(node, admission, connection, purpose).await;
     let other_password =
         Refused { reason: AdmissionRefusal::BadCredential, retry_after: None, by: RefusedBy::Us };
@@ -120,7 +134,7 @@ async fn try_admission(
     admission: &Admission,
     connection: &Connection,
     purpose: Purpose,
-) -> Result<(ControlStream, Features), AdmissionError> {
+) -> Result<(ControlStream, Peer), AdmissionError> {
     // This times out if the peer's stream limit is reached.
     let opened = timeout(OPEN_TIMEOUT, connection.open_control()).await;
     let mut control = opened
@@ -137,7 +151,10 @@ async fn try_admission(
                         AdmissionError::Lost("it does not read the admission handshake".to_owned())
                     })??;
                 }
-                Output::Admitted(admitted) => return Ok((control, admitted.features)),
+                Output::Admitted(admitted) => {
+                    let certificate = opener.peer_certificate().cloned();
+                    return Ok((control, Peer { features: admitted.features, certificate }));
+                }
                 Output::Refused(refused) => {
                     // Flush the last frame in the background.
                     node.spawn(control.finish(CloseReason::Refused));

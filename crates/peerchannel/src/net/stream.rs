@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -10,13 +11,14 @@ use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_transport::{
     ByteStream, CloseReason, Connection, ControlStream, StreamError as ControlError,
 };
-use peerchannel_wire::{ChannelName, Features, NodeId};
+use peerchannel_wire::{ChannelName, Features, MemberCertificate, MissingRight, NodeId, Rights};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
 use super::dial::AdmittedStream;
 use super::exchange;
-use super::listeners::Listeners;
+use super::listeners::{Builtin, Listeners};
+use super::opener::{Peer, rights_of};
 use super::pool::Use;
 use crate::types::StreamError;
 
@@ -40,13 +42,18 @@ pub(super) const BUSY: &[u8] = &[1, 1];
 /// and does not keep the mesh joined.
 pub struct MemberStream {
     bytes: ByteStream,
+    certificate: Option<Arc<MemberCertificate>>,
     // Keeps the connection open.
     _usage: Use,
 }
 
 impl MemberStream {
-    pub(super) fn new(control: ControlStream, usage: Use) -> Result<Self, ControlError> {
-        Ok(Self { bytes: control.into_bytes()?, _usage: usage })
+    pub(super) fn new(
+        control: ControlStream,
+        certificate: Option<Arc<MemberCertificate>>,
+        usage: Use,
+    ) -> Result<Self, ControlError> {
+        Ok(Self { bytes: control.into_bytes()?, certificate, _usage: usage })
     }
 
     pub(super) fn connection(&self) -> &Connection {
@@ -57,6 +64,16 @@ impl MemberStream {
     #[must_use]
     pub fn member(&self) -> NodeId {
         self.bytes.connection().peer()
+    }
+
+    /// Returns the rights of the member at the other end.
+    #[must_use]
+    pub fn rights(&self) -> &Rights {
+        rights_of(self.certificate.as_deref())
+    }
+
+    pub(crate) fn certificate(&self) -> Option<&MemberCertificate> {
+        self.certificate.as_deref()
     }
 
     /// Returns the smoothed round-trip time to the other member.
@@ -114,10 +131,16 @@ pub(crate) async fn open(
     admitted: AdmittedStream,
     channel: &ChannelName,
 ) -> Result<MemberStream, StreamError> {
-    let (mut control, features, usage) = admitted;
+    let (mut control, Peer { features, certificate }, usage) = admitted;
     if !features.contains(Features::BYTE_STREAMS) {
         control.reject(CloseReason::Unused);
         return Err(StreamError::Unsupported);
+    }
+    if Builtin::of(channel).is_none()
+        && let Err(missing) = rights_of(certificate.as_deref()).check_exchange(channel)
+    {
+        control.reject(CloseReason::Unused);
+        return Err(MissingRight::remote(missing).into());
     }
     let lost = |error: ControlError| StreamError::Unreachable(error.to_string());
     let answer = timeout(ACCEPT_TIMEOUT, async {
@@ -131,7 +154,7 @@ pub(crate) async fn open(
         Ok(Err(error)) => return Err(lost(error)),
         Err(_) => return Err(StreamError::Unreachable("it did not answer in time".to_owned())),
     }
-    MemberStream::new(control, usage).map_err(lost)
+    MemberStream::new(control, certificate, usage).map_err(lost)
 }
 
 /// Encodes a name as a length-prefixed frame.
@@ -145,10 +168,11 @@ pub(super) fn frame(text: impl AsRef<[u8]>) -> Bytes {
 
 /// Passes an admitted member's stream or request to the application, or refuses it. `began` is when the
 /// admission began.
-pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usage: Use, began: Instant) {
+pub(super) async fn take(listeners: &Listeners, admitted: AdmittedStream, began: Instant) {
+    let (mut control, Peer { certificate, .. }, usage) = admitted;
     let Ok(Ok(Some(name))) = timeout(ACCEPT_TIMEOUT, control.recv()).await else { return };
     if name == exchange::SESSION {
-        let Ok(stream) = MemberStream::new(control, usage) else { return };
+        let Ok(stream) = MemberStream::new(control, certificate, usage) else { return };
         return exchange::serve_session(listeners, stream, began).await;
     }
     let (asks, name) = match name.strip_prefix(&[exchange::ENQUIRY]) {
@@ -159,10 +183,12 @@ pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usag
         return control.reject(CloseReason::ProtocolViolation);
     };
     if asks {
-        let Ok(stream) = MemberStream::new(control, usage) else { return };
+        let Ok(stream) = MemberStream::new(control, certificate, usage) else { return };
         return exchange::serve_single(listeners, &channel, stream).await;
     }
-    let listener = listeners.stream_listener(&channel);
+    let is_permitted =
+        || listeners.permits(Builtin::check_opener(&channel, rights_of(certificate.as_deref())));
+    let listener = listeners.stream_listener(&channel).filter(|_| is_permitted());
     let (answer, permit) = match listener.map(mpsc::Sender::try_reserve_owned) {
         Some(Ok(permit)) => (TAKEN, Some(permit)),
         Some(Err(mpsc::error::TrySendError::Full(_))) => (BUSY, None),
@@ -172,7 +198,7 @@ pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usag
     let Ok(Ok(())) = timeout(ACCEPT_TIMEOUT, control.send(Bytes::from_static(answer))).await else { return };
     match permit {
         Some(permit) => {
-            if let Ok(stream) = MemberStream::new(control, usage) {
+            if let Ok(stream) = MemberStream::new(control, certificate, usage) {
                 permit.send(stream);
             }
         }

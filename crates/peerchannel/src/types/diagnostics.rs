@@ -1,5 +1,6 @@
 //! The error of a diagnostics request.
 
+use peerchannel_wire::MissingRight;
 use thiserror::Error;
 
 use super::error::{Left, StreamError};
@@ -24,6 +25,9 @@ pub enum DiagnosticsError {
     /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
+    /// This member may not query diagnostics.
+    #[error(transparent)]
+    Forbidden(#[from] MissingRight),
 }
 
 impl From<StreamError> for DiagnosticsError {
@@ -31,6 +35,7 @@ impl From<StreamError> for DiagnosticsError {
         match error {
             StreamError::NotTaken | StreamError::Unsupported => Self::Unsupported,
             StreamError::Busy => Self::Busy,
+            StreamError::Forbidden(missing) => Self::Forbidden(missing),
             StreamError::Left(left) => Self::Left(left),
             StreamError::Unreachable(why) => Self::Unreachable(why),
             other => Self::Unreachable(other.to_string()),

@@ -6,11 +6,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use peerchannel_mesh::{ConfigError, MetadataTooLong};
+use peerchannel_security::IssueError;
 use peerchannel_security::{CertificateError, GrantError, IdentityError, PasswordError, StretchError};
 use peerchannel_store::StoreError;
 use peerchannel_transport::BindError;
+use peerchannel_wire::{MissingRight, ParseRightsError};
 use peerchannel_wire::{NameError, ParseTicketError, PatternError, TicketError};
 use thiserror::Error;
+
+use super::{EnrollError, ExpelError, InviteMemberError, MemberFileError};
 
 use super::leave::LeaveError;
 use super::request_error::RequestError;
@@ -88,6 +92,18 @@ pub enum Error {
     /// Asking a member for diagnostics.
     #[error(transparent)]
     Diagnostics(#[from] super::DiagnosticsError),
+    /// See [`Mesh::invite_member`](crate::Mesh::invite_member).
+    #[error(transparent)]
+    InviteMember(#[from] InviteMemberError),
+    /// See [`Mesh::expel`](crate::Mesh::expel).
+    #[error(transparent)]
+    Expel(#[from] ExpelError),
+    /// See [`create_mesh`](crate::security::create_mesh).
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+    /// A text is not a list of rights.
+    #[error(transparent)]
+    Rights(#[from] ParseRightsError),
 }
 
 impl fmt::Debug for Error {
@@ -216,6 +232,42 @@ pub enum JoinError {
     /// A [standalone](crate::Join::standalone) node was given an outbox without an archive.
     #[error("a standalone node does not use an outbox: give it a store instead")]
     StandaloneOutbox,
+    /// The options need a right that the certificate does not grant.
+    #[error(transparent)]
+    Forbidden(#[from] MissingRight),
+    /// The member file cannot be read or written.
+    #[error(transparent)]
+    MemberFile(#[from] MemberFileError),
+    /// The member file or credential is of another mesh.
+    #[error("the member file is for the mesh {credential:?}, not {mesh:?}")]
+    MemberOfOtherMesh {
+        /// The mesh of the credential.
+        credential: String,
+        /// The mesh to join.
+        mesh: String,
+    },
+    /// A member file, or a ticket that enrolls, was given together with another credential.
+    #[error(
+        "a member file or a ticket that enrolls is the whole credential: remove the password, certificate or `open`"
+    )]
+    MemberAndCredential,
+    /// The ticket did not enroll this node.
+    #[error(transparent)]
+    Enroll(#[from] EnrollError),
+    /// Rights apply, but `origin_auth` is off.
+    #[error("rights need signed messages: leave origin_auth on")]
+    RightsWithoutSignatures,
+    /// A ticket that enrolls was given to a member that has enrolled with another one.
+    #[error(
+        "{} already holds the member {name:?}: join without the ticket, or name a new member file for it",
+        path.as_ref().map_or("the credential".into(), |path| path.to_string_lossy())
+    )]
+    AlreadyEnrolled {
+        /// The name of that member.
+        name: String,
+        /// Its file.
+        path: Option<PathBuf>,
+    },
 }
 
 /// Why a node was not started. Nothing is left behind, so starting can be retried.
@@ -287,6 +339,9 @@ pub enum PublishError {
     /// that one, directly or through further meshes.
     #[error("a filter cannot publish in its own mesh, or in a cycle of meshes: pass the message to a task")]
     Reentrant,
+    /// This member may not publish in the channel.
+    #[error(transparent)]
+    Forbidden(#[from] MissingRight),
 }
 
 /// Why a message is not known to be committed.
@@ -321,6 +376,9 @@ pub enum HistoryError {
     /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
+    /// This member may not read the channel.
+    #[error(transparent)]
+    Forbidden(#[from] MissingRight),
 }
 
 /// Why the members that have a message could not be counted.
@@ -345,6 +403,14 @@ pub enum DirectError {
     /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
+    /// This member may not send direct messages.
+    #[error("this member lacks the right `publish:$direct`: it needs an invitation or a certificate with it")]
+    Forbidden,
+    /// The other member may not receive direct messages.
+    #[error(
+        "the other member lacks the right `read:$direct`: it needs an invitation or a certificate with it"
+    )]
+    RecipientForbidden,
 }
 
 /// Why a byte stream to a member was not opened.
@@ -372,6 +438,9 @@ pub enum StreamError {
     /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
+    /// One of the two members may not both read and publish in the channel.
+    #[error(transparent)]
+    Forbidden(#[from] MissingRight),
 }
 
 /// Why this node's metadata was not set.
@@ -451,14 +520,21 @@ pub enum CertificateFileError {
         /// The name this node has in the mesh.
         joined: String,
     },
+    /// A replacement of the certificate has other rights than the one with which the node joined.
+    #[error("{}: the certificate has other rights than the one in use: restart to use it", path.display())]
+    OtherRights {
+        /// The file.
+        path: PathBuf,
+    },
 }
 
 impl CertificateFileError {
     pub(crate) fn path(&self) -> &Path {
         match self {
-            Self::Unreadable { path, .. } | Self::Unusable { path, .. } | Self::OtherHolder { path, .. } => {
-                path
-            }
+            Self::Unreadable { path, .. }
+            | Self::Unusable { path, .. }
+            | Self::OtherHolder { path, .. }
+            | Self::OtherRights { path } => path,
         }
     }
 }

@@ -167,7 +167,7 @@ pub enum MeshEvent {
         /// The listen address.
         address: SocketAddr,
     },
-    /// A member's certificate was revoked or has expired, so it is no longer a member, regardless of its
+    /// A member's certificate was revoked, was expelled or has expired, so it is no longer a member, regardless of its
     /// links and messages. [`MemberDown`](Self::MemberDown) follows, and [`NeighborDown`](Self::NeighborDown)
     /// if there was a link.
     Expelled {
@@ -192,6 +192,16 @@ pub enum MeshEvent {
     /// The certificate files changed and cannot be used, so their previous contents stay in effect.
     CertificatesUnusable {
         /// Which file, and what is wrong with it.
+        error: String,
+    },
+    /// An inviter has renewed this member's certificate, and [`Mesh::credential`](crate::Mesh::credential) has it.
+    CertificateRenewed {
+        /// When the new certificate expires.
+        expires: std::time::SystemTime,
+    },
+    /// A renewed certificate or an expulsion is in effect, but cannot be written to disk. The node keeps trying.
+    CredentialNotSaved {
+        /// Which file, and why.
         error: String,
     },
     /// The issuer of a CRL is not among the known CAs. The CRL is verified and applied when a peer
@@ -436,6 +446,8 @@ impl fmt::Display for MeshEvent {
             Self::CertificatesUnusable { error } => {
                 write!(f, "{error}; the previous certificates stay in effect")
             }
+            Self::CertificateRenewed { .. } => f.write_str("this member's certificate was renewed"),
+            Self::CredentialNotSaved { error } => f.write_str(error),
             Self::ForeignRevocations { file } => write!(
                 f,
                 "{}: no authority of this mesh issued this revocation list: it applies only to peers that \

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use peerchannel_mesh::IncompleteReason;
-use peerchannel_wire::{ChannelName, NameError};
+use peerchannel_wire::{ChannelName, MissingRight, NameError};
 
 /// A report that messages may be missing, and that the node cannot identify them. Unlike a
 /// [`Gap`](crate::Gap), it moves no cursor, and the messages may still arrive.
@@ -14,23 +14,35 @@ pub struct Incomplete {
     pub channel: Option<ChannelName>,
     /// Why messages may be missing.
     pub reason: IncompleteReason,
-    name_error: Option<NameError>,
+    cause: Option<Cause>,
+}
+
+/// Why a subscription cannot begin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Cause {
+    Name(NameError),
+    Forbidden(MissingRight),
 }
 
 impl Incomplete {
     pub(crate) const fn new(channel: Option<ChannelName>, reason: IncompleteReason) -> Self {
-        Self { channel, reason, name_error: None }
+        Self { channel, reason, cause: None }
     }
 
     pub(crate) const fn invalid_channel(error: NameError) -> Self {
-        Self { channel: None, reason: IncompleteReason::InvalidChannel, name_error: Some(error) }
+        Self { channel: None, reason: IncompleteReason::InvalidChannel, cause: Some(Cause::Name(error)) }
+    }
+
+    pub(crate) const fn forbidden(channel: Option<ChannelName>, missing: MissingRight) -> Self {
+        Self { channel, reason: IncompleteReason::Forbidden, cause: Some(Cause::Forbidden(missing)) }
     }
 }
 
 impl fmt::Display for Incomplete {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.name_error {
-            Some(error) => write!(f, "[cannot subscribe: {error}]"),
+        match &self.cause {
+            Some(Cause::Name(error)) => write!(f, "[cannot subscribe: {error}]"),
+            Some(Cause::Forbidden(missing)) => write!(f, "[cannot subscribe: {missing}]"),
             None => write!(f, "[messages may be missing: {}]", self.reason),
         }
     }

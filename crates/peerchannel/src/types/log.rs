@@ -44,6 +44,8 @@ impl MeshEvent {
             Self::FormerPasswordEnded => "former_password_ended",
             Self::CertificatesReloaded => "certificates_reloaded",
             Self::CertificatesUnusable { .. } => "certificates_unusable",
+            Self::CertificateRenewed { .. } => "certificate_renewed",
+            Self::CredentialNotSaved { .. } => "credential_not_saved",
             Self::ForeignRevocations { .. } => "foreign_revocations",
             Self::StoreFailed { .. } => "store_failed",
             Self::StoreDamaged { .. } => "store_damaged",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use peerchannel_wire::MissingRight;
 use peerchannel_wire::NameError;
 use thiserror::Error;
 
@@ -69,6 +70,9 @@ pub enum RequestError {
     /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
+    /// This member may not publish in the channel, or the other may not both read and publish in it.
+    #[error(transparent)]
+    Forbidden(#[from] MissingRight),
 }
 
 impl RequestError {
@@ -101,6 +105,7 @@ impl From<StreamError> for RequestError {
             StreamError::Unreachable(why) => Self::Unreachable(why),
             StreamError::NotTaken => Self::NotTaken,
             StreamError::Busy => Self::Busy,
+            StreamError::Forbidden(missing) => Self::Forbidden(missing),
             StreamError::Unsupported => Self::Unsupported,
             StreamError::Left(left) => Self::Left(left),
         }

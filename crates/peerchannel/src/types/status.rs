@@ -42,6 +42,8 @@ pub struct MemberInfo {
     pub websocket_url: Option<WebSocketUrl>,
     /// Whether it is [intermittent](crate::MeshConfig::intermittent), as every browser is.
     pub intermittent: bool,
+    /// What its certificate allows. Without certificates, every member has all rights.
+    pub rights: peerchannel_wire::Rights,
 }
 
 /// A neighbor: the node at the other end of a link.
@@ -151,6 +153,10 @@ pub struct MeshStats {
     /// Incoming requests refused because too many were pending; see
     /// [`Channel::requests`](crate::Channel::requests).
     pub requests_refused: u64,
+    /// Incoming streams, requests and direct messages that were refused because their sender lacks a right.
+    pub forbidden: u64,
+    /// Number of expulsions that this node knows.
+    pub expulsions: u64,
     /// Incoming requests to any worker that this node declined because its application was busy.
     pub requests_declined: u64,
     /// Times that a request of this node lost its worker and went back to waiting for one. Each may have

@@ -21,6 +21,7 @@ mod lifecycle;
 mod membership;
 mod nats;
 mod parity;
+mod permissions;
 #[path = "../../../transport/tests/transport/port.rs"]
 mod port;
 mod presence;

@@ -2,6 +2,7 @@
 //! requests admission.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_wire::{
@@ -38,6 +39,7 @@ pub struct Opener {
     // The application's rule for accepting the responder.
     rule: Option<AdmissionRule>,
     peer: NodeId,
+    peer_certificate: Option<Arc<MemberCertificate>>,
     // Start time of the attempt, which is short enough to use this time throughout.
     unix_time: Duration,
     outbox: Outbox,
@@ -99,6 +101,7 @@ impl Opener {
             rule: admission.rule.clone(),
             peer: context.peer,
             unix_time: context.unix_time,
+            peer_certificate: None,
             outbox: Outbox::default(),
         };
         let banned = admission.bans.left(now, &context.peer).is_some();
@@ -203,6 +206,12 @@ impl Opener {
         }
     }
 
+    /// Returns the peer's certificate, once it is verified.
+    #[must_use]
+    pub const fn peer_certificate(&self) -> Option<&Arc<MemberCertificate>> {
+        self.peer_certificate.as_ref()
+    }
+
     /// Returns the maximum size in bytes of the next frame from the responder. The caller must treat a longer
     /// frame as malformed, without reading it.
     #[must_use]
@@ -297,15 +306,16 @@ impl Opener {
 
     /// Verifies the responder's certificate, and only then sends this node's certificate. Thus only members
     /// learn the name in this node's certificate.
-    fn verify_certificate(&mut self, shown: &MemberCertificate, version: u32, features: Features) {
+    fn verify_certificate(&mut self, shown: &Arc<MemberCertificate>, version: u32, features: Features) {
         let Some(certification) = &self.certification else {
             return self.outbox.refuse(AdmissionRefusal::Malformed, None);
         };
-        match certification.authorities().check(&self.mesh, &self.peer, shown, self.unix_time) {
+        match certification.check(&self.mesh, &self.peer, shown, self.unix_time) {
             Ok(certified) if !self.admits(Some(certified.name.clone())) => {
                 self.outbox.refuse(AdmissionRefusal::Declined, None);
             }
             Ok(_) => {
+                self.peer_certificate = Some(shown.clone());
                 self.outbox.send(AdmissionFrame::Certificate(certification.own()));
                 self.state = State::AwaitAdmitted { version, features };
             }

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_wire::{
@@ -62,6 +63,7 @@ pub struct Responder {
     proven: Option<StretchedPassword>,
     // The mesh the peer asked for, once its hello named one of ours.
     mesh: Option<MeshId>,
+    peer_certificate: Option<Arc<MemberCertificate>>,
     outbox: Outbox,
 }
 
@@ -130,7 +132,17 @@ impl Responder {
         };
         let state = if permit.is_some() { State::AwaitHello } else { State::Done };
         let (seed, deadline) = (Zeroizing::new(seed), now + ADMISSION_DEADLINE);
-        Self { state, permit, seed, deadline, grant: None, proven: None, mesh: None, outbox }
+        Self {
+            state,
+            permit,
+            seed,
+            deadline,
+            grant: None,
+            proven: None,
+            mesh: None,
+            peer_certificate: None,
+            outbox,
+        }
     }
 
     /// Handles a frame from the opener. In a mesh with a password, this costs three scalar multiplications
@@ -166,6 +178,7 @@ impl Responder {
                 let admitted = *admitted;
                 match verify_certificate(&admitted.mesh, shown, reception) {
                     Ok(name) => {
+                        self.peer_certificate = Some(shown.clone());
                         self.admit(
                             now,
                             admitted,
@@ -179,6 +192,12 @@ impl Responder {
             }
             _ => self.refuse(now, AdmissionRefusal::Malformed, None, reception.gate),
         }
+    }
+
+    /// Returns the peer's certificate, once it is verified.
+    #[must_use]
+    pub const fn peer_certificate(&self) -> Option<&Arc<MemberCertificate>> {
+        self.peer_certificate.as_ref()
     }
 
     /// Returns the maximum size in bytes of the next frame from the opener. The caller must treat a longer
@@ -444,12 +463,10 @@ fn verify_certificate(
     let certification = admission(mesh, reception).and_then(Admission::certification);
     let certification = certification.ok_or(AdmissionRefusal::UnknownMesh)?;
     let Context { peer, unix_time, .. } = reception.context;
-    certification.authorities().check(mesh, &peer, shown, unix_time).map(|certified| certified.name).map_err(
-        |fault| {
-            tracing::debug!(peer = %peer.short(), %fault, "a certificate is not accepted");
-            fault.refusal()
-        },
-    )
+    certification.check(mesh, &peer, shown, unix_time).map(|certified| certified.name).map_err(|fault| {
+        tracing::debug!(peer = %peer.short(), %fault, "a certificate is not accepted");
+        fault.refusal()
+    })
 }
 
 /// Finds the mesh that `tag` identifies. A tag is the keyed hash of a mesh id that an opener sends in its

@@ -3,16 +3,17 @@
 use std::fmt;
 use std::time::Duration;
 
-use peerchannel_wire::{MemberCertificate, MemberRecord, MeshId, NodeId};
+use peerchannel_wire::{MemberCertificate, MemberRecord, MeshId, NodeId, Rights};
 use rustls::SignatureScheme;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
-use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
+use webpki::{EndEntityCert, VerifiedPath};
 
 use super::crl::Crl;
 use super::hierarchy::{Certificate, Hierarchy};
 use super::revocation::RevocationChecker;
 use super::subject::{self, Subject};
+use super::terms::{Lineage, MemberUsage, Terms};
 use super::{CLOCK_SKEW, CertificateError, CertificateFault, Certified, DIRECTORY, Revocations, X509File};
 use crate::tls::provider;
 
@@ -33,6 +34,8 @@ pub(super) const SCHEMES: &[SignatureScheme] = &[
 /// Only the configured CAs are trusted. The public web PKI is not.
 pub struct Authorities {
     roots: Vec<TrustAnchor<'static>>,
+    /// The most that each of `roots` can grant.
+    root_rights: Vec<Rights>,
     revocations: Revocations,
     // Invariant: its hierarchy starts with the certificates of `roots`, in the same order.
     checker: RevocationChecker,
@@ -55,20 +58,27 @@ impl Authorities {
     /// [`CertificateError`] if the file has no certificate, or one that cannot be an authority.
     pub fn new(file: &X509File) -> Result<Self, CertificateError> {
         let revocations = Revocations::from_file(file)?;
-        let mut roots = Vec::new();
+        let (mut roots, mut root_rights) = (Vec::new(), Vec::new());
         for (der, certificate) in file.certificates.iter().zip(&revocations.certificates) {
             if !certificate.is_ca {
                 return Err(CertificateError::NoAuthority(certificate.subject.0.clone()));
             }
             let anchor = webpki::anchor_from_trusted_cert(der);
             roots.push(anchor.map_err(|error| CertificateError::Damaged(error.to_string()))?.to_owned());
+            root_rights.push(Terms::read(der)?.rights);
         }
         if roots.is_empty() {
             return Err(CertificateError::NoCertificate);
         }
         let hierarchy = Hierarchy::new(&revocations.certificates, &[], &[]);
         let checker = RevocationChecker::new(hierarchy, revocations.crls.clone());
-        Ok(Self { roots, revocations, checker, algorithms: provider().signature_verification_algorithms })
+        Ok(Self {
+            roots,
+            root_rights,
+            revocations,
+            checker,
+            algorithms: provider().signature_verification_algorithms,
+        })
     }
 
     /// Adds the CRLs in `lists`, in any form that [`Revocations::read`] accepts. A CRL applies even after its
@@ -116,7 +126,13 @@ impl Authorities {
     pub(super) fn without_crls(&self) -> Self {
         let revocations = Revocations { crls: Vec::new(), certificates: self.anchors().to_vec() };
         let checker = RevocationChecker::new(Hierarchy::new(self.anchors(), &[], &[]), Vec::new());
-        Self { roots: self.roots.clone(), revocations, checker, algorithms: self.algorithms }
+        Self {
+            roots: self.roots.clone(),
+            root_rights: self.root_rights.clone(),
+            revocations,
+            checker,
+            algorithms: self.algorithms,
+        }
     }
 
     /// Returns whether a trust anchor directly issued any of the CRLs in `lists`.
@@ -131,7 +147,13 @@ impl Authorities {
     pub(super) fn with_checker(&self, checker: RevocationChecker) -> Self {
         let (crls, certificates) = (checker.crls.clone(), checker.hierarchy.certificates.clone());
         let revocations = Revocations { crls, certificates };
-        Self { roots: self.roots.clone(), revocations, checker, algorithms: self.algorithms }
+        Self {
+            roots: self.roots.clone(),
+            root_rights: self.root_rights.clone(),
+            revocations,
+            checker,
+            algorithms: self.algorithms,
+        }
     }
 
     pub(super) fn anchors(&self) -> &[Certificate] {
@@ -154,19 +176,25 @@ impl Authorities {
         shown: &MemberCertificate,
         now: Duration,
     ) -> Result<Certified, CertificateFault> {
-        // A page has no certificate files, and so need not download the code that verifies them.
-        if cfg!(target_family = "wasm") {
-            return Err(CertificateFault::from(webpki::Error::UnknownIssuer));
-        }
+        self.check_with_lineage(mesh, node, shown, now).map(|(certified, _)| certified)
+    }
+
+    pub(super) fn check_with_lineage(
+        &self,
+        mesh: &MeshId,
+        node: &NodeId,
+        shown: &MemberCertificate,
+        now: Duration,
+    ) -> Result<(Certified, Lineage), CertificateFault> {
         let der = CertificateDer::from(shown.own().as_ref());
         let own = EndEntityCert::try_from(&der)?;
         let issuers: Vec<CertificateDer<'_>> =
             shown.intermediates().iter().map(|issuer| CertificateDer::from(issuer.as_ref())).collect();
-        let path = match self.verify(&own, &issuers, now) {
-            Err(webpki::Error::CertExpired { .. }) => {
-                self.verify(&own, &issuers, now.saturating_sub(CLOCK_SKEW))
-            }
-            Err(webpki::Error::CertNotValidYet { .. }) => self.verify(&own, &issuers, now + CLOCK_SKEW),
+        let usage = MemberUsage { is_restricted: shown.rights().is_restricted() };
+        let verify = |at| self.verify(&own, &issuers, usage, at);
+        let path = match verify(now) {
+            Err(webpki::Error::CertExpired { .. }) => verify(now.saturating_sub(CLOCK_SKEW)),
+            Err(webpki::Error::CertNotValidYet { .. }) => verify(now + CLOCK_SKEW),
             other => other,
         }?;
         self.check_delegation(&own, mesh, node, shown, now)?;
@@ -186,7 +214,38 @@ impl Authorities {
         if constrained && !subject.name_is_dns {
             return Err(CertificateFault::NameNotPermitted);
         }
-        Ok(Certified { name: subject.name, expires })
+        let lineage = self.check_rights(&subject, shown, &path)?;
+        Ok((Certified { name: subject.name, expires }, lineage))
+    }
+
+    /// Checks that the member states the rights in its certificate, and that each issuer has the rights that it grants.
+    fn check_rights(
+        &self,
+        subject: &Subject,
+        shown: &MemberCertificate,
+        path: &VerifiedPath<'_>,
+    ) -> Result<Lineage, CertificateFault> {
+        let fault = |why: &str| Err(CertificateFault::BadRights(why.to_owned()));
+        let (mut granted, mut lineage) = (Terms::read(shown.own())?, Lineage::default());
+        if granted.rights != *shown.rights() {
+            return fault("the member states others");
+        }
+        lineage.push(&subject.name, &granted);
+        for issuer in path.intermediate_certificates() {
+            let terms = Terms::read(&issuer.der())?;
+            if !terms.rights.covers(&granted.rights) {
+                return fault("they exceed those of its issuer");
+            }
+            if terms.renewal.is_some() {
+                lineage.push(&Subject::read(&issuer.der())?.name, &terms);
+            }
+            granted = terms;
+        }
+        let mut roots = self.roots.iter().zip(&self.root_rights);
+        if !roots.any(|(root, rights)| std::ptr::eq(root, path.anchor()) && rights.covers(&granted.rights)) {
+            return fault("they exceed those of its CA");
+        }
+        Ok(lineage)
     }
 
     /// Verifies the certificate that a directory presented. TLS must already have authenticated the
@@ -200,6 +259,10 @@ impl Authorities {
         shown: &MemberCertificate,
         now: Duration,
     ) -> Result<Certified, CertificateFault> {
+        // Any inviter can choose the name of a certificate with limits.
+        if shown.rights().is_restricted() {
+            return Err(CertificateFault::WrongUsage);
+        }
         self.check(&DIRECTORY, node, shown, now)
     }
 
@@ -214,13 +277,23 @@ impl Authorities {
         record: &MemberRecord,
         now: Duration,
     ) -> Result<Certified, CertificateFault> {
+        self.check_record_with_lineage(mesh, record, now).map(|(certified, _)| certified)
+    }
+
+    pub(super) fn check_record_with_lineage(
+        &self,
+        mesh: &MeshId,
+        record: &MemberRecord,
+        now: Duration,
+    ) -> Result<(Certified, Lineage), CertificateFault> {
         let facts = record.facts();
         let shown = facts.certificate.as_ref().filter(|shown| shown.delegation().epoch == facts.epoch);
-        let certified = self.check(mesh, &facts.node, shown.ok_or(CertificateFault::Missing)?, now)?;
+        let shown = shown.ok_or(CertificateFault::Missing)?;
+        let (certified, lineage) = self.check_with_lineage(mesh, &facts.node, shown, now)?;
         if certified.name != facts.name {
             return Err(CertificateFault::OtherName);
         }
-        Ok(certified)
+        Ok((certified, lineage))
     }
 
     /// Builds a certification path that is valid at time `at`.
@@ -228,6 +301,7 @@ impl Authorities {
         &'a self,
         own: &'a EndEntityCert<'a>,
         issuers: &'a [CertificateDer<'a>],
+        usage: MemberUsage,
         at: Duration,
     ) -> Result<VerifiedPath<'a>, webpki::Error> {
         own.verify_for_usage(
@@ -235,7 +309,7 @@ impl Authorities {
             &self.roots,
             issuers,
             UnixTime::since_unix_epoch(at),
-            KeyUsage::client_auth(),
+            usage,
             None,
             Some(&|path| self.check_revocation(path)),
         )

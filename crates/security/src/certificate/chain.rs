@@ -3,10 +3,12 @@
 
 use std::sync::Arc;
 
+use peerchannel_wire::Rights;
 use rustls::sign::SigningKey;
 use x509_parser::prelude::X509Version;
 
 use super::hierarchy::Certificate;
+use super::terms::Terms;
 use super::{CertificateError, X509File, subject};
 use crate::tls::provider;
 
@@ -70,13 +72,23 @@ impl X509File {
         let missing = |extension, usage| Err(CertificateError::MissingUsage { extension, usage });
         if own.is_ca() {
             Err(CertificateError::AuthorityAsMember)
-        } else if matches!(own.extended_key_usage(), Ok(Some(usage)) if !usage.value.client_auth) {
+        } else if !self.rights()?.is_restricted()
+            && matches!(own.extended_key_usage(), Ok(Some(usage)) if !usage.value.client_auth)
+        {
             missing("extendedKeyUsage", "clientAuth")
         } else if matches!(own.key_usage(), Ok(Some(usage)) if !usage.value.digital_signature()) {
             missing("keyUsage", "digitalSignature")
         } else {
             Ok(())
         }
+    }
+
+    /// Returns the rights in the first certificate, without verifying it.
+    ///
+    /// # Errors
+    /// [`CertificateError`] if there is no certificate, or its rights are invalid.
+    pub fn rights(&self) -> Result<Rights, CertificateError> {
+        Ok(Terms::read(self.certificates.first().ok_or(CertificateError::NoCertificate)?)?.rights)
     }
 
     pub(super) fn signing_key(&self) -> Result<Arc<dyn SigningKey>, CertificateError> {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_wire::{Delegation, Epoch, MemberCertificate, MemberName, MeshId, NodeId};
+use peerchannel_wire::{Delegation, Epoch, MemberCertificate, MemberName, MeshId, NodeId, Rights};
 use rustls::sign::SigningKey;
 
 use super::authorities::SCHEMES;
@@ -21,6 +21,7 @@ pub struct CertificateHolder {
     pub(super) certificates: Vec<Certificate>,
     key: Arc<dyn SigningKey>,
     subject: Subject,
+    rights: Rights,
 }
 
 impl CertificateHolder {
@@ -51,13 +52,23 @@ impl CertificateHolder {
             .filter(|(at, (_, certificate))| *at == 0 || !certificate.issued(&certificate.signed))
             .map(|(_, (der, _))| Bytes::copy_from_slice(der))
             .collect();
-        Ok(Self { chain, certificates, key: file.signing_key()?, subject })
+        Ok(Self { chain, certificates, key: file.signing_key()?, subject, rights: file.rights()? })
     }
 
     /// Returns the member name in the certificate.
     #[must_use]
     pub const fn name(&self) -> &MemberName {
         &self.subject.name
+    }
+
+    /// Returns the rights in the certificate.
+    #[must_use]
+    pub const fn rights(&self) -> &Rights {
+        &self.rights
+    }
+
+    pub(super) const fn expires(&self) -> std::time::Duration {
+        self.subject.expires
     }
 
     /// Signs a delegation that lets `node` use this certificate in one epoch of `mesh`, until the certificate
@@ -78,6 +89,7 @@ impl CertificateHolder {
             .sign(delegation.transcript(mesh, node).as_bytes())
             .map_err(|error| CertificateError::Key(error.to_string()))?;
         MemberCertificate::new(self.chain.clone(), delegation, signer.scheme().into(), signature.into())
+            .and_then(|certificate| certificate.with_rights(self.rights.clone()))
             .map_err(CertificateError::TooLong)
     }
 

@@ -1,11 +1,19 @@
-//! A member's own certificate and trusted CAs, which can be replaced at run time. A mesh's admission
+//! A member's own certificate, its trusted CAs and the expelled names, which change at run time. A mesh's admission
 //! handshakes and its member table share them.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
 
-use peerchannel_wire::MemberCertificate;
+use peerchannel_wire::{Expulsion, MemberCertificate, MemberName, MemberRecord, MeshId, NodeId, Right};
 
-use super::Authorities;
+use super::expelled::{Expelled, ExpulsionFault};
+use super::terms::Lineage;
+use super::{Authorities, CertificateFault, Certified};
+use crate::verify;
+
+/// How far ahead of this node's clock an expulsion may be dated, in seconds.
+const DATED_AHEAD_MAX: u64 = 24 * 3600;
 
 /// A member's own certificate and the CAs by which it verifies peers. Clones share the state, so a
 /// replacement applies to all later admissions.
@@ -16,6 +24,9 @@ pub struct Certification(Arc<Shared>);
 struct Shared {
     own: RwLock<Arc<MemberCertificate>>,
     authorities: RwLock<Arc<Authorities>>,
+    expelled: RwLock<Expelled>,
+    has_restricted: AtomicBool,
+    refuses_restricted: AtomicBool,
 }
 
 impl Certification {
@@ -23,8 +34,113 @@ impl Certification {
     /// node for the mesh and for the node's current epoch.
     #[must_use]
     pub fn new(own: MemberCertificate, authorities: Authorities) -> Self {
+        let has_restricted = own.rights().is_restricted().into();
+        let (expelled, refuses_restricted) = Default::default();
         let (own, authorities) = (RwLock::new(Arc::new(own)), RwLock::new(Arc::new(authorities)));
-        Self(Arc::new(Shared { own, authorities }))
+        Self(Arc::new(Shared { own, authorities, expelled, has_restricted, refuses_restricted }))
+    }
+
+    /// Verifies a certificate like [`Authorities::check`], and checks that it is not expelled.
+    ///
+    /// # Errors
+    /// [`CertificateFault`] if the certificate does not make the node a member.
+    pub fn check(
+        &self,
+        mesh: &MeshId,
+        node: &NodeId,
+        shown: &MemberCertificate,
+        now: Duration,
+    ) -> Result<Certified, CertificateFault> {
+        let (certified, lineage) = self.authorities().check_with_lineage(mesh, node, shown, now)?;
+        self.accept(&lineage, shown.rights().is_restricted()).map(|()| certified)
+    }
+
+    /// Verifies a member record like [`Authorities::check_record`], and checks that it is not expelled.
+    ///
+    /// # Errors
+    /// [`CertificateFault`] if the certificate does not make the node a member.
+    pub fn check_record(
+        &self,
+        mesh: &MeshId,
+        record: &MemberRecord,
+        now: Duration,
+    ) -> Result<Certified, CertificateFault> {
+        let (certified, lineage) = self.authorities().check_record_with_lineage(mesh, record, now)?;
+        self.accept(&lineage, record.rights().is_restricted()).map(|()| certified)
+    }
+
+    fn accept(&self, lineage: &Lineage, is_restricted: bool) -> Result<(), CertificateFault> {
+        if is_restricted && self.0.refuses_restricted.load(Ordering::Relaxed) {
+            return Err(CertificateFault::BadRights(
+                "this node cannot enforce them without signatures".to_owned(),
+            ));
+        }
+        if is_restricted {
+            self.expect_restricted();
+        }
+        if self.expelled().applies_to(lineage) { Err(CertificateFault::Expelled) } else { Ok(()) }
+    }
+
+    /// Verifies an expulsion that another node has sent, or that this one is about to send.
+    ///
+    /// # Errors
+    /// [`ExpulsionFault`] if it must be ignored.
+    pub fn check_expulsion(
+        &self,
+        mesh: &MeshId,
+        expulsion: &Expulsion,
+        now: Duration,
+    ) -> Result<(), ExpulsionFault> {
+        let Expulsion { signer, certificate, signed, through, signature, .. } = expulsion;
+        certificate.rights().check(Right::Expel)?;
+        if *signed.max(through) > now.as_secs() + DATED_AHEAD_MAX {
+            return Err(ExpulsionFault::Premature);
+        }
+        if !verify(signer, expulsion.transcript(mesh).as_bytes(), signature) {
+            return Err(ExpulsionFault::Signature);
+        }
+        let signed = now.min(Duration::from_secs(*signed));
+        let (_, lineage) = self.authorities().check_with_lineage(mesh, signer, certificate, signed)?;
+        if self.expelled().applies_to(&lineage) {
+            return Err(CertificateFault::Expelled.into());
+        }
+        let mut alone = Expelled::default();
+        alone.insert(expulsion);
+        if alone.applies_to(&lineage) { Err(ExpulsionFault::Oneself) } else { Ok(()) }
+    }
+
+    /// Applies a verified expulsion to all later checks. The caller must verify already admitted members again.
+    pub fn expel(&self, expulsion: &Expulsion) {
+        self.0.expelled.write().unwrap_or_else(PoisonError::into_inner).insert(expulsion);
+        // An expelled member could otherwise publish history with an uncertified key.
+        self.expect_restricted();
+    }
+
+    /// Returns the latest [`Expulsion::through`] of a name.
+    #[must_use]
+    pub fn expelled_through(&self, name: &MemberName) -> Option<u64> {
+        self.expelled().through(name)
+    }
+
+    /// Returns whether the mesh is known to have members with limited rights, or expelled ones. A publisher without
+    /// a certificate must then never be accepted.
+    #[must_use]
+    pub fn has_restricted(&self) -> bool {
+        self.0.has_restricted.load(Ordering::Relaxed)
+    }
+
+    /// Makes [`has_restricted`](Self::has_restricted) true, before any such member is seen.
+    pub fn expect_restricted(&self) {
+        self.0.has_restricted.store(true, Ordering::Relaxed);
+    }
+
+    /// Refuses all certificates with limits from now on. This is for a node that does not verify messages' signatures.
+    pub fn refuse_restricted(&self) {
+        self.0.refuses_restricted.store(true, Ordering::Relaxed);
+    }
+
+    fn expelled(&self) -> RwLockReadGuard<'_, Expelled> {
+        self.0.expelled.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the certificate that this node presents.

@@ -20,6 +20,9 @@ pub struct MemberCertificate {
     /// Signature by the certificate's key over the mesh id, node id, epoch and expiry.
     #[prost(bytes = "bytes", tag = "5")]
     pub signature: ::prost::bytes::Bytes,
+    /// The rights in the member's certificate, in their text form. Empty if it has no limits.
+    #[prost(string, tag = "6")]
+    pub rights: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdmissionFrame {
@@ -1497,9 +1500,137 @@ pub struct DiagnosticsRule {
     #[prost(uint64, optional, tag = "4")]
     pub age_max_ms: ::core::option::Option<u64>,
 }
+/// Revokes the certificates of one name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Expulsion {
+    /// In NFC.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// It applies to certificates whose validity begins at or before this time, in seconds since 1970.
+    #[prost(uint64, tag = "2")]
+    pub through: u64,
+    /// When it was signed, in seconds since 1970.
+    #[prost(uint64, tag = "3")]
+    pub signed: u64,
+    /// The node id of the signer.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub signer: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "5")]
+    pub certificate: ::core::option::Option<MemberCertificate>,
+    /// The signer's signature over the mesh id, the name, both times and the signer's rights.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub signature: ::prost::bytes::Bytes,
+}
+/// Requests a page of expulsions, unless the receiver's table has this digest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpulsionPull {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub digest: ::prost::bytes::Bytes,
+    /// The page begins after this name.
+    #[prost(string, tag = "2")]
+    pub after: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Expulsions {
+    /// At most 8.
+    #[prost(message, repeated, tag = "1")]
+    pub expulsions: ::prost::alloc::vec::Vec<Expulsion>,
+    #[prost(enumeration = "ExpulsionsKind", tag = "2")]
+    pub kind: i32,
+}
+/// The content of the X.509 extension that marks a certificate as issued by an inviter.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RenewalTerms {
+    /// The validity of each renewal, in seconds.
+    #[prost(uint64, tag = "1")]
+    pub lifetime: u64,
+    /// The inviters of earlier certificates of this member. At most 8.
+    #[prost(message, repeated, tag = "2")]
+    pub sponsors: ::prost::alloc::vec::Vec<Sponsor>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Sponsor {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The start of the validity of its certificate, in seconds since 1970.
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnrollmentRequest {
+    /// The secret of the ticket.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub secret: ::prost::bytes::Bytes,
+    /// The newcomer's Ed25519 key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub public_key: ::prost::bytes::Bytes,
+}
+/// The result of an enrollment or a renewal.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IssuedCertificates {
+    /// The mesh's CA, in DER.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub authority: ::prost::bytes::Bytes,
+    /// The member's certificate, followed by those of its inviters.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub chain: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The CA certificate with which the member invites others, if it has that right.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub issuer: ::prost::bytes::Bytes,
+    /// A ticket that locates the mesh.
+    #[prost(string, tag = "4")]
+    pub contacts: ::prost::alloc::string::String,
+}
+/// The content of a member file.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberFile {
+    #[prost(string, tag = "1")]
+    pub mesh_name: ::prost::alloc::string::String,
+    /// The seed of the member's Ed25519 key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub seed: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "3")]
+    pub certificates: ::core::option::Option<IssuedCertificates>,
+    /// The seed of the CA's key. Only the owner has it.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub authority_seed: ::prost::bytes::Bytes,
+    /// The signature of the ticket with which the member enrolled.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub ticket: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ExpulsionsKind {
+    /// Expulsions that the sender has just learned. If there are none, the receiver must pull.
+    Pushed = 0,
+    Page = 1,
+    LastPage = 2,
+}
+impl ExpulsionsKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Pushed => "EXPULSIONS_KIND_PUSHED",
+            Self::Page => "EXPULSIONS_KIND_PAGE",
+            Self::LastPage => "EXPULSIONS_KIND_LAST_PAGE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "EXPULSIONS_KIND_PUSHED" => Some(Self::Pushed),
+            "EXPULSIONS_KIND_PAGE" => Some(Self::Page),
+            "EXPULSIONS_KIND_LAST_PAGE" => Some(Self::LastPage),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Extension {
-    #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11")]
+    #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13")]
     pub kind: ::core::option::Option<extension::Kind>,
 }
 /// Nested message and enum types in `Extension`.
@@ -1530,6 +1661,11 @@ pub mod extension {
         /// Feature *stripes* (features bit 11).
         #[prost(message, tag = "11")]
         Stripe(super::Stripe),
+        /// Feature *expulsions* (features bit 12).
+        #[prost(message, tag = "12")]
+        ExpulsionPull(super::ExpulsionPull),
+        #[prost(message, tag = "13")]
+        Expulsions(super::Expulsions),
     }
 }
 /// Announces that the sender sends one of its own batches to a single neighbor, which forwards the
@@ -2523,6 +2659,9 @@ pub struct TicketContent {
     /// The URLs of members that accept WebSockets. At most 4.
     #[prost(string, repeated, tag = "8")]
     pub websocket_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The secret for which the inviter issues a certificate (docs/protocol.md section 12.2), or empty.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub enrollment: ::prost::bytes::Bytes,
 }
 /// A secret that replaces the password. Members derive it from the mesh's password and the terms of
 /// the grant.

@@ -175,6 +175,9 @@ pub enum GroupError {
     /// This node has left the mesh. Jobs whose results were not saved may run again.
     #[error("this node has left the mesh")]
     Left,
+    /// This member may not read the group's channels, or use the channels that coordinate the group.
+    #[error(transparent)]
+    Forbidden(#[from] peerchannel::error::MissingRight),
 }
 
 /// The validated options of a worker.
@@ -268,6 +271,7 @@ impl Group {
     /// [`GroupError::Left`], or that of an invalid name.
     pub async fn delete_progress(&self) -> Result<(), GroupError> {
         let names = Names::new(&self.name, self.selection.as_ref().ok_or(GroupError::NoChannel)?)?;
+        names.check_worker(self.mesh.rights())?;
         progress::delete(&self.mesh.channel(names.progress())).await
     }
 
@@ -277,7 +281,7 @@ impl Group {
     /// that wants the events from its own join must call [`Mesh::events`] first.
     ///
     /// # Errors
-    /// [`GroupError`] if an option is invalid.
+    /// [`GroupError`] if an option is invalid, or this member lacks a right.
     pub fn join(self) -> Result<Consumer, GroupError> {
         let Self { mesh, name, selection, dead_letters, concurrency, retry, start, until_caught_up } = self;
         if !(1..=JOBS_MAX).contains(&concurrency) {
@@ -289,6 +293,8 @@ impl Group {
         let names = Names::new(&name, &selection.ok_or(GroupError::NoChannel)?)?;
         let dead_letters = ChannelName::new(&dead_letters.unwrap_or_else(|| names.default_dead_letters()))?;
         names.check_feedback(&dead_letters)?;
+        names.check_worker(mesh.rights())?;
+        mesh.rights().check_publish(&dead_letters)?;
         Ok(Consumer::start(
             Settings { mesh, names, dead_letters, retry, start, joined: Instant::now() },
             concurrency,

@@ -1,6 +1,7 @@
 //! The identity of a consumer group, and the names of the channels that it uses for itself.
 
 use peerchannel::channel::{ChannelName, ChannelPattern, Channels};
+use peerchannel::security::{Right, Rights};
 use peerchannel::{Mesh, Subscription};
 
 use super::{GroupError, Selection};
@@ -67,6 +68,16 @@ impl Names {
     }
 
     /// Subscribes to the messages that the group consumes.
+    /// Checks that a member may work for the group: read all of its channels, and take part in its coordination.
+    pub(super) fn check_worker(&self, rights: &Rights) -> Result<(), GroupError> {
+        match &self.channels {
+            Channels::Matching(pattern) => rights.check(Right::Read(pattern.clone()))?,
+            channels => rights.check_read(channels)?,
+        }
+        rights.check_exchange(&ChannelName::new(&self.progress())?)?;
+        Ok(rights.check_exchange(&ChannelName::new(&self.workers())?)?)
+    }
+
     pub(super) fn subscribe(&self, mesh: &Mesh) -> Subscription {
         if self.is_pattern {
             mesh.subscribe_matching(&self.selection).expect("the pattern was validated")

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use peerchannel::channel::Lane;
+use peerchannel::channel::{Channels, Lane};
 use peerchannel::membership::{MemberInfo, MemberName, MemberStatus};
 use peerchannel::{History, Incoming, Mesh, NodeId};
 
@@ -72,6 +72,7 @@ pub struct WorkerStatus {
 /// # Errors
 /// [`GroupError::Unanswered`] or [`GroupError::Left`].
 pub async fn groups(mesh: &Mesh, backlog_max: u64) -> Result<Vec<GroupStatus>, GroupError> {
+    mesh.rights().check_read(&Channels::Matching(ALL_PROGRESS.parse()?))?;
     let subscription = mesh.subscribe_matching(ALL_PROGRESS)?.history(History::Latest).await;
     let mut subscription = subscription.map_err(|_| GroupError::Left)?;
     let (mut latest, mut is_complete) = (BTreeMap::<_, Checkpoint>::new(), true);

@@ -19,6 +19,7 @@ use super::checkpoint::Checkpoint;
 use super::dispatcher::{self, Arrival, Ending};
 use super::election::{self, Election, Roster, has_departed};
 use super::link::{self, Duplex, JOB_FRAME_MAX};
+use super::names::Names;
 use super::worker::Worker;
 use super::{GroupError, Settings};
 
@@ -141,7 +142,7 @@ impl Supervisor {
             let change = tokio::select! {
                 biased;
                 change = next_change(roster, Some(me), stop) => change,
-                change = accept(streams, Some(&arrivals)) => change,
+                change = accept(streams, Some((&arrivals, &connector.settings.names))) => change,
                 ended = task.join_next() => {
                     last_checkpoint(ended);
                     Change::Failed(GroupError::Left)
@@ -182,7 +183,10 @@ impl Connector {
         let (channel, mut delay) = (mesh.channel(self.settings.names.workers()), RECONNECT_MIN);
         loop {
             match channel.open_stream(dispatcher).await {
-                Ok(stream) => self.serve(stream).await,
+                Ok(stream) if self.settings.names.check_worker(stream.rights()).is_ok() => {
+                    self.serve(stream).await
+                }
+                Ok(_) => _ = self.absent.try_send(dispatcher),
                 Err(error)
                     if matches!(error, StreamError::NotTaken)
                         || has_departed(mesh, dispatcher, None).await =>
@@ -237,9 +241,11 @@ async fn next_change(
 
 /// Passes the links of other workers to the dispatcher on this node, or drops them if there is none. Returns
 /// when the listener ends.
-async fn accept(streams: &mut Streams, dispatcher: Option<&mpsc::Sender<Arrival>>) -> Change {
+async fn accept(streams: &mut Streams, dispatcher: Option<(&mpsc::Sender<Arrival>, &Names)>) -> Change {
     while let Some(stream) = streams.next().await {
-        dispatcher.map(|arrivals| arrivals.try_send((stream.member(), Box::new(stream))));
+        // The link carries messages of the group's channels, and acknowledges them.
+        let dispatcher = dispatcher.filter(|(_, names)| names.check_worker(stream.rights()).is_ok());
+        dispatcher.map(|(arrivals, _)| arrivals.try_send((stream.member(), Box::new(stream))));
     }
     Change::Failed(GroupError::Replaced)
 }

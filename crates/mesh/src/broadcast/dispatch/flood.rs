@@ -29,7 +29,7 @@ impl Broadcast {
         if flood.stream.origin == env.cx.me.node && flood.stream.epoch >= env.cx.me.epoch {
             return self.on_duplicate(env, now, from, &flood);
         }
-        if self.lacks_certificate(env, from, flood.stream.origin) {
+        if self.lacks_certificate(env, from, &flood.stream) {
             return self.buffer_uncertified(env, now, from, flood);
         }
         let inbound = match self.streams.follow(&flood.stream, Sequence::ZERO, Evidence::Received, now) {
@@ -251,10 +251,11 @@ impl Broadcast {
         self.recovery.count_duplicates(env, now, from, flood.batch.count());
     }
 
-    /// Returns whether this node lacks an accepted certificate for the publisher `origin`. If it has not seen
-    /// the publisher's certificate at all, also requests the publisher's member record, which contains it.
-    pub(super) fn lacks_certificate(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
-        let certification = env.membership.certification(env.cx, origin);
+    /// Returns whether this node lacks an accepted certificate that allows `stream`. If it has not seen the
+    /// publisher's certificate at all, also requests the publisher's member record, which contains it.
+    pub(super) fn lacks_certificate(&mut self, env: &mut Env<'_>, link: LinkId, stream: &StreamId) -> bool {
+        let (certification, origin) = (env.membership.certification(env.cx, stream), stream.origin);
+        env.cx.stats.forbidden += u64::from(certification == Certification::Forbidden);
         if certification == Certification::Unknown {
             self.events.push_back(BroadcastEvent::UnknownPublisher { link, origin });
         }
@@ -263,7 +264,7 @@ impl Broadcast {
 
     /// Buffers a batch until its publisher's certificate arrives.
     fn buffer_uncertified(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
-        if env.membership.certificates().has_expelled(flood.stream.origin) {
+        if env.membership.certification(env.cx, &flood.stream) != Certification::Unknown {
             return;
         }
         if !self.uncertified.push(now, from, flood) {

@@ -23,7 +23,7 @@ impl Broadcast {
         if key.0.origin == env.cx.me.node && key.0.epoch >= env.cx.me.epoch {
             return self.reject_manifest(env, now, from, &large);
         }
-        if self.lacks_certificate(env, from, key.0.origin) {
+        if self.lacks_certificate(env, from, &key.0) {
             // The message is pulled like any missing one, until its publisher's certificate arrives.
             decline_chunks(env.cx, from, &key, large.supply);
             return self.recovery.note_source(

@@ -16,6 +16,7 @@ use crate::broadcast::stream::{Evidence, FollowError, PULL_TIMEOUT_MIN, Repair, 
 use crate::broadcast::tree::unsuppress;
 use crate::context::Timer;
 use crate::input::LinkId;
+use crate::membership::Certification;
 use crate::time::Time;
 
 /// Minimum wait before a missing message is pulled. The node waits because a neighbor usually pushes the
@@ -104,8 +105,10 @@ impl LossRecovery {
         if parts.streams.is_dormant_through(stream, through) {
             return; // nothing new in a dormant stream
         }
-        if env.membership.certificates().has_expelled(stream.origin) {
-            return; // the sender has not yet learned that the publisher was expelled
+        if let Certification::Expelled | Certification::Forbidden =
+            env.membership.certification(env.cx, stream)
+        {
+            return; // this node would not accept the messages
         }
         match parts.streams.follow(stream, Sequence::ZERO, Evidence::Advertised, now) {
             Ok(inbound) => {

@@ -149,6 +149,12 @@ impl Node {
         if self.membership.certificates().has_expelled(stream.origin) {
             return Some(vec![Verdict::None; batch.count()]);
         }
+        self.judge_stored(stream, batch)
+    }
+
+    /// Like [`judge_replayed`](Self::judge_replayed), for a batch that the caller knows to predate any expulsion of
+    /// its publisher.
+    pub fn judge_stored(&mut self, stream: &StreamId, batch: &Batch) -> Option<Vec<Verdict>> {
         if self.policy.passes_all(stream) {
             return None;
         }

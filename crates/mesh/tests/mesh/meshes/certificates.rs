@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use peerchannel_mesh::{Config, Event, Input, MemberLoss, NeighborLoss};
-use peerchannel_wire::{ControlFrame, DisconnectReason, Member, MemberStatus};
+use peerchannel_mesh::{Config, EXPULSIONS_MAX, Event, Input, MemberLoss, NeighborLoss};
+use peerchannel_wire::{
+    ControlFrame, DisconnectReason, Expulsion, Member, MemberName, MemberStatus, MeshId, Signature,
+};
 
 use crate::world::{World, certificate, node_id};
 
@@ -32,6 +34,56 @@ fn revoke(world: &mut World, target: usize, by: &[usize]) {
     for judge in by {
         world.input(*judge, Input::Expelled { node: node_id(target) });
     }
+}
+
+/// Has a node expel the names `numbers`, and returns how many it accepted.
+fn expel(world: &mut World, at: usize, numbers: std::ops::Range<usize>, rights: &str) -> usize {
+    let signer = std::sync::Arc::new((*certificate(1)).clone().with_rights(rights.parse().unwrap()).unwrap());
+    let mut accepted = 0;
+    world.with(at, |node, now| {
+        for number in numbers {
+            let name = MemberName::new(&number.to_string()).unwrap();
+            let mark =
+                (number as u128 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835).to_be_bytes();
+            let sign = |_: &[u8]| {
+                Signature::from_bytes(std::array::from_fn(|at| mark[at % 16] ^ rights.len() as u8))
+            };
+            let expulsion = Expulsion::new(
+                &MeshId::from_bytes([0; 32]),
+                (&name, 1),
+                (node_id(at), signer.clone(), 1),
+                sign,
+            );
+            accepted += usize::from(node.add_expulsion(now, &expulsion) == Ok(true));
+        }
+    });
+    accepted
+}
+
+fn expulsions(world: &World) -> Vec<usize> {
+    world.members.iter().map(|member| member.node.as_ref().unwrap().expulsions().len()).collect()
+}
+
+#[test]
+fn expulsions_reach_all_members_in_a_burst_and_after_a_join() {
+    let mut world = certified(4);
+    expel(&mut world, 0, 0..1, "all");
+    world.run_for(SECOND / 2);
+    assert_eq!(expulsions(&world), [1; 4]);
+    expel(&mut world, 1, 1..100, "all");
+    expel(&mut world, 2, 50..150, "expel");
+    world.add(&Config::default(), vec![3]);
+    world.start(4);
+    world.run_for(10 * SECOND);
+    assert_eq!(expulsions(&world), [200; 5]);
+    assert!((0..5).all(|index| !world.saw(index, |event| matches!(event, Event::Misbehaved { .. }))));
+}
+
+#[test]
+fn member_that_fills_the_table_of_expulsions_can_still_be_expelled() {
+    let mut world = certified(1);
+    assert_eq!(expel(&mut world, 0, 0..EXPULSIONS_MAX + 1, "expel"), EXPULSIONS_MAX);
+    assert_eq!(expel(&mut world, 0, 0..1, "all"), 1);
 }
 
 #[test]

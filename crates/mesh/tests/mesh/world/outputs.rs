@@ -96,6 +96,9 @@ impl World {
                 let epoch = peerchannel_wire::Epoch::new(known.get() + 1).unwrap();
                 self.with(index, |node, now| _ = node.rejoin(now, epoch, None));
             }
+            Output::Event(Event::ExpulsionReceived(expulsion)) => {
+                self.with(index, |node, now| _ = node.add_expulsion(now, &expulsion));
+            }
             Output::Event(event) => self.members[index].events.push(event),
         }
     }

@@ -79,7 +79,7 @@ impl Channel {
         self.warn_of_pattern();
         let registry = self.driver.registry();
         let receiver = match &self.name {
-            Ok(name) => registry.messages(&Channels::named(name.clone()), self.largest),
+            Ok(name) => self.driver.messages(&Channels::named(name.clone()), self.largest),
             Err(error) => registry.failed(Incomplete::invalid_channel(error.clone())),
         };
         Subscription::new(receiver, self.driver.clone(), self.name.clone().map(Channels::named))
@@ -318,6 +318,9 @@ impl Channel {
     /// caller is not a filter that could deadlock.
     fn check_publish(&self, payload: &Bytes) -> Result<&ChannelName, PublishError> {
         let channel = self.name.as_ref().map_err(Clone::clone)?;
+        if !self.may_publish {
+            self.driver.info().rights.check_publish(channel)?;
+        }
         if payload.len() > self.largest {
             return Err(Rejection::TooLarge { size: payload.len(), limit: self.largest }.into());
         }

@@ -11,7 +11,7 @@ mod settings;
 
 use std::fmt;
 
-use peerchannel_wire::{ChannelName, Channels, NameError};
+use peerchannel_wire::{ChannelName, Channels, NameError, Rights};
 
 pub use self::message::Publish;
 use crate::driver::DriverHandle;
@@ -31,11 +31,20 @@ pub struct Channel {
     name: Result<ChannelName, NameError>,
     // Maximum size in bytes of a message that this handle publishes or receives.
     largest: usize,
+    // Whether this member's rights allow it, so that a publish need not match patterns.
+    may_publish: bool,
 }
 
 impl Channel {
-    pub(crate) const fn new(driver: DriverHandle, name: Result<ChannelName, NameError>) -> Self {
-        Self { driver, name, largest: usize::MAX }
+    pub(crate) fn new(driver: DriverHandle, name: Result<ChannelName, NameError>) -> Self {
+        let may_publish = name.as_ref().is_ok_and(|name| driver.info().rights.may_publish(name));
+        Self { driver, name, largest: usize::MAX, may_publish }
+    }
+
+    /// Returns this member's rights, like [`Mesh::rights`](crate::Mesh::rights).
+    #[must_use]
+    pub fn rights(&self) -> &Rights {
+        &self.driver.info().rights
     }
 
     pub(crate) const fn driver(&self) -> &DriverHandle {
@@ -52,7 +61,7 @@ impl Channel {
 
 impl fmt::Debug for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { driver, name, largest } = self;
+        let Self { driver, name, largest, .. } = self;
         f.debug_struct("Channel").field("mesh", driver).field("name", name).field("largest", largest).finish()
     }
 }

@@ -1,7 +1,7 @@
 //! The methods of [`Channel`] for requests and byte streams.
 
 use bytes::Bytes;
-use peerchannel_wire::NodeId;
+use peerchannel_wire::{ChannelName, NodeId};
 use tokio::sync::mpsc;
 
 use super::Channel;
@@ -115,9 +115,9 @@ impl Channel {
     /// ```
     pub fn requests(&self) -> Requests {
         self.warn_of_pattern();
-        let queue = match &self.name {
-            Ok(name) => self.driver.listeners().accept_requests(name),
-            Err(_) => RequestQueue::closed(),
+        let queue = match self.name_to_listen() {
+            Some(name) => self.driver.listeners().accept_requests(name),
+            None => RequestQueue::closed(),
         };
         Requests::new(queue, self.driver.clone())
     }
@@ -153,6 +153,7 @@ impl Channel {
     /// ```
     pub async fn open_stream(&self, member: NodeId) -> Result<MemberStream, StreamError> {
         let channel = self.name.clone()?;
+        self.driver.info().rights.check_exchange(&channel)?;
         stream::open(connect_to_member(&self.driver.weak_commands(), member).await?, &channel).await
     }
 
@@ -160,11 +161,21 @@ impl Channel {
     /// such streams are refused. If it is called again, only the newest listener receives streams.
     pub fn streams(&self) -> Streams {
         self.warn_of_pattern();
-        let opened = match &self.name {
-            Ok(name) => self.driver.listeners().accept_streams(name),
-            Err(_) => closed_receiver(),
+        let opened = match self.name_to_listen() {
+            Some(name) => self.driver.listeners().accept_streams(name),
+            None => closed_receiver(),
         };
         Streams::new(opened, self.driver.clone())
+    }
+
+    /// Returns the channel's name, if it is valid and this member may accept requests and streams in it.
+    fn name_to_listen(&self) -> Option<&ChannelName> {
+        let name = self.name.as_ref().ok()?;
+        let checked = self.driver.info().rights.check_exchange(name);
+        checked
+            .inspect_err(|missing| tracing::warn!("cannot listen for requests or streams: {missing}"))
+            .ok()?;
+        Some(name)
     }
 
     pub(crate) fn request_spec(&self, payload: impl Into<Bytes>) -> RequestSpec<Bytes> {

@@ -88,7 +88,7 @@ impl Mesh {
     /// ```
     pub fn subscribe_all(&self) -> Subscription {
         Subscription::new(
-            self.driver.registry().messages(&Channels::All, usize::MAX),
+            self.driver.messages(&Channels::All, usize::MAX),
             self.driver.clone(),
             Ok(Channels::All),
         )
@@ -115,7 +115,7 @@ impl Mesh {
     pub fn subscribe_matching(&self, pattern: impl AsRef<str>) -> Result<Subscription, PatternError> {
         let channels = Channels::Matching(ChannelPattern::new(pattern.as_ref())?);
         self.driver.hints().check(&channels);
-        let receiver = self.driver.registry().messages(&channels, usize::MAX);
+        let receiver = self.driver.messages(&channels, usize::MAX);
         Ok(Subscription::new(receiver, self.driver.clone(), Ok(channels)))
     }
 

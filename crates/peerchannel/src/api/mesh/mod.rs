@@ -9,6 +9,8 @@ mod membership;
 
 mod access;
 
+mod permissions;
+
 mod monitoring;
 
 use std::marker::PhantomData;
@@ -30,6 +32,10 @@ pub struct Mesh {
 }
 
 impl Mesh {
+    pub(super) const fn driver(&self) -> &DriverHandle {
+        &self.driver
+    }
+
     pub(super) const fn new(driver: DriverHandle) -> Self {
         Self { driver }
     }

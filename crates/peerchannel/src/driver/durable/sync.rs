@@ -290,7 +290,7 @@ impl Fetch<'_> {
                 ReplayReply::Publisher(publisher) => verifier.learn(self.host, publisher)?,
                 ReplayReply::Batch(logged) if query.contains(&logged.stream) => {
                     unsynced += logged.batch.memory_bytes();
-                    let checked = verifier.check(self.host, &logged)?;
+                    let checked = verifier.check(self.host, self.source, &logged)?;
                     receipts.extend(permitted(logged, &checked).map(|logged| {
                         self.writer.submit(|changes| {
                             checked.publisher.into_iter().for_each(|publisher| changes.describe(publisher));

@@ -64,9 +64,7 @@ impl Follower {
         inlet.set_parks(host.knows_archive(inlet.channels()));
         // A new subscription has missed nothing yet.
         let covered = Some(*host.disruptions.borrow()).filter(|_| inlet.age() < SETTLE);
-        let cut = |core: &mut Node, _| {
-            core.positions(inlet.channels()).map(|at| (at.stream, at.contiguous)).collect()
-        };
+        let cut = |core: &mut Node, _| host.info.readable_positions(core, inlet.channels()).collect();
         let start = covered.and_then(|_| host.with(cut).ok()).unwrap_or_default();
         Self {
             progress: Progress::live(inlet.began_ms(), start),

@@ -229,9 +229,7 @@ impl Replay {
 
     /// Starts live delivery into `inlet`, and returns the core's stream positions at that moment.
     fn attach(&self, inlet: &Arc<Inlet>) -> Result<Cut, Left> {
-        let cut = |core: &Node| -> Cut {
-            core.positions(&self.channels).map(|position| (position.stream, position.contiguous)).collect()
-        };
+        let cut = |core: &Node| -> Cut { self.host.info.readable_positions(core, &self.channels).collect() };
         // For these streams, the live queue receives what follows the cut, and the pass reads up to the cut.
         let known = self.host.with(|core, _| cut(core))?.into_keys();
         inlet.follow_history(

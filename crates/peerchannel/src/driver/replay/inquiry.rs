@@ -107,9 +107,10 @@ pub(super) async fn survey(
 ) -> Survey {
     loop {
         let inquiry = ask(progress);
-        let survey = inquiry
+        let mut survey = inquiry
             .run(host, |listed| progress.is_relevant(listed), |survey| progress.wanted(survey, known))
             .await;
+        survey.streams.retain(|stream, _| host.info.rights.may_read(&stream.channel));
         progress.review(&survey, host.now_ms());
         // The first reading of an archive's clock may move the cursor's start time. If so, survey again.
         if progress.window() == inquiry.query.window {

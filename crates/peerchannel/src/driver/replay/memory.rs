@@ -34,6 +34,10 @@ impl Memory<'_> {
         })
     }
 
+    fn former(&self, stream: &StreamId) -> Option<PublisherRecord> {
+        self.1.former_records.get(stream.origin).filter(|_| self.1.has_restricted())
+    }
+
     fn read<T>(&self, read: impl FnOnce(Retention<'_>) -> T) -> Result<T, StoreError> {
         Ok(self.0.with(|core, _| read(core.retention())))
     }
@@ -92,7 +96,9 @@ impl Log for Memory<'_> {
         // certificates it must be the system clock, against which they are checked.
         let seen_ms = if self.1.certification.is_some() { wall_ms() } else { self.1.now_ms() };
         let publisher = self.0.with(|core, _| record_of(core, stream.origin));
-        let dated = publisher.map(|publisher| PublisherRecord { seen_ms, ..publisher });
+        let dated = publisher
+            .map(|publisher| PublisherRecord { seen_ms, ..publisher })
+            .or_else(|| self.former(stream));
         Ok(self.0.with_offers(|_, offers| offers.record(stream.origin).cloned()).or(dated))
     }
 
@@ -109,7 +115,7 @@ impl Log for Memory<'_> {
                 bytes += batch.encoded().len();
                 let is_full = bytes >= PAGE_BYTES || items.len() + 1 == PAGE_ENTRIES;
                 let next = is_full.then(|| super::values::key_of(&value)).flatten().map(|(key, _)| key);
-                items.push((value, record_of(core, stream.origin)));
+                items.push((value, record_of(core, stream.origin).or_else(|| self.former(stream))));
                 if next.is_some() {
                     return Page { items, next };
                 }

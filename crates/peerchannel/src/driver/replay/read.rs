@@ -270,7 +270,11 @@ impl<'a> Pass<'a> {
                 // Do not survey again for damaged messages: the source would list them again.
                 return Ok(logged.batch.first() > part.damage.last().next());
             }
-            let checked = self.verifier.check(self.host, &logged)?;
+            let checked = self.verifier.check(self.host, source, &logged)?;
+            if checked.needs_archive {
+                part.withdraw(index, part.end);
+                return Ok(false);
+            }
             if part.read == Sequence::ZERO
                 && let Some(predecessor) = self.awaited_predecessor(&logged, missing)
             {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use peerchannel_runtime::time::timeout;
 use peerchannel_store::StoreError;
-use peerchannel_wire::{NodeId, ReplayReply, ReplayRequest, Tier};
+use peerchannel_wire::{LoggedBatch, NodeId, ReplayReply, ReplayRequest, Right, Rights, Tier};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
@@ -92,6 +92,7 @@ impl Server {
         {
             let _ = timeout(FLUSH_WAIT, self.durable.flush()).await;
         }
+        let reader = stream.rights().clone();
         let mut answer = LocalAnswer::new(self.durable.host().clone(), request)?;
         // The semaphores are never closed.
         let _turn = timeout(SESSION_TIMEOUT, self.answers.acquire()).await?;
@@ -99,7 +100,7 @@ impl Server {
             let permit = self.pages.acquire().await;
             let (page, mut encoded) = (answer.page().await?, Vec::new());
             let is_last = matches!(page.last(), Some(ReplayReply::End(_)));
-            page.into_iter().for_each(|frame| frame.encode_into(&mut encoded));
+            permitted(page, &reader, stream.member()).for_each(|frame| frame.encode_into(&mut encoded));
             let _permit = (encoded.len() > SMALL_PAGE).then_some(permit);
             if encoded.is_empty() {
                 // Send an empty frame as a keepalive during a long search.
@@ -111,6 +112,31 @@ impl Server {
             }
         }
     }
+}
+
+/// Removes the batches that a member may not read from a page, each with the publisher's record before it. Archives
+/// copy every channel, and a publisher checks its own values. Listings remain, since digests show the same.
+fn permitted(page: Vec<ReplayReply>, rights: &Rights, reader: NodeId) -> impl Iterator<Item = ReplayReply> {
+    let is_archive = rights.holds(&Right::Archive);
+    let may_read = move |LoggedBatch { stream, .. }: &LoggedBatch| {
+        is_archive || stream.origin == reader || rights.may_read(&stream.channel)
+    };
+    // A page has a publisher's record once, before its first batch, which need not be the first permitted one.
+    let mut records = HashMap::new();
+    page.into_iter()
+        .flat_map(move |frame| match frame {
+            ReplayReply::Publisher(publisher) if !is_archive => {
+                records.insert(publisher.record.facts().node, publisher);
+                [None, None]
+            }
+            ReplayReply::Batch(logged) if !may_read(&logged) => [None, None],
+            ReplayReply::Batch(logged) => [
+                records.remove(&logged.stream.origin).map(ReplayReply::Publisher),
+                Some(ReplayReply::Batch(logged)),
+            ],
+            frame => [None, Some(frame)],
+        })
+        .flatten()
 }
 
 /// Returns the error text to send to the remote member, or `None` if the error has made the session's byte

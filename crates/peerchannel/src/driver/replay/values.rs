@@ -277,6 +277,10 @@ impl Latest {
         let _turn = output.turn().await;
         let (began, mut values) = (Instant::now(), Values::ask(host, sources, self.query.clone()).await?);
         while let Some((Value { key, sequence, logged, .. }, checked)) = values.next().await? {
+            if !host.info.rights.may_read(&logged.stream.channel) {
+                self.query.after = Some(key);
+                continue;
+            }
             let is_deletion = logged.batch.payload_of(sequence).is_some_and(|payload| payload.is_empty());
             let comes_later = comes_later(&logged.stream, sequence);
             if comes_later == Some(true) {
@@ -338,7 +342,7 @@ pub(crate) async fn learn(
     while through.is_none() || query.after < through {
         let Next::Value(value) = read(host, &query, &mut verifier, &mut reading).await? else { break };
         if select(&value) {
-            keep(host, &value, &verifier.check(host, &value.logged)?)?;
+            keep(host, &value, &verifier.check(host, source, &value.logged)?)?;
         }
         query.after = Some(value.key);
     }
@@ -433,7 +437,8 @@ impl Values {
         let newest =
             rivals.reduce(|best, other| if other.1.stamp.supersedes(&best.1.stamp) { other } else { best });
         let Some((source, value)) = newest else { return Ok(None) };
-        let checked = self.verifier.check(&self.host, &value.logged).map_err(|error| (source, error))?;
+        let checked =
+            self.verifier.check(&self.host, source, &value.logged).map_err(|error| (source, error))?;
         keep(&self.host, &value, &checked).map_err(|left| (source, left.into()))?;
         Ok(Some((value, checked)))
     }

@@ -5,11 +5,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use peerchannel_mesh::Verdict;
-use peerchannel_security::{Applicant, verify};
+use peerchannel_security::{Applicant, CertificateFault, verify};
 use peerchannel_wire::{Channels, LoggedBatch, MemberName, NodeId, PublisherRecord};
 
 use super::memory::record_of;
 use super::session::SessionError;
+use super::source::Source;
 use crate::driver::host::Host;
 use crate::platform::wall_ms;
 
@@ -23,11 +24,19 @@ const GENERATION_MAX: usize = 4096;
 /// Verifies the batches of one replay, and caches their publishers' records.
 #[derive(Default)]
 pub(crate) struct Verifier {
-    // Each publisher's record, and whether the mesh admits that publisher.
-    current: HashMap<NodeId, (PublisherRecord, bool)>,
-    previous: HashMap<NodeId, (PublisherRecord, bool)>,
+    current: HashMap<NodeId, (PublisherRecord, Standing)>,
+    previous: HashMap<NodeId, (PublisherRecord, Standing)>,
     /// Whether a batch without a publisher record is accepted on its signature alone.
     accepts_departed: bool,
+}
+
+/// Whether the mesh accepts a publisher's past messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    Admitted,
+    /// Only from this node and from archives, which accepted them before they learned of the expulsion.
+    Expelled,
+    Untrusted,
 }
 
 /// The result of checking a batch that proved authentic.
@@ -37,6 +46,8 @@ pub(crate) struct Checked {
     pub(crate) verdicts: Option<Vec<Verdict>>,
     /// Whether the publisher lacks a certificate that this node accepts.
     pub(crate) uncertified: bool,
+    /// Whether it is uncertified only because of its source, so that an archive's copy would be accepted.
+    pub(super) needs_archive: bool,
 }
 
 impl Checked {
@@ -65,12 +76,15 @@ impl Verifier {
 
     pub(crate) fn learn(&mut self, host: &Host, publisher: PublisherRecord) -> Result<(), SessionError> {
         let (record, node) = (&publisher.record, publisher.record.facts().node);
-        let known = self.get(node).filter(|(known, admitted)| *admitted && known.record == *record).cloned();
+        let known = self
+            .get(node)
+            .filter(|(known, standing)| *standing != Standing::Untrusted && known.record == *record)
+            .cloned();
         let entry = match known {
             Some(known) => known,
             None if verify(&node, record.transcript(&host.info.mesh).as_bytes(), record.signature()) => {
-                let admitted = is_admitted(host, &publisher);
-                (publisher, admitted)
+                let standing = standing(host, &publisher);
+                (publisher, standing)
             }
             None => return Err(SessionError::Violation("a member record with a bad signature")),
         };
@@ -81,7 +95,12 @@ impl Verifier {
         Ok(())
     }
 
-    pub(crate) fn check(&self, host: &Host, logged: &LoggedBatch) -> Result<Checked, SessionError> {
+    pub(crate) fn check(
+        &self,
+        host: &Host,
+        source: Source,
+        logged: &LoggedBatch,
+    ) -> Result<Checked, SessionError> {
         let LoggedBatch { stream, batch, .. } = logged;
         let signed = |signature| {
             verify(&stream.origin, batch.transcript(&host.info.mesh, stream).as_bytes(), signature)
@@ -90,32 +109,55 @@ impl Verifier {
             return Err(SessionError::Violation("a batch with a bad signature"));
         }
         let supplied = self.get(stream.origin);
-        let replayed = supplied.filter(|(_, admitted)| *admitted).map(|(publisher, _)| publisher.clone());
-        Ok(host.with(|core, _| {
-            let publisher =
-                replayed.or_else(|| record_of(core, stream.origin).filter(|_| supplied.is_none()));
-            // With partial member tables, no record is required, as for live messages in the core.
-            let needs_record = host.certification.is_some()
-                && ((core.members_complete() && !self.accepts_departed) || supplied.is_some());
-            let uncertified = needs_record && publisher.is_none();
-            Checked { publisher, verdicts: core.judge_replayed(stream, batch), uncertified }
-        })?)
+        let is_expelled = supplied.is_some_and(|(_, standing)| *standing == Standing::Expelled);
+        let needs_archive = is_expelled && source.is_neighbor();
+        let replayed = supplied.filter(|(_, standing)| *standing != Standing::Untrusted && !needs_archive);
+        let (known, is_complete) =
+            host.with(|core, _| (record_of(core, stream.origin), core.members_complete()))?;
+        let publisher =
+            replayed.map(|(publisher, _)| publisher.clone()).or(known.filter(|_| supplied.is_none()));
+        let is_forbidden =
+            publisher.as_ref().is_some_and(|it| !it.record.rights().may_publish(&stream.channel));
+        if is_forbidden && source.is_neighbor() {
+            return Err(SessionError::Violation("a batch that its publisher has no right to"));
+        }
+        let publisher = publisher.filter(|_| !is_forbidden);
+        // With partial member tables, no record is required, as for live messages in the core.
+        let needs_record = host.certification.is_some()
+            && ((is_complete && !self.accepts_departed) || supplied.is_some() || host.has_restricted());
+        let uncertified = needs_record && publisher.is_none();
+        let verdicts = host.with(|core, _| {
+            if is_expelled { core.judge_stored(stream, batch) } else { core.judge_replayed(stream, batch) }
+        })?;
+        if let Some(publisher) = publisher.as_ref().filter(|_| source.is_neighbor() && host.has_restricted())
+        {
+            // This node may retain the batch, and must then be able to serve the record.
+            host.former_records.insert(publisher.clone());
+        }
+        Ok(Checked { publisher, verdicts, uncertified, needs_archive })
     }
 
-    fn get(&self, node: NodeId) -> Option<&(PublisherRecord, bool)> {
+    fn get(&self, node: NodeId) -> Option<&(PublisherRecord, Standing)> {
         self.current.get(&node).or_else(|| self.previous.get(&node))
     }
 }
 
 /// Returns whether the mesh accepts a publisher's messages. The publisher's certificate must have been valid
 /// when its record was seen. This node must also still trust the certificate, at least for past messages.
-fn is_admitted(host: &Host, publisher: &PublisherRecord) -> bool {
-    let Some(certification) = &host.certification else { return true };
+fn standing(host: &Host, publisher: &PublisherRecord) -> Standing {
+    let Some(certification) = &host.certification else { return Standing::Admitted };
     let seen = Duration::from_millis(publisher.seen_ms.min(wall_ms()));
-    host.history_trust
-        .check_record(&certification.authorities(), &host.info.mesh, &publisher.record, seen)
-        .is_ok_and(|certified| {
-            let applicant = Applicant::new(publisher.record.facts().node, Some(certified.name));
-            host.rule.as_ref().is_none_or(|rule| rule.admits(&applicant))
-        })
+    let (mesh, record) = (&host.info.mesh, &publisher.record);
+    let standing = match certification.check_record(mesh, record, seen) {
+        Ok(_) => Standing::Admitted,
+        Err(CertificateFault::Expelled) => Standing::Expelled,
+        Err(_)
+            if host.history_trust.check_record(&certification.authorities(), mesh, record, seen).is_ok() =>
+        {
+            Standing::Admitted
+        }
+        Err(_) => return Standing::Untrusted,
+    };
+    let applicant = Applicant::new(record.facts().node, Some(record.facts().name.clone()));
+    if host.rule.as_ref().is_none_or(|rule| rule.admits(&applicant)) { standing } else { Standing::Untrusted }
 }

@@ -139,6 +139,8 @@ pub(crate) struct RequestCounters {
     pub(crate) refused: Counter,
     pub(crate) declined: Counter,
     pub(crate) failovers: Counter,
+    /// Streams, requests and direct messages whose sender lacks a right.
+    pub(crate) forbidden: Counter,
 }
 
 /// A count that any task may increment.

@@ -4,6 +4,7 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +42,13 @@ pub(in crate::net) async fn serve_single(listeners: &Listeners, channel: &Channe
     log_end(single(listeners, channel, &mut BufReader::with_capacity(READ_BUFFER, stream)).await);
 }
 
+/// Returns the queue of a channel, if it has one and the requester may publish in it.
+fn queue_for(listeners: &Listeners, channel: &ChannelName, stream: &Stream) -> Option<Arc<RequestQueue>> {
+    listeners
+        .request_queue(channel)
+        .filter(|_| listeners.permits(stream.get_ref().rights().check_publish(channel)))
+}
+
 fn log_end(result: io::Result<()>) {
     if let Err(error) = result {
         tracing::debug!(target: log_target::REQUEST_EXCHANGE, %error, "a request stream ended");
@@ -67,7 +75,7 @@ async fn session(listeners: &Listeners, stream: &mut Stream, began: Instant) -> 
 async fn exchange(listeners: &Listeners, kind: Kind, stream: &mut Stream) -> io::Result<Option<Status>> {
     let name = timeout(TRANSFER_TIMEOUT, read_field(stream, CHANNEL_MAX)).await??;
     let channel = str::from_utf8(&name).ok().and_then(|name| ChannelName::new(name).ok());
-    let Some(queue) = listeners.request_queue(&channel.ok_or_else(malformed)?) else {
+    let Some(queue) = queue_for(listeners, &channel.ok_or_else(malformed)?, stream) else {
         return Ok(Some(Status::NoListener));
     };
     let from = stream.get_ref().member();
@@ -129,7 +137,7 @@ async fn deliver(stream: &mut Stream, answer: &Answer) -> io::Result<()> {
 }
 
 async fn single(listeners: &Listeners, channel: &ChannelName, stream: &mut Stream) -> io::Result<()> {
-    let Some(queue) = listeners.request_queue(channel) else { return finish(stream, NO_LISTENER).await };
+    let Some(queue) = queue_for(listeners, channel, stream) else { return finish(stream, NO_LISTENER).await };
     let Some((payload, _permit)) = receive(listeners, &queue, stream).await? else {
         return finish(stream, BUSY).await;
     };

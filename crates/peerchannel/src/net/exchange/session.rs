@@ -7,7 +7,7 @@ use std::task::{Context, Waker};
 use bytes::Bytes;
 use peerchannel_runtime::time::sleep;
 use peerchannel_transport::{CloseReason, Connection};
-use peerchannel_wire::{ChannelName, Features};
+use peerchannel_wire::{ChannelName, Features, MissingRight};
 use tokio::io::{AsyncBufRead as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::{
@@ -15,6 +15,7 @@ use super::{
     Stream, malformed, put_field, read_field,
 };
 use crate::net::dial::AdmittedStream;
+use crate::net::opener::Peer;
 use crate::net::stream::{BUSY, MemberStream, TAKEN, frame};
 use crate::types::RequestError;
 
@@ -74,7 +75,7 @@ impl From<io::Error> for Unserved {
 impl Session {
     /// Starts a session on an admitted stream.
     pub(crate) async fn open(admitted: AdmittedStream) -> Result<Self, RequestError> {
-        let (mut control, features, usage) = admitted;
+        let (mut control, Peer { features, certificate }, usage) = admitted;
         if !features.contains(Features::BYTE_STREAMS) {
             control.reject(CloseReason::Unused);
             return Err(RequestError::Unsupported);
@@ -84,7 +85,10 @@ impl Session {
         if is_negotiated {
             control.send(frame(SESSION)).await.map_err(lost)?;
         }
-        let stream = BufReader::with_capacity(READ_BUFFER, MemberStream::new(control, usage).map_err(lost)?);
+        let stream = BufReader::with_capacity(
+            READ_BUFFER,
+            MemberStream::new(control, certificate, usage).map_err(lost)?,
+        );
         Ok(Self { stream, is_negotiated, is_idle: true })
     }
 
@@ -95,6 +99,7 @@ impl Session {
         payload: &[u8],
         delivery: Delivery,
     ) -> Result<Bytes, Unserved> {
+        self.check_responder(channel)?;
         if !self.is_negotiated {
             return self.ask_once(channel, payload).await;
         }
@@ -130,7 +135,12 @@ impl Session {
         self.is_idle && Pin::new(&mut self.stream).poll_fill_buf(&mut context).is_pending()
     }
 
+    fn check_responder(&self, channel: &ChannelName) -> Result<(), RequestError> {
+        Ok(self.stream.get_ref().rights().check_exchange(channel).map_err(MissingRight::remote)?)
+    }
+
     async fn query(&mut self, kind: Kind, channel: &ChannelName) -> Result<Availability, Unserved> {
+        self.check_responder(channel)?;
         if !self.is_negotiated {
             return Ok(Availability::Unknown);
         }

@@ -6,6 +6,7 @@ mod consumers;
 mod durable;
 mod oracle;
 mod outcomes;
+mod permissions;
 mod schedule;
 mod seeds;
 mod world;
@@ -20,6 +21,11 @@ fn successful_publishes_are_delivered_or_reported_as_gaps() {
 #[test]
 fn stored_messages_reach_every_reader_once_and_values_converge() {
     Runs::new("stored_messages_reach_every_reader_once_and_values_converge", durable::run).check(0..3);
+}
+
+#[test]
+fn expelled_members_stay_out_and_the_others_lose_nothing() {
+    Runs::new("expelled_members_stay_out_and_the_others_lose_nothing", permissions::run).check(0..3);
 }
 
 #[test]

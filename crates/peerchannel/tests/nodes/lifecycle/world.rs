@@ -58,8 +58,12 @@ impl World {
     /// Prepares a node on `host`, with default options. A third of the hosts use the low-power preset, if the
     /// seed is not a multiple of three.
     pub(crate) fn join(&self, host: u16) -> Join {
+        self.join_without_credential(host).open()
+    }
+
+    pub(crate) fn join_without_credential(&self, host: u16) -> Join {
         let resolver = Discovery { world: self.clone(), host, since: Instant::now() };
-        let join = Mesh::join("lifecycle").open().socket(self.network.socket(address(host)));
+        let join = Mesh::join("lifecycle").socket(self.network.socket(address(host)));
         let saves_power = !self.seed.is_multiple_of(3) && (self.seed + u64::from(host)) % 3 == 2;
         let config = if saves_power { Config::low_power() } else { Config::default() };
         join.custom_resolver(resolver).wall_clock(self.clock()).config(config)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use peerchannel_runtime::time::{Instant, sleep, sleep_until};
 use peerchannel_store::SealedBatch;
-use peerchannel_wire::{ChannelName, Channels};
+use peerchannel_wire::{ChannelName, Channels, Tier};
 
 use super::inquiry::{Inquiry, Surveys};
 use super::settlement::{Action, Sent, Settlement};
@@ -14,7 +14,7 @@ use super::{Outbox, pump};
 use crate::driver::archives::Archive;
 use crate::driver::durable::receipts::{REFRESH, Receipts};
 use crate::driver::host::Host;
-use crate::driver::replay::Verifier;
+use crate::driver::replay::{Source, Verifier};
 use crate::types::{Left, StoreId};
 
 /// Delay between two checks of which sent batches can leave the outbox. The delay lets several removals share
@@ -151,9 +151,12 @@ impl Settler {
     fn is_admitted(&self, sealed: &SealedBatch) -> bool {
         let mut verifier = Verifier::default();
         sealed.publisher.clone().is_none_or(|publisher| verifier.learn(&self.host, publisher).is_ok())
-            && verifier.check(&self.host, &sealed.logged).is_ok_and(|checked| {
-                !checked.uncertified && checked.verdicts.iter().flatten().all(|verdict| verdict.propagates())
-            })
+            && verifier
+                .check(&self.host, Source { member: None, tier: Tier::Memory }, &sealed.logged)
+                .is_ok_and(|checked| {
+                    !checked.uncertified
+                        && checked.verdicts.iter().flatten().all(|verdict| verdict.propagates())
+                })
     }
 
     async fn resend(&self, sent: &Sent) -> Result<(), Left> {

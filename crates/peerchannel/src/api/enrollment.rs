@@ -1,0 +1,197 @@
+//! Both ends of an enrollment, in which a newcomer exchanges a ticket for a certificate (docs/protocol.md
+//! section 12.2).
+//!
+//! The newcomer cannot pass the mesh's admission yet. The two therefore meet in an open mesh of their own, whose name
+//! is derived from the ticket's secret. It exists on the inviter's node until the ticket is used.
+
+use std::fmt;
+use std::time::Duration;
+
+use peerchannel_mesh::Role;
+use peerchannel_resolver::ResolverUri;
+use peerchannel_runtime::time::{Instant, sleep, timeout, timeout_at};
+use peerchannel_security::{AdmissionRule, Identity, Invitee, MemberCredential};
+use peerchannel_wire::{EnrollmentRequest, IssuedCertificates, MemberName, MeshName, Ticket};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+use super::mesh::Mesh;
+use super::request::IncomingRequest;
+use crate::driver::{self, CheckedChoice, Command, Invitation, Plan};
+use crate::net::LocalNode;
+use crate::platform::unix_time;
+use crate::types::{Config, EnrollError, InviteMemberError, JoinError, Left, RequestError};
+
+const CHANNEL: &str = "enrollment";
+
+/// How long a newcomer tries to reach its inviter.
+const ENROLL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long an inviter waits for a newcomer that has not confirmed the reply to ask again.
+const REPEAT_WINDOW: Duration = Duration::from_secs(20);
+
+/// The longest time for which a ticket is valid.
+const TICKET_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
+
+/// A single-use ticket that waits for its newcomer, from [`Mesh::invite_member`].
+///
+/// Dropping it invalidates the ticket, and so does leaving the mesh. It keeps the mesh joined.
+#[must_use = "the ticket is valid only while this value exists"]
+pub struct MemberInvitation {
+    ticket: String,
+    outcome: oneshot::Receiver<Result<(), InviteMemberError>>,
+    _task: JoinSet<()>,
+}
+
+impl MemberInvitation {
+    pub(super) async fn new(mesh: &Mesh, invitee: Invitee) -> Result<Self, InviteMemberError> {
+        let credential = mesh.credential().ok_or(InviteMemberError::NoCredential)?;
+        credential.check_invitee(&invitee, unix_time())?;
+        let (secret, lifetime) = (rand::random(), invitee.lifetime.min(TICKET_LIFETIME_MAX));
+        let invitation = Invitation::Enroll { lifetime, secret };
+        let ticket = mesh.driver().ask(|reply| Command::Invite { invitation, reply }).await??;
+        let node = mesh.driver().ask(Command::Node).await?;
+        let meeting = driver::start(node, plan(&secret, CheckedChoice::Uri(ResolverUri::None))).await;
+        let meeting = Mesh::new(meeting.map_err(|error| InviteMemberError::Listen(error.to_string()))?);
+        let mut requests = meeting.channel(CHANNEL).requests();
+        let mut inviter = Inviter { mesh: mesh.clone(), invitee, secret, issued: None };
+        let ((sender, outcome), mut task) = (oneshot::channel(), JoinSet::new());
+        task.spawn(async move {
+            let mut deadline = Instant::now() + lifetime;
+            let result = loop {
+                let request = tokio::select! {
+                    request = timeout_at(deadline, requests.next()) => request,
+                    () = inviter.mesh.driver().stopped() => break Err(Left.into()),
+                };
+                match request {
+                    Ok(Some(request)) => match inviter.answer(request).await {
+                        Ok(true) => break Ok(()),
+                        Ok(false) if inviter.issued.is_some() => {
+                            deadline = deadline.min(Instant::now() + REPEAT_WINDOW)
+                        }
+                        Ok(false) => {}
+                        Err(error) => break Err(error),
+                    },
+                    _ if inviter.issued.is_some() => break Ok(()),
+                    Ok(None) => break Err(Left.into()),
+                    Err(_) => break Err(InviteMemberError::Expired),
+                }
+            };
+            meeting.leave().await;
+            let _ = sender.send(result);
+        });
+        Ok(Self { ticket, outcome, _task: task })
+    }
+
+    /// Returns the ticket, for [`Join::ticket`](crate::Join::ticket). It is a secret until it is used.
+    #[must_use]
+    pub fn ticket(&self) -> &str {
+        &self.ticket
+    }
+
+    /// Waits until the newcomer has its certificate. Enrollment does not depend on this call.
+    ///
+    /// # Errors
+    /// [`InviteMemberError`] if the ticket has become invalid without being used.
+    pub async fn enrolled(self) -> Result<(), InviteMemberError> {
+        self.outcome.await.map_err(|_| Left)?
+    }
+}
+
+impl fmt::Debug for MemberInvitation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemberInvitation").finish_non_exhaustive()
+    }
+}
+
+struct Inviter {
+    mesh: Mesh,
+    invitee: Invitee,
+    secret: [u8; 32],
+    /// The key that has used the ticket, and its certificates.
+    issued: Option<([u8; 32], IssuedCertificates)>,
+}
+
+impl Inviter {
+    /// Returns whether the newcomer has confirmed its certificates.
+    async fn answer(&mut self, request: IncomingRequest) -> Result<bool, InviteMemberError> {
+        // Hashes compare in constant time.
+        let has_secret =
+            |asked: &EnrollmentRequest| blake3::hash(&asked.secret) == blake3::hash(&self.secret);
+        let key =
+            EnrollmentRequest::decode(&request.payload).ok().filter(has_secret).map(|asked| asked.public_key);
+        let Some(key) = key.filter(|key| self.issued.as_ref().is_none_or(|(user, _)| user == key)) else {
+            let _ = request.fail("the ticket is used up").await;
+            return Ok(false);
+        };
+        let issued = match self.issued.take() {
+            Some((_, issued)) => issued,
+            None => match self.issue(key).await {
+                Ok(issued) => issued,
+                Err(error) => {
+                    let _ = request.fail(error.to_string()).await;
+                    return Err(error);
+                }
+            },
+        };
+        let reply = issued.encode();
+        self.issued = Some((key, issued));
+        Ok(request.reply(reply).await.is_ok())
+    }
+
+    async fn issue(&self, key: [u8; 32]) -> Result<IssuedCertificates, InviteMemberError> {
+        let credential = self.mesh.credential().ok_or(InviteMemberError::NoCredential)?;
+        let expelled_through = self.mesh.driver().durable().host().expelled_through(&self.invitee.name);
+        let mut issued = credential.enroll(&self.invitee, key, expelled_through, unix_time())?;
+        issued.contacts = self.mesh.invite(None).await?;
+        Ok(issued)
+    }
+}
+
+/// Creates a key, and has the inviter of a verified ticket certify it.
+pub(super) async fn enroll(node: &LocalNode, ticket: &Ticket) -> Result<MemberCredential, JoinError> {
+    let (secret, facts) = (ticket.enrollment().ok_or(EnrollError::OtherTicket)?, ticket.facts());
+    let (mut plan, inviter) =
+        (plan(secret, CheckedChoice::Uri(ResolverUri::Ticket(Box::new(ticket.clone())))), facts.inviter);
+    CheckedChoice::add_resolvers_of_tickets(&mut plan.resolvers, false)?;
+    (plan.dials_only, plan.rule) = (true, Some(AdmissionRule::new(move |peer| peer.node == inviter)));
+    let (meeting, key) = (Mesh::new(driver::start(node.clone(), plan).await?), Identity::generate());
+    let request = EnrollmentRequest::new(*secret, *key.node_id().as_bytes()).encode();
+    let ask = async {
+        loop {
+            meeting.wait_members().await.map_err(|_| EnrollError::Unanswered)?;
+            match meeting.channel(CHANNEL).request(inviter, request.clone()).await {
+                Ok(reply) => return Ok(reply),
+                Err(RequestError::Failed(why)) => return Err(EnrollError::Refused(why)),
+                Err(_) => sleep(Duration::from_millis(250)).await,
+            }
+        }
+    };
+    let reply = timeout(ENROLL_TIMEOUT, ask).await.unwrap_or(Err(EnrollError::Unanswered));
+    meeting.leave().await;
+    let invalid = |error: &dyn fmt::Display| EnrollError::Invalid(error.to_string());
+    let issued = IssuedCertificates::decode(&reply?).map_err(|error| invalid(&error))?;
+    Ok(MemberCredential::enrolled(ticket, &key, issued, unix_time()).map_err(|error| invalid(&error))?)
+}
+
+fn plan(secret: &[u8; 32], resolver: CheckedChoice) -> Plan {
+    let name = blake3::Hash::from(blake3::derive_key("peerchannel/1 enrollment mesh", secret)).to_hex();
+    let mut config = Config::default();
+    config.diagnostics = false;
+    Plan {
+        mesh: MeshName::new(&format!("enrollment-{}", &name[..32])).expect("a valid name"),
+        name: MemberName::default(),
+        password: None,
+        weak_password: false,
+        certificate: None,
+        checks_own_rights: true,
+        rule: None,
+        resolvers: vec![resolver],
+        filter: None,
+        config,
+        role: Role::Transient,
+        store: None,
+        dials_only: false,
+        private: false,
+    }
+}

@@ -1,0 +1,81 @@
+//! The methods of [`Mesh`] for rights, enrollment and expulsion.
+
+use peerchannel_security::{Invitee, MemberCredential};
+use peerchannel_wire::{MemberName, NodeId, Rights};
+
+use super::Mesh;
+use crate::api::MemberInvitation;
+use crate::driver::{Command, MemberSource};
+use crate::types::{ExpelError, InviteMemberError, Left};
+
+/// Permissions, in a mesh with certificates.
+impl Mesh {
+    /// Returns this member's rights. They do not change while it is joined. Without certificates it has all.
+    #[must_use]
+    pub fn rights(&self) -> &Rights {
+        &self.driver.info().rights
+    }
+
+    /// Returns this member's credential with its latest certificate, if it joined with one or with a ticket that
+    /// enrolls. A program without a [member file](crate::Join::member_file) should store it after joining, and after
+    /// each [`CertificateRenewed`](crate::MeshEvent::CertificateRenewed).
+    #[must_use]
+    pub fn credential(&self) -> Option<MemberCredential> {
+        self.driver.info().member.as_ref().map(MemberSource::credential)
+    }
+
+    /// Creates a single-use ticket for which this node certifies a newcomer's key, with a name and rights.
+    ///
+    /// The ticket is valid for the invitee's lifetime, but at most 30 days, and only while the result exists. The
+    /// newcomer must be able to dial this node. Cancel safe.
+    ///
+    /// # Errors
+    /// [`InviteMemberError`], for example if this member lacks the right to invite, or one of the invitee's rights.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// use peerchannel::security::{Invitee, create_mesh};
+    /// use peerchannel::{MemberName, Mesh};
+    ///
+    /// let owner = Mesh::join("plant").member(create_mesh("plant", "owner")?).listen(loopback).resolver("none").await?;
+    /// let invitee = Invitee::new(MemberName::new("sensor-7")?, "publish:sensors/7/#".parse()?);
+    /// let invitation = owner.invite_member(invitee).await?;
+    ///
+    /// let sensor = Mesh::join_ticket(invitation.ticket()).listen(loopback).await?;
+    /// sensor.channel("sensors/7/temperature").publish("21.5").await?;
+    /// assert!(sensor.channel("sensors/8/temperature").publish("99").await.is_err());
+    ///
+    /// owner.expel("sensor-7").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn invite_member(&self, invitee: Invitee) -> Result<MemberInvitation, InviteMemberError> {
+        MemberInvitation::new(self, invitee).await
+    }
+
+    /// Expels every member of this name, and all members that they have invited or renewed. Returns the nodes of that
+    /// name that this node knew; the expulsion also applies to those that are offline.
+    ///
+    /// The expulsion is stored, reaches every member as it connects, and cannot be undone. The name can be invited
+    /// again. Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`ExpelError`], for example if this member lacks the right to expel.
+    pub async fn expel(&self, name: &str) -> Result<Vec<NodeId>, ExpelError> {
+        let name = MemberName::new(name)?.normalized();
+        if name.as_str().trim().is_empty() {
+            return Err(ExpelError::Nameless);
+        }
+        let (nodes, store) = self.driver.ask(|reply| Command::Expel { name, reply }).await??;
+        store.flush().await.map_err(|(path, error)| ExpelError::NotStored { path, error })?;
+        Ok(nodes)
+    }
+
+    /// Lists the names that this node knows to have been expelled, including those that were invited again. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn expelled(&self) -> Result<Vec<MemberName>, Left> {
+        self.driver.ask(Command::Expelled).await
+    }
+}

@@ -1,0 +1,101 @@
+//! The errors of creating a mesh, enrolling members and expelling them.
+
+use std::path::PathBuf;
+
+use peerchannel_mesh::TooManyExpulsions;
+use peerchannel_security::{CredentialError, ExpulsionFault, IssueError};
+use peerchannel_wire::NameError;
+use thiserror::Error;
+
+use super::{InviteError, Left, Printable};
+
+/// A member file cannot be read or written.
+#[derive(Debug, Error)]
+#[error("{}: {error}", path.display())]
+#[non_exhaustive]
+pub struct MemberFileError {
+    /// The file.
+    pub path: PathBuf,
+    /// The cause.
+    pub error: CredentialError,
+}
+
+/// Why [`Mesh::invite_member`](crate::Mesh::invite_member) failed, or its ticket enrolled nobody.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum InviteMemberError {
+    /// This node did not join with a member file or credential.
+    #[error("only a mesh made with `peerchannel create` enrolls members: join it with a member file")]
+    NoCredential,
+    /// The certificate cannot be issued, for example because this member lacks one of the rights.
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+    /// The ticket cannot be created.
+    #[error(transparent)]
+    Ticket(#[from] InviteError),
+    /// The node cannot listen for the newcomer.
+    #[error("cannot wait for the newcomer: {0}")]
+    Listen(String),
+    /// The ticket has expired unused.
+    #[error("the ticket has expired unused")]
+    Expired,
+    /// The node has left the mesh.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why a ticket did not enroll this node. No member file was written.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum EnrollError {
+    /// The ticket only locates a mesh, or admits to one with a password.
+    #[error("the ticket does not enroll: ask for one from `peerchannel invite --name NAME`")]
+    OtherTicket,
+    /// The inviter did not answer.
+    #[error(
+        "the inviter does not answer: the ticket is used up, its inviter has stopped waiting, or none of its \
+         addresses can be reached; ask for a new ticket"
+    )]
+    Unanswered,
+    /// The inviter refused, for this reason.
+    #[error("the inviter refused: {}", Printable(.0))]
+    Refused(String),
+    /// The inviter sent certificates that members would refuse, for this reason.
+    #[error("the inviter sent an unusable certificate: {0}")]
+    Invalid(String),
+}
+
+/// Why [`Mesh::expel`](crate::Mesh::expel) failed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ExpelError {
+    /// The mesh has no certificates, so names prove nothing.
+    #[error("only a mesh with certificates can expel members: change the password instead")]
+    NoCertificates,
+    /// The name is invalid.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// The name is empty.
+    #[error("the name to expel is empty")]
+    Nameless,
+    /// Members would ignore the expulsion, for example because this one lacks the right to expel.
+    #[error(transparent)]
+    Invalid(#[from] ExpulsionFault),
+    /// The other member has all rights, and this one does not.
+    #[error("that member has all rights, so only another member with all rights can expel it")]
+    Unrestricted,
+    /// The mesh has too many expulsions.
+    #[error(transparent)]
+    TooMany(#[from] TooManyExpulsions),
+    /// The expulsion is in effect and is sent to other members, but this node could not store it. It keeps trying.
+    #[error("the member is expelled, but that cannot be stored in {}: {error}", path.display())]
+    NotStored {
+        /// The folder.
+        path: PathBuf,
+        /// The cause.
+        error: std::io::Error,
+    },
+    /// The node has left the mesh.
+    #[error(transparent)]
+    Left(#[from] Left),
+}

@@ -1,0 +1,111 @@
+//! Tests of expulsions: their reach, their storage, and what they leave alone.
+
+use peerchannel::error::{ExpelError, ExpulsionFault};
+use peerchannel::{History, JoinError, SimulatedDisk, StoreOptions};
+
+use super::{Plant, invitee, items, names, wait};
+use crate::common::at;
+
+#[tokio::test(start_paused = true)]
+async fn expulsion_reaches_a_partitioned_member_and_survives_its_restart() {
+    let (mut plant, folder) = (Plant::new().await, tempfile::tempdir().unwrap());
+    let path = folder.path().join("ann.member");
+    plant.credential("ann", "read:#").await.save_new(&path).unwrap();
+    let (ann, guest) =
+        (plant.join().member_file(&path).await.unwrap(), plant.member("guest", "read:#").await);
+    wait(2).await;
+    plant.world.network.partition([ann.local_address(), guest.local_address()]);
+    assert_eq!(plant.owner.expel("guest").await.unwrap(), [guest.node_id()]);
+    wait(30).await;
+    assert_eq!(names(&ann).await, ["ann", "guest"]);
+    plant.world.network.partition([]);
+    wait(60).await;
+    assert_eq!(names(&ann).await, ["ann", "owner"]);
+
+    for mesh in [&plant.owner, &ann, &guest] {
+        mesh.leave().await;
+    }
+    let ann = plant.join().member_file(&path).await.unwrap();
+    let guest = plant.join().member(guest.credential().unwrap()).resolver(at(&ann)).await.unwrap();
+    wait(20).await;
+    assert!(!guest.is_online() && !ann.is_online());
+
+    let stored =
+        std::fs::read_dir(folder.path().join("ann.member.expulsions")).unwrap().next().unwrap().unwrap();
+    std::fs::write(stored.path(), "peerchannel-expulsion 1\n").unwrap();
+    let damaged = plant.join().member_file(&path).await;
+    assert!(matches!(damaged, Err(JoinError::Certificate(_))), "{damaged:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn expelling_an_inviter_removes_its_invitees_and_keeps_its_expulsions() {
+    let mut plant = Plant::new().await;
+    let admin = plant.member("admin", "read:# invite expel").await;
+    let (_friend, _guest) =
+        (plant.enroll_by(&admin, invitee("friend", "read:a")).await, plant.member("guest", "none").await);
+    let _ann = plant.member("ann", "none").await;
+    assert!(matches!(admin.expel("owner").await, Err(ExpelError::Unrestricted)));
+    assert!(matches!(admin.expel("admin").await, Err(ExpelError::Invalid(ExpulsionFault::Oneself))));
+    admin.expel("guest").await.unwrap();
+    wait(2).await;
+    plant.owner.expel("admin").await.unwrap();
+    wait(2).await;
+    let late = plant.member("late", "none").await;
+    wait(2).await;
+    assert_eq!(names(&late).await, ["ann", "late", "owner"]);
+    assert_eq!(
+        late.expelled().await.unwrap().iter().map(ToString::to_string).collect::<Vec<_>>(),
+        ["admin", "guest"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_with_limits_cannot_expel_an_absent_owner() {
+    let mut plant = Plant::new().await;
+    let credential = plant.credential("second", "all").await;
+    let admin = plant.member("admin", "expel").await;
+    wait(900).await;
+    admin.expel("second").await.unwrap();
+    let _second = plant.join().member(credential).await.unwrap();
+    wait(5).await;
+    assert_eq!(names(&plant.owner).await, ["admin", "owner", "second"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn expelled_name_can_be_invited_again_without_its_old_key() {
+    let mut plant = Plant::new().await;
+    for _round in 0..2 {
+        let sensor = plant.member("sensor", "publish:a").await;
+        plant.owner.expel("sensor").await.unwrap();
+        wait(5).await;
+        assert!(!sensor.is_online());
+    }
+    let (_sensor, late) = (plant.member("sensor", "publish:a").await, plant.member("late", "none").await);
+    wait(5).await;
+    assert_eq!(names(&late).await, ["late", "owner", "sensor"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stored_messages_of_an_expelled_member_stay_readable() {
+    let mut plant = Plant::new().await;
+    let credential = plant.credential("archive", "archive").await;
+    let _archive = plant
+        .join()
+        .member(credential)
+        .store_with(StoreOptions::on_disk(SimulatedDisk::default()))
+        .await
+        .unwrap();
+    let sensor = plant.member("sensor", "publish:a").await;
+    wait(2).await;
+    sensor.channel("a").publish_keyed("k", "before").await.unwrap().stored(1).await.unwrap();
+    plant.owner.expel("sensor").await.unwrap();
+    wait(1).await;
+    sensor.channel("a").publish_keyed("k", "after").await.unwrap();
+    let late = plant.member("late", "read:a").await;
+    for reader in [&plant.owner, &late] {
+        for history in [History::Last(9), History::Latest] {
+            let mut subscription = reader.channel("a").subscribe().history(history).await.unwrap();
+            assert_eq!(items(&mut subscription).await, ["before"]);
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The rules by which a member issues and renews the certificates of others (docs/protocol.md section 12.2).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::limits::SPONSORS_MAX;
+use peerchannel_wire::{
+    IssuedCertificates, MemberCertificate, MemberName, MissingRight, RenewalTerms, Right, Rights,
+};
+use thiserror::Error;
+
+use super::subject::{self, Subject};
+use super::terms::Terms;
+use super::{CertificateError, CertificateFault, issue};
+use crate::Identity;
+
+/// How far the start of a new certificate's validity is backdated, in seconds, in case a verifier's clock is behind.
+const BACKDATED: u64 = 3600;
+
+/// The validity of the CA's and the owner's certificates, and the longest of any other.
+const LIFETIME_MAX: Duration = Duration::from_hours(100 * 365 * 24);
+
+/// The name, rights and lifetime of a certificate that an inviter issues.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Invitee {
+    /// The name that other members see, and by which they can expel it.
+    pub name: MemberName,
+    /// What it may do.
+    pub rights: Rights,
+    /// How long each of its certificates is valid. It is locked out if it meets no inviter for half that time.
+    pub lifetime: Duration,
+}
+
+impl Invitee {
+    /// Creates an invitee whose certificates are valid for 365 days.
+    #[must_use]
+    pub const fn new(name: MemberName, rights: Rights) -> Self {
+        Self { name, rights, lifetime: Duration::from_hours(365 * 24) }
+    }
+}
+
+/// Why a member cannot issue a certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum IssueError {
+    /// The inviter lacks the right to invite, or one of the rights to grant.
+    #[error(transparent)]
+    Forbidden(#[from] MissingRight),
+    /// Only a member without limits can grant all rights.
+    #[error("this member has limited rights, so it cannot grant all: list the rights to grant")]
+    Unlimited,
+    /// The name is empty.
+    #[error("a member needs a name, by which it can be expelled")]
+    Nameless,
+    /// The lifetime is below a second, or above a hundred years.
+    #[error("the lifetime of a certificate must be between 1 s and 100 years")]
+    Lifetime,
+    /// The chain of inviters is too long for a member record.
+    #[error(
+        "the certificates of the member and its inviters do not fit into a member record: grant fewer patterns, or \
+         have the owner invite it"
+    )]
+    TooLong,
+    /// The certificate is not from an inviter.
+    #[error("the certificate is not from an inviter, so its CA must renew it")]
+    NotRenewable,
+    /// Members would refuse the certificate, for example because the inviter's own has expired.
+    #[error("members would refuse the new certificate: {0}")]
+    Refused(CertificateError),
+    /// The certificate cannot be encoded.
+    #[error("the certificate cannot be encoded: {0}")]
+    Encoding(String),
+    /// This is a browser, or a build without the feature `aws-lc-rs`.
+    #[error("this build cannot issue certificates: use the `peerchannel` command")]
+    Unsupported,
+}
+
+impl From<CertificateFault> for IssueError {
+    fn from(fault: CertificateFault) -> Self {
+        Self::Refused(fault.into())
+    }
+}
+
+/// The content of a certificate.
+#[cfg_attr(not(feature = "aws-lc-rs"), expect(dead_code, reason = "this build issues none"))]
+pub(super) struct Template<'a> {
+    pub(super) name: &'a str,
+    pub(super) public_key: [u8; 32],
+    pub(super) terms: &'a Terms,
+    /// In seconds since 1970.
+    pub(super) expires: u64,
+    pub(super) is_ca: bool,
+}
+
+/// Creates a CA with the key `authority`, and the certificate of its owner.
+pub(super) fn found(
+    authority: &Identity,
+    (name, key): (&MemberName, &Identity),
+    now: Duration,
+) -> Result<IssuedCertificates, IssueError> {
+    if name.as_str().trim().is_empty() {
+        return Err(IssueError::Nameless);
+    }
+    let terms = Terms { rights: Rights::ALL, renewal: None, since: now.as_secs().saturating_sub(BACKDATED) };
+    let (public_key, expires) = (*authority.node_id().as_bytes(), (now + LIFETIME_MAX).as_secs());
+    let root = Template { name: "peerchannel", public_key, terms: &terms, expires, is_ca: true };
+    let mut issued = IssuedCertificates::default();
+    issued.authority = issue::sign(&root, None, authority)?;
+    let own = Template { name: name.as_str(), public_key: *key.node_id().as_bytes(), is_ca: false, ..root };
+    issued.chain = vec![issue::sign(&own, Some(&issued.authority), authority)?];
+    Ok(issued)
+}
+
+/// A member that issues certificates.
+pub(super) struct Inviter<'a> {
+    pub(super) own: &'a IssuedCertificates,
+    pub(super) rights: &'a Rights,
+    /// The CA's key if this is the owner, and otherwise its own.
+    pub(super) key: &'a Identity,
+    pub(super) is_owner: bool,
+}
+
+impl Inviter<'_> {
+    /// Issues a first certificate, whose validity begins after `expelled_through`.
+    pub(super) fn enroll(
+        &self,
+        Invitee { name, rights, lifetime }: &Invitee,
+        public_key: [u8; 32],
+        (expelled_through, now): (Option<u64>, Duration),
+    ) -> Result<IssuedCertificates, IssueError> {
+        if name.as_str().trim().is_empty() {
+            return Err(IssueError::Nameless);
+        }
+        let since = now.as_secs().saturating_sub(BACKDATED).max(expelled_through.map_or(0, |time| time + 1));
+        let terms = Terms { rights: rights.clone(), renewal: Some(RenewalTerms::new(*lifetime)), since };
+        self.issue(&name.normalized(), public_key, &terms, now)
+    }
+
+    /// Issues a successor of a verified certificate. It keeps the start of its validity and its inviters' names, so
+    /// that an expulsion applies to it even if this member has yet to learn of that.
+    pub(super) fn renew(
+        &self,
+        shown: &MemberCertificate,
+        now: Duration,
+    ) -> Result<IssuedCertificates, IssueError> {
+        let (mut terms, subject) = (Terms::read(shown.own())?, Subject::read(shown.own())?);
+        let renewal = terms.renewal.as_mut().ok_or(IssueError::NotRenewable)?;
+        for issuer in shown.intermediates() {
+            let earlier = Terms::read(issuer)?;
+            renewal.sponsors.push((Subject::read(issuer)?.name, earlier.since));
+            renewal.sponsors.extend(earlier.renewal.into_iter().flat_map(|renewal| renewal.sponsors));
+        }
+        renewal.sponsors.sort();
+        renewal.sponsors.dedup();
+        if renewal.sponsors.len() > SPONSORS_MAX {
+            return Err(IssueError::TooLong);
+        }
+        let certificate = subject::parse(shown.own())?;
+        let public_key = certificate.public_key().subject_public_key.data.as_ref().try_into();
+        self.issue(&subject.name, public_key.map_err(|_| IssueError::NotRenewable)?, &terms, now)
+    }
+
+    fn issue(
+        &self,
+        name: &MemberName,
+        public_key: [u8; 32],
+        terms: &Terms,
+        now: Duration,
+    ) -> Result<IssuedCertificates, IssueError> {
+        self.rights.check(Right::Invite)?;
+        match terms.rights.limits() {
+            Some(rights) => rights.iter().try_for_each(|right| self.rights.check(right.clone()))?,
+            None if self.rights.is_restricted() => return Err(IssueError::Unlimited),
+            None => {}
+        }
+        let lifetime = terms.renewal.as_ref().map(|renewal| renewal.lifetime);
+        let lifetime = lifetime.filter(|lifetime| (Duration::from_secs(1)..=LIFETIME_MAX).contains(lifetime));
+        let issuer = if self.is_owner { &self.own.authority } else { &self.own.issuer };
+        let expires = (now + lifetime.ok_or(IssueError::Lifetime)?).min(subject::expires(issuer)?).as_secs();
+
+        let template = Template { name: name.as_str(), public_key, terms, expires, is_ca: false };
+        let mut issued = IssuedCertificates::default();
+        issued.authority = self.own.authority.clone();
+        issued.chain = vec![issue::sign(&template, Some(issuer), self.key)?];
+        if !self.is_owner {
+            issued
+                .chain
+                .extend(std::iter::once(issuer).chain(self.own.chain.iter().skip(1)).map(Bytes::clone));
+        }
+        if terms.rights.holds(&Right::Invite) {
+            issued.issuer = issue::sign(&Template { is_ca: true, ..template }, Some(issuer), self.key)?;
+        }
+        Ok(issued)
+    }
+}
