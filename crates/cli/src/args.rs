@@ -21,6 +21,7 @@ mod messages;
 mod mqtt;
 mod operands;
 mod paths;
+mod permissions;
 mod requests;
 mod since;
 mod store;
@@ -34,6 +35,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 
 pub(crate) use cert::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
+pub(crate) use config_file::config_folder;
 pub(crate) use dashboard::{DashboardArgs, PageArgs, TopologyArgs};
 pub(crate) use directory::{ResolverCommand, ServeArgs, Shape};
 pub(crate) use duration::{duration_text, duration_value, parse_bool, parse_duration, parse_size};
@@ -42,10 +44,11 @@ pub(crate) use general::{General, Global};
 pub(crate) use groups::{BACKLOG_MAX, ConsumeArgs, GroupsArgs, StartAt};
 pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
-pub(crate) use mesh_choice::with_ticket;
+pub(crate) use mesh_choice::{admits, with_ticket};
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
 pub(crate) use mqtt::{MqttArgs, MqttOptions};
 pub(crate) use operands::{Doubt, NO_MESH, Operands, Payload, Resolved, WithoutPayload, channel_hint};
+pub(crate) use permissions::{CreateArgs, EnrollArgs, ExpelArgs, RightsArgs};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::parse_since;
 pub(crate) use store::{ArchiveArgs, Keep};
@@ -70,7 +73,7 @@ Try it:
   chmod 600 kitchen.pass
   peerchannel chat kitchen --name ann --password-file kitchen.pass
   peerchannel chat kitchen --name bob --password-file kitchen.pass     (another terminal or machine)
-  peerchannel cert --help                            use certificates instead
+  peerchannel create --help                          give each member its own rights instead
 
 Exit status: 0 success; 1 failure, including an unusable file, address or password; 2 an invalid command
 line, environment variable or configuration file.
@@ -138,8 +141,14 @@ pub(crate) enum Command {
     Web(WebArgs),
     /// Run an MQTT broker whose topics are the mesh's channels
     Mqtt(MqttArgs),
-    /// Create or revoke a ticket that locates the mesh or admits newcomers
+    /// Create a mesh whose members have their own rights, and become its owner
+    Create(CreateArgs),
+    /// Create or revoke a ticket that locates the mesh, admits newcomers or enrolls a member
     Invite(InviteArgs),
+    /// Become a member, with a ticket that enrolls
+    Enroll(EnrollArgs),
+    /// Remove a member from a mesh with certificates
+    Expel(ExpelArgs),
     /// Run the directory service
     #[command(subcommand)]
     Resolver(ResolverCommand),
@@ -191,7 +200,10 @@ impl Command {
             | Self::Dashboard(DashboardArgs { mesh, options, .. })
             | Self::Web(WebArgs { mesh, options, .. })
             | Self::Mqtt(MqttArgs { mesh, options, .. })
+            | Self::Create(CreateArgs { mesh, options })
             | Self::Invite(InviteArgs { mesh, options, .. })
+            | Self::Enroll(EnrollArgs { mesh, options })
+            | Self::Expel(ExpelArgs { mesh, options, .. })
             | Self::Doctor(DoctorArgs { mesh, options, .. }) => Some((mesh.as_deref(), options)),
             Self::Demo(_)
             | Self::Store(_)
@@ -274,6 +286,7 @@ One JSON object per line, events on stdout, commands on stdin:
   {\"cmd\":\"members\"}  {\"cmd\":\"stats\"}  {\"cmd\":\"refresh\"}  {\"cmd\":\"leave\"}
   {\"cmd\":\"metadata\",\"payload\":\"out for lunch\"}  {\"cmd\":\"suspend\"}  {\"cmd\":\"resume\"}
   {\"cmd\":\"ban\",\"node\":\"NODE\",\"lasts_ms\":3600000}  {\"cmd\":\"unban\",\"node\":\"NODE\"}  {\"cmd\":\"bans\"}
+  {\"cmd\":\"invite\",\"name\":\"ann\",\"rights\":\"read:chat\"}  {\"cmd\":\"expel\",\"name\":\"ann\"}  {\"cmd\":\"expulsions\"}
   {\"cmd\":\"filter\",\"channel\":\"c\",\"verdict\":\"none|local|remote|local_and_remote\",\"contains\":\"text\"}
 Any payload may be given as payload_base64 instead. A command with a `ref` of any type is always answered,
 and the answer repeats the `ref`. A malformed command is answered by an `error` event.
@@ -348,7 +361,12 @@ mesh name. It contains no secret: the holder still needs the mesh password.
 With --admit or --uses, the ticket is a secret: it admits its holder to a password mesh until it expires or
 is revoked. Pass it with `--ticket-file FILE`.
 
+In a mesh made with `peerchannel create`, --name and rights give a single-use ticket that enrolls a member of
+that name. This command waits for it. --lifetime is then that of its certificate, which renews itself while
+an inviter is reachable; default: 1y.
+
 Examples:
+  peerchannel invite plant --name sensor-7 --publish 'sensors/7/#' --read 'cmd/7/#' --lifetime 1d
   peerchannel invite kitchen --password-file kitchen.pass
   peerchannel invite kitchen --password-file kitchen.pass --admit --lifetime 1h --out guests.ticket
   peerchannel invite kitchen --password-file kitchen.pass --uses 1 --out dan.ticket
@@ -371,6 +389,11 @@ pub(crate) struct InviteArgs {
     /// Revoke the ticket in this file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["admit", "uses", "lifetime", "out"])]
     pub(crate) revoke: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) rights: RightsArgs,
+    /// With rights: print a link that enrolls a browser at this page; default: the page of `peerchannel web`
+    #[arg(long, value_name = "URL", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    pub(crate) link: Option<String>,
     /// How long to wait for the first neighbor
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,

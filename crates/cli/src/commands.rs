@@ -16,6 +16,7 @@ mod key;
 mod manual;
 mod mqtt;
 mod node;
+mod permissions;
 mod publish;
 mod reply;
 mod request;
@@ -68,6 +69,9 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Dashboard(args) => dashboard::run(args, settings, stop).await,
         Command::Web(args) => web::run(args, settings, stop).await,
         Command::Mqtt(args) => mqtt::run(args, settings, stop).await,
+        Command::Create(args) => permissions::create(args, settings),
+        Command::Enroll(args) => permissions::enroll(args, settings, stop).await,
+        Command::Expel(args) => permissions::expel(args, settings, stop).await,
         Command::Invite(args) => invite::run(args, settings, stop).await,
         Command::Resolver(ResolverCommand::Serve(args)) => resolver::serve(args, settings, stop).await,
         Command::Key(KeyCommand::New { file }) => key::new(&file),
@@ -86,6 +90,7 @@ const fn has_metrics(command: &Command) -> bool {
     !matches!(
         command,
         Command::Demo(_)
+            | Command::Create(_)
             | Command::Key(_)
             | Command::Cert(_)
             | Command::Store(_)

@@ -2,15 +2,17 @@
 //! from a file, a variable or a prompt, never from the command line.
 
 mod certificate;
+mod member;
 
 use std::env::VarError;
 use std::fmt;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use peerchannel::{CertificateFiles, ParseTicketError, Text, TextEncoding, Ticket, exposed_mode};
 use zeroize::Zeroizing;
 
+pub(crate) use self::member::{default_member_file, member_file};
 use crate::args::{MeshOptions, Settings};
 use crate::failure::Failure;
 use crate::output::tell;
@@ -33,6 +35,8 @@ pub(crate) enum Credential {
     Ticket,
     /// The mesh's password.
     Password(Secret),
+    /// A member file, which a ticket may create.
+    Member(PathBuf),
     /// A certificate.
     Certificate(CertificateFiles),
     /// A password and a certificate.
@@ -59,6 +63,9 @@ impl Credential {
         if options.open {
             return Ok(Self::Open);
         }
+        if let Some(path) = &options.member_file {
+            return Ok(Self::Member(path.clone()));
+        }
         let certificate = certificate::files(options)?;
         let chosen =
             options.has_credential() || certificate.is_some() || std::env::var_os(VARIABLE).is_some();
@@ -84,14 +91,14 @@ fn missing(mesh: &str, options: &MeshOptions) -> String {
     if tickets(options).next().is_some() {
         return format!(
             "this ticket locates {mesh:?} but grants no admission: add the mesh's credential \
-             (--password-file FILE or --ask-password; --ca, --cert and --key; or --open), or, for a \
+             (--password-file FILE or --ask-password; --member-file; --ca, --cert and --key; or --open), or, for a \
              password mesh, use a ticket from `peerchannel invite MESH --admit --ask-password`"
         );
     }
     format!(
         "joining {mesh:?} needs a credential: --password-file FILE, --password-env VAR or --ask-password; \
-         --ca, --cert and --key for a certificate mesh; an admitting --ticket-file; or --open for a mesh \
-         that anyone can join by name"
+         --ca, --cert and --key for a certificate mesh; an admitting --ticket-file; a --member-file from \
+         `peerchannel create` or `peerchannel enroll`; or --open for a mesh that anyone can join by name"
     )
 }
 
@@ -104,7 +111,7 @@ fn tickets(options: &MeshOptions) -> impl Iterator<Item = Ticket> {
 /// Reads a ticket from a file, ignoring any line breaks in it.
 pub(crate) fn read_ticket(path: &Path) -> Result<String, Failure> {
     let (ticket, file) = open_ticket(path)?;
-    if ticket.facts().grant.is_some() {
+    if ticket.grant().is_some() || ticket.enrollment().is_some() {
         // An admitting ticket is as sensitive as a password.
         warn_if_readable_by_others(path, &file);
     }

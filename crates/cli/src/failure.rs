@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt;
 
+use peerchannel::error::MissingRight;
 use peerchannel::{IdentityError, JoinError, Left, PasswordError, StartError};
 
 /// The shell's conventional exit status for an interrupted process.
@@ -71,6 +72,7 @@ impl From<JoinError> for Failure {
             JoinError::WeakPasswordInPublic | JoinError::TicketInPublic => "--resolver dht: ",
             JoinError::NameOfCertificate { .. } => "--name: ",
             JoinError::Store(_) => "--store: ",
+            JoinError::MemberFile(_) => "member file ",
             _ => "",
         };
         let text = format!("{option}{}", with_causes(&error));
@@ -116,6 +118,12 @@ impl From<IdentityError> for Failure {
             }
             _ => with_causes(&error),
         })
+    }
+}
+
+impl From<MissingRight> for Failure {
+    fn from(missing: MissingRight) -> Self {
+        Self::runtime(missing.to_string())
     }
 }
 

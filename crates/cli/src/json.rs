@@ -9,6 +9,7 @@ mod documented;
 mod groups;
 mod message;
 mod mqtt;
+mod permissions;
 mod requests;
 mod stats;
 #[cfg(test)]
@@ -29,6 +30,7 @@ pub(crate) use groups::GroupLine;
 use message::MessageLine;
 pub(crate) use message::{Attributes, headers_text};
 pub(crate) use mqtt::MqttLine;
+pub(crate) use permissions::{PermissionLine, PermissionReply};
 pub(crate) use requests::{MemberFailure, MemberReply, RequestLine};
 use stats::StatsLine;
 use words::{
@@ -336,6 +338,8 @@ pub(crate) struct MemberLine {
     intermittent: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     websocket_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rights: Option<String>,
 }
 
 /// One banned node in the list of a `bans` event.
@@ -461,11 +465,13 @@ impl Line {
                 Self::Password { state: "changed", overlap_ms: Some(millis(overlap)) }
             }
             MeshEvent::FormerPasswordEnded => Self::Password { state: "former_ended", overlap_ms: None },
-            MeshEvent::CertificatesReloaded => Self::Certificates { reloaded: true, detail: None },
+            MeshEvent::CertificatesReloaded | MeshEvent::CertificateRenewed { .. } => {
+                Self::Certificates { reloaded: true, detail: None }
+            }
             MeshEvent::CertificatesUnusable { error } => {
                 Self::Certificates { reloaded: false, detail: Some(error) }
             }
-            MeshEvent::ForeignRevocations { .. } => {
+            MeshEvent::ForeignRevocations { .. } | MeshEvent::CredentialNotSaved { .. } => {
                 Self::Certificates { reloaded: true, detail: Some(event.to_string()) }
             }
             MeshEvent::StoreFailed { error } => Self::Store { working: false, detail: Some(error) },
@@ -558,6 +564,7 @@ impl Line {
                 archive: member.archive,
                 intermittent: member.intermittent,
                 websocket_url: member.websocket_url.as_ref().map(ToString::to_string),
+                rights: member.rights.is_restricted().then(|| member.rights.to_string()),
             })
             .collect();
         Self::Members { reference, members, size: size.members, complete: size.complete }

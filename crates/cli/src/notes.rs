@@ -140,6 +140,7 @@ impl Notes {
             }
             MeshEvent::Expelled { .. }
             | MeshEvent::CertificatesUnusable { .. }
+            | MeshEvent::CredentialNotSaved { .. }
             | MeshEvent::StoreFailed { .. }
             | MeshEvent::StoreRecovered
             | MeshEvent::StoreDamaged { .. }

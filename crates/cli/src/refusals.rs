@@ -26,7 +26,10 @@ fn advice(reason: &Refusal) -> Option<(Duration, String)> {
             let text = match reason {
                 CertificateRefusal::NotYetValid => "or wait until it becomes valid",
                 CertificateRefusal::Declined => "ask the mesh's operator",
-                _ => "ask the operator of this mesh's CA for a new one (`peerchannel cert issue DIR NAME`)",
+                _ => {
+                    "ask the operator of this mesh's CA for a new one (`peerchannel cert issue DIR NAME`), or \
+                     delete the member file and ask for a new invitation"
+                }
             };
             (REFUSED_GRACE, text.to_owned())
         }

@@ -7,6 +7,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use peerchannel::channel::PatternHint;
+use peerchannel::error::MissingRight;
 use peerchannel::options::{Cache, WebSocketOptions};
 use peerchannel::{
     ChannelName, ChannelPattern, Channels, Config, ConfigError, Join, JoinError, MemberStatus, Mesh,
@@ -159,6 +160,7 @@ async fn join_with(
     if let Some(hint) = channel_hint(mesh).filter(|_| options.literal_name != Some(true)) {
         tell(&hint);
     }
+    options.member_file = credential::member_file(mesh, &options)?;
     hint::remember(&options);
     if let Some(path) = &options.ticket_file {
         options.resolver.push(format!("ticket:{}", credential::read_ticket(path)?));
@@ -166,6 +168,7 @@ async fn join_with(
     // Record the file's state before reading it, so that a concurrent write is detected.
     let password_file = PasswordFile::of(&options);
     let slow_note = slow_join_note(mesh, options.has_store(), std::io::stderr().is_terminal());
+    let slow_note = slow_note.filter(|_| options.member_file.is_none());
     let has_outbox = options.outbox.is_some();
     let listener = std::mem::take(&mut options.listener).build()?.map(serve);
     let join = prepare(mesh, options, settings, stop).await?.role(role);
@@ -221,8 +224,14 @@ async fn prepare(
 ) -> Result<Join, Failure> {
     MeshName::new(mesh).map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
     let mut join = Mesh::join(mesh).config(checked_config(&options)?);
+    // A configured name is for the user's other meshes too, so it does not contradict a member file.
+    let configured = settings.complete(MeshOptions::default()).name.filter(|_| options.member_file.is_some());
+    let default_name =
+        options.default_name.filter(|_| options.member_file.is_none() && options.cert.is_none());
+    let name = options.name.clone().filter(|name| configured.as_ref() != Some(name));
     join = match Credential::find(mesh, &options, settings, stop).await? {
         Credential::Open => join.open(),
+        Credential::Member(path) => join.member_file(path),
         Credential::Ticket => join,
         Credential::Password(Secret(mut password)) => join.password(std::mem::take(&mut *password)),
         Credential::Certificate(files) => join.certificate(files),
@@ -237,7 +246,7 @@ async fn prepare(
     if options.allow_weak_password == Some(true) {
         join = join.allow_weak_password();
     }
-    if let Some(name) = options.name {
+    if let Some(name) = name.or(default_name.map(str::to_owned)) {
         if name.is_empty() {
             return Err(Failure::usage("--name \"\" is empty: give a name, or omit the option"));
         }
@@ -342,6 +351,14 @@ fn neighbors_failure(options: &MeshOptions, [min, ideal, max]: [usize; 3]) -> Fa
         flags(min, ideal, max),
         flags(min.clamp(1, new_ideal), new_ideal, new_max)
     ))
+}
+
+/// Leaves and fails if `permission` is a missing right.
+pub(crate) async fn require(mesh: &Mesh, permission: Result<(), MissingRight>) -> Result<(), Failure> {
+    if permission.is_err() {
+        leave(mesh).await;
+    }
+    Ok(permission?)
 }
 
 /// Leaves, and warns of messages that this node had in custody and could not hand off.

@@ -51,7 +51,10 @@ async fn poll(mut inspector: Inspector, mut next: Instant, readings: watch::Send
         let outcome = inspector.report().await;
         let is_final = matches!(
             outcome,
-            Err(DiagnosticsError::Unsupported | DiagnosticsError::Disabled | DiagnosticsError::Left(_))
+            Err(DiagnosticsError::Unsupported
+                | DiagnosticsError::Disabled
+                | DiagnosticsError::Forbidden(_)
+                | DiagnosticsError::Left(_))
         );
         pause = if outcome.is_ok() { INTERVAL } else { (pause * 2).min(BACKOFF_MAX) };
         readings.send_modify(|readings| readings.record(Instant::now(), outcome));

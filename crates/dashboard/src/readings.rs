@@ -32,7 +32,7 @@ impl Readings {
                 None
             }
             Err(DiagnosticsError::Unsupported) => Some(ReportState::Unsupported),
-            Err(DiagnosticsError::Disabled) => Some(ReportState::Disabled),
+            Err(DiagnosticsError::Disabled | DiagnosticsError::Forbidden(_)) => Some(ReportState::Disabled),
             Err(DiagnosticsError::Busy) => Some(ReportState::Pending),
             Err(_) => Some(ReportState::Unreachable),
         };

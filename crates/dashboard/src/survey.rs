@@ -164,6 +164,7 @@ impl Watched {
                 MemberStatus::Left => MemberState::Left,
             },
             archive: info.archive,
+            rights: info.rights.clone(),
             addresses: info.addresses.clone(),
             partition: None,
             data: readings.map_or(ReportState::Unreachable, |readings| readings.state(now)),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
 
+use peerchannel::security::Rights;
 use peerchannel::{MemberName, MeshName, NodeId, PathKind};
 use serde::{Serialize, Serializer};
 
@@ -50,6 +51,9 @@ pub struct Member {
     pub status: MemberState,
     /// Whether the member stores messages on disk.
     pub archive: bool,
+    /// What the member may do.
+    #[serde(serialize_with = "text")]
+    pub rights: Rights,
     /// The addresses that the member advertises.
     pub addresses: Vec<SocketAddr>,
     /// The index of the network partition that the member is in, or `None` if the member has no diagnostics
@@ -240,6 +244,7 @@ pub(crate) mod tests {
             name: MemberName::new(&format!("n{number}")).unwrap(),
             status: MemberState::Alive,
             archive: false,
+            rights: Rights::ALL,
             addresses: Vec::new(),
             partition: None,
             data: if silent.contains(&number) { ReportState::Unsupported } else { ReportState::Ok },

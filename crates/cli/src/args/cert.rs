@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
 
+use super::RightsArgs;
 use super::duration::{parse_date, parse_days};
 
 /// Subcommands of `cert`.
@@ -53,6 +54,7 @@ pub(crate) struct CaArgs {
 
 /// Arguments of `cert issue`.
 #[derive(Debug, Args)]
+#[command(after_help = "Without an option that grants a right, the certificate has all rights.")]
 pub(crate) struct IssueArgs {
     /// The CA's folder
     pub(crate) dir: PathBuf,
@@ -61,6 +63,8 @@ pub(crate) struct IssueArgs {
     /// Add a DNS name to the certificate (repeatable); meshes do not need one
     #[arg(long, value_name = "HOST")]
     pub(crate) dns: Vec<String>,
+    #[command(flatten)]
+    pub(crate) rights: RightsArgs,
     /// First day of validity in UTC, such as 2027-01-31; default: now
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) starts: Option<SystemTime>,

@@ -61,6 +61,11 @@ impl fmt::Display for ConfigFile {
 
 /// Returns the path of the default file, or `None` if the user has no home folder.
 pub(super) fn default_path() -> Option<PathBuf> {
+    Some(config_folder()?.join("config.toml"))
+}
+
+/// Returns the folder of the default file and the default member files.
+pub(crate) fn config_folder() -> Option<PathBuf> {
     // The XDG Base Directory Specification requires that a relative path be ignored.
     let folder = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let in_home = |path| std::env::home_dir().filter(|home| home.is_absolute()).map(|home| home.join(path));
@@ -73,5 +78,5 @@ pub(super) fn default_path() -> Option<PathBuf> {
             in_home(".config")
         }
     });
-    Some(base?.join("peerchannel").join("config.toml"))
+    Some(base?.join("peerchannel"))
 }

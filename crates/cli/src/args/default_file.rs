@@ -37,7 +37,9 @@ pub(super) fn restrict(
         || given.ticket_file.is_some()
         || options.resolver.iter().chain(&variables.resolver).map(String::as_str).chain(mesh).any(admits)
     {
-        *file = std::mem::take(file).without_credential();
+        // A ticket that enrolls creates the member file.
+        let member_file = file.member_file.take();
+        *file = MeshOptions { member_file, ..std::mem::take(file).without_credential() };
     }
     None
 }

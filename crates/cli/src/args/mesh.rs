@@ -20,7 +20,7 @@ use crate::failure::with_causes;
 use crate::tuning::Tuned;
 
 const MESH: &str = "Mesh options";
-const CREDENTIAL: &str = "Credential (a password, certificates, both, or --open)";
+const CREDENTIAL: &str = "Credential (a password, a member file, certificates, or --open)";
 
 /// The options for joining a mesh. A field is set only if the user set it; defaults are applied later.
 /// Serializes to the configuration file format.
@@ -35,6 +35,10 @@ pub(crate) struct MeshOptions {
     /// Display name of this node
     #[arg(long, value_name = "NAME", help_heading = MESH)]
     pub(crate) name: Option<String>,
+    /// The name of a command's node if neither `name` nor a certificate gives one.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) default_name: Option<&'static str>,
     /// UDP address to listen on, such as :4555 or localhost:4555; default: a random port on all interfaces
     #[arg(long, value_name = "ADDR:PORT", help_heading = MESH, value_parser = parse_address)]
     pub(crate) listen: Option<SocketAddr>,
@@ -61,6 +65,10 @@ pub(crate) struct MeshOptions {
     /// Read a ticket from this file: it locates the mesh, and an admitting ticket replaces the password
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL)]
     pub(crate) ticket_file: Option<PathBuf>,
+    /// This member's key and certificate, from `peerchannel create` or `enroll`; default: members/MESH.member
+    /// beside the default configuration file
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, group = "credential", conflicts_with_all = ["ca", "cert", "key", "crl", "trust_history"])]
+    pub(crate) member_file: Option<PathBuf>,
     /// Always rejected, without echoing the value: other users of the machine can see the command line.
     #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "", value_parser = Quiet(refuse_password))]
     #[serde(skip)]
@@ -135,7 +143,7 @@ pub(crate) struct MeshOptions {
     pub(crate) echo: Option<bool>,
     /// Protocol features to offer, for rolling upgrades and rollbacks: all (default), none (as the first
     /// release), or a list of neighborhood, membership, trees, history, receipts, byte-streams,
-    /// large-messages, interest, grants, introductions, custody, stripes, epoch-recovery
+    /// large-messages, interest, grants, introductions, custody, stripes, epoch-recovery, expulsions
     #[arg(long, value_name = "LIST", help_heading = MESH, value_parser = parse_features)]
     #[serde(serialize_with = "features_text")]
     pub(crate) features: Option<Features>,
@@ -217,7 +225,7 @@ fn parse_preset(text: &str) -> Result<Preset, String> {
 }
 
 /// The protocol features and their names in `--features`.
-const FEATURES: [(&str, Features); 14] = [
+const FEATURES: [(&str, Features); 15] = [
     ("neighborhood", Features::NEIGHBORHOOD),
     ("membership", Features::MEMBERSHIP),
     ("trees", Features::TREES),
@@ -232,6 +240,7 @@ const FEATURES: [(&str, Features); 14] = [
     ("custody", Features::CUSTODY),
     ("stripes", Features::STRIPES),
     ("epoch-recovery", Features::EPOCH_RECOVERY),
+    ("expulsions", Features::EXPULSIONS),
 ];
 
 fn parse_features(text: &str) -> Result<Features, String> {
@@ -308,6 +317,7 @@ impl MeshOptions {
         }
         let inherits_certificate = self.has_certificate() || !self.has_credential();
         if !self.has_credential() && !self.has_certificate() {
+            self.member_file = lower.member_file;
             self.password_file = lower.password_file;
             self.password_env = lower.password_env;
             self.ask_password = lower.ask_password;
@@ -402,6 +412,7 @@ impl MeshOptions {
             .into_iter()
             .chain(others)
             .chain([
+                &mut self.member_file,
                 &mut self.outbox,
                 &mut self.cache_dir,
                 &mut self.listener.ws_cert,
@@ -426,9 +437,13 @@ impl MeshOptions {
             || !self.trust_history.is_empty()
     }
 
-    /// Returns whether a password source or `--open` is set.
+    /// Returns whether a password source, a member file or `--open` is set.
     pub(crate) const fn has_credential(&self) -> bool {
-        self.password_file.is_some() || self.password_env.is_some() || self.ask_password || self.open
+        self.member_file.is_some()
+            || self.password_file.is_some()
+            || self.password_env.is_some()
+            || self.ask_password
+            || self.open
     }
 }
 
@@ -475,7 +490,7 @@ mod tests {
         assert_eq!(parse_features("all"), Ok(Features::SUPPORTED));
         assert_eq!(parse_features("none"), Ok(Features::NONE));
         let listed = "trees, membership, neighborhood,byte-streams,history,receipts,large-messages,interest,\
-                      grants,introductions,custody,stripes,epoch-recovery,request-sessions";
+                      grants,introductions,custody,stripes,epoch-recovery,request-sessions,expulsions";
         assert_eq!(parse_features(listed), Ok(Features::SUPPORTED));
         assert!(parse_features("flight").unwrap_err().contains("\"flight\" is not a feature"));
     }

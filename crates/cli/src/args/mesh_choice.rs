@@ -35,7 +35,7 @@ pub(crate) fn with_ticket<'a>(given: Option<&'a str>, configured: Option<&'a str
     }
 }
 
-/// Returns whether `text` is an admitting ticket.
-pub(super) fn admits(text: &str) -> bool {
-    text.parse::<Ticket>().is_ok_and(|ticket| ticket.grant().is_some())
+/// Returns whether `text` is a ticket that admits or enrolls, and so is a secret.
+pub(crate) fn admits(text: &str) -> bool {
+    text.parse::<Ticket>().is_ok_and(|ticket| ticket.grant().is_some() || ticket.enrollment().is_some())
 }

@@ -49,7 +49,7 @@ fn ca(args: &CaArgs) -> Result<(), Failure> {
 
 fn issue(args: &IssueArgs) -> Result<(), Failure> {
     let authority = Authority::open(&args.dir, &Reader::new(args.key_password_file.as_deref())?)?;
-    let issued = authority.issue(&args.name, &args.dns, args.starts, args.days, args.force)?;
+    let issued = authority.issue(args)?;
     say(&issued.certificate.display().to_string())?;
     let paths = authority.paths();
     tell(&format!(

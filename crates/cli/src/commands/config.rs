@@ -4,11 +4,11 @@
 //! tuning parameters in [`KEYS`].
 
 use clap::{Arg, ArgAction, CommandFactory as _};
-use peerchannel::{Config, Ticket};
+use peerchannel::Config;
 use toml::{Table, Value};
 
 use crate::LOG_DEFAULT;
-use crate::args::{ConfigCommand, Layer, MeshOptions, Settings, is_switch};
+use crate::args::{ConfigCommand, Layer, MeshOptions, Settings, admits, is_switch};
 use crate::failure::Failure;
 use crate::output::say;
 use crate::session;
@@ -132,9 +132,8 @@ fn with_defaults(layer: Layer, config: &Config) -> Layer {
 fn table(layer: &Layer) -> Result<Table, Failure> {
     let mut layer = layer.clone();
     for text in layer.mesh.resolver.iter_mut().chain(&mut layer.mesh.mesh_name) {
-        // A ticket with a grant is a secret, and this output gets pasted into bug reports.
-        let ticket = text.parse::<Ticket>().ok();
-        if ticket.is_some_and(|ticket| ticket.grant().is_some()) {
+        // This output gets pasted into bug reports.
+        if admits(text) {
             "ticket:(redacted)".clone_into(text);
         }
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use peerchannel::Mesh;
+use peerchannel::security::Right;
 use peerchannel_dashboard::Dashboard;
 
 use crate::args::{DashboardArgs, MeshOptions, PageArgs, Settings};
@@ -22,10 +23,11 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs until a signal, or until the mesh refuses the credential.
 pub(super) async fn run(args: DashboardArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let dashboard = bind(&args.page).await?;
-    let options = MeshOptions { echo: Some(true), ..named(NAME, args.options, settings) };
+    let options = MeshOptions { echo: Some(true), default_name: Some(NAME), ..args.options };
     let Some(mesh) = session::visit(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());
     };
+    session::require(&mesh, mesh.rights().check(Right::Diagnostics)).await?;
     let events = mesh.events();
     let result = tokio::select! {
         () = stop.requested() => Ok(()),
@@ -36,15 +38,6 @@ pub(super) async fn run(args: DashboardArgs, settings: &Settings, mut stop: Stop
     let left = mesh.leave_within(LEAVE_TIMEOUT).await;
     result?;
     left.map_err(|error| Failure::runtime(error.to_string()))
-}
-
-/// Sets a default member name, unless the options already give a name or a certificate.
-pub(super) fn named(name: &str, mut options: MeshOptions, settings: &Settings) -> MeshOptions {
-    let complete = settings.complete(options.clone());
-    if complete.name.is_none() && complete.cert.is_none() {
-        options.name = Some(name.to_owned());
-    }
-    options
 }
 
 /// Binds the page's address, and warns if it is exposed.

@@ -17,7 +17,7 @@ const COLUMNS: [&str; 9] =
 pub(super) async fn run(args: GroupsArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let json = args.look.json;
     let interrupted = || Failure::runtime("interrupted before the groups were read");
-    let mesh = join_briefly(args.look, settings, &mut stop).await?.ok_or_else(interrupted)?;
+    let mesh = join_briefly(args.look, None, settings, &mut stop).await?.ok_or_else(interrupted)?;
     let groups = tokio::select! {
         groups = peerchannel_work::groups(&mesh, args.backlog_max) => {
             groups.map_err(|error| Failure::runtime(error.to_string()))

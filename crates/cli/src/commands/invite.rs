@@ -1,4 +1,6 @@
-//! `invite`: creates a ticket that locates a mesh and may admit newcomers, or revokes one.
+//! `invite`: creates a ticket that locates a mesh and may admit or enroll newcomers, or revokes one.
+
+mod member;
 
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -35,6 +37,9 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
     // Never overwrite: the file may be the only copy of a valid ticket, or unrelated.
     if let Some(path) = args.out.as_ref().filter(|path| path.symlink_metadata().is_ok()) {
         return Err(Failure::runtime(format!("--out {}: it exists: choose another name", path.display())));
+    }
+    if let Some(invitee) = member::invitee(&args, settings)? {
+        return member::run(args, invitee, settings, stop).await;
     }
     let revoked = args.revoke.as_deref().map(read_ticket).transpose()?;
     let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {

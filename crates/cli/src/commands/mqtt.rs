@@ -7,7 +7,6 @@ use peerchannel_mqtt::{Broker, BrokerOptions, BrokerStats, StartError};
 use tokio::time::sleep;
 
 use crate::args::{MeshOptions, MqttArgs, Settings};
-use crate::commands::dashboard::named;
 use crate::failure::{Failure, with_causes};
 use crate::json::MqttLine;
 use crate::output::say;
@@ -28,7 +27,7 @@ const STATS_INTERVAL: Duration = Duration::from_secs(10);
 /// Runs until a signal, or until the mesh refuses the credential.
 pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let broker = args.mqtt.build(Some(ENDPOINT))?.unwrap_or_default();
-    let mut options = named(NAME, args.options, settings);
+    let mut options = MeshOptions { default_name: Some(NAME), ..args.options };
     prepare(&mut options, settings)?;
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());

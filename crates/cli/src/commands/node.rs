@@ -9,6 +9,7 @@ mod command;
 mod filter;
 mod hints;
 mod inbox;
+mod permissions;
 mod publisher;
 mod requester;
 mod responder;
@@ -260,9 +261,10 @@ impl Node {
         match command {
             Command::Publish(message) => self.pending = Some(PublishRequest { message, reference }),
             Command::Subscribe(channels, history) => {
-                let subscribed = match history {
-                    None => self.inbox.subscribe(&channels),
-                    Some(history) => self.inbox.begin(&self.mesh, &channels, history).await,
+                let subscribed = match (self.mesh.rights().check_read(&channels), history) {
+                    (Err(missing), _) => Err(missing.to_string()),
+                    (Ok(()), None) => self.inbox.subscribe(&channels),
+                    (Ok(()), Some(history)) => self.inbox.begin(&self.mesh, &channels, history).await,
                 };
                 self.conclude(reference, "subscribe", subscribed).await?;
             }
@@ -302,6 +304,10 @@ impl Node {
             Command::Groups { backlog_max } => {
                 let list = workers::list_groups(self.mesh.clone(), backlog_max, reference.clone());
                 self.spawn_query(reference, list).await?;
+            }
+            Command::Permission(command) => {
+                let run = command.run(self.mesh.clone(), self.lines.clone(), reference.clone());
+                self.spawn_query(reference, run).await?;
             }
             Command::Direct { to, payload } => self.direct(reference, to, payload).await?,
             Command::Members => match (self.mesh.members().await, self.mesh.size().await) {

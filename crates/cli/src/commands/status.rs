@@ -3,6 +3,7 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use peerchannel::security::Right;
 use peerchannel::{MemberInfo, MemberStatus, Mesh, MeshStats, Path, Status};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
@@ -33,7 +34,7 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 pub(super) async fn members(args: MembersArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let MembersArgs { look: args, all } = args;
     let json = args.json;
-    let Some(mesh) = join_briefly(args, settings, &mut stop).await? else { return Ok(()) };
+    let Some(mesh) = join_briefly(args, None, settings, &mut stop).await? else { return Ok(()) };
     let (members, size) = (mesh.members().await, mesh.size().await);
     session::leave(&mesh).await;
     let (members, size) = (members?, size?);
@@ -73,7 +74,7 @@ const fn rank(status: MemberStatus) -> u8 {
 pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let StatusArgs { look: args, watch } = args;
     let json = args.json;
-    let Some(mesh) = join_briefly(args, settings, &mut stop).await? else { return Ok(()) };
+    let Some(mesh) = join_briefly(args, None, settings, &mut stop).await? else { return Ok(()) };
     let result = loop {
         let printed = match (mesh.status().await, mesh.stats().await) {
             (Ok(status), Ok(stats)) if json => say(&status_json(&status, &stats)),
@@ -96,12 +97,14 @@ pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop
 /// Joins, and waits for a link and the initial membership. Returns `None` if a signal interrupts.
 pub(super) async fn join_briefly(
     args: LookArgs,
+    needed: Option<Right>,
     settings: &Settings,
     stop: &mut Stop,
 ) -> Result<Option<Mesh>, Failure> {
     let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, stop).await? else {
         return Ok(None);
     };
+    session::require(&mesh, needed.map_or(Ok(()), |right| mesh.rights().check(right))).await?;
     let found = tokio::select! {
         found = found(&mesh, args.timeout) => found,
         () = stop.requested() => {
@@ -163,6 +166,9 @@ pub(super) fn members_table(members: &[MemberInfo], listing: Listing) -> String 
             status,
             addresses.join(" "),
         );
+        if member.rights.is_restricted() {
+            text += &format!("\n{:width$}  rights: {}", "", printable(&member.rights.to_string()));
+        }
     }
     text
 }

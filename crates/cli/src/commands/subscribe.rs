@@ -62,6 +62,9 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return goal.check(0, Cutoff::Signal);
     };
+    let permission =
+        selections.iter().try_for_each(|selection| mesh.rights().check_read(&selection.channels()));
+    session::require(&mesh, permission).await?;
     let subscription = begin(&mesh, &selections, start, checkpoint.as_ref(), goal).await?;
     let (lines, written) = Lines::stdout();
     let mut printer = Printer {

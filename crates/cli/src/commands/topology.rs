@@ -1,10 +1,10 @@
 //! `topology`: the members of a mesh and their links, as text, DOT or JSON.
 
+use peerchannel::security::Right;
 use peerchannel_dashboard::{Link, Member, MemberState, ReportState, Topology};
 
-use super::dashboard::named;
 use super::status::join_briefly;
-use crate::args::{LookArgs, Settings, TopologyArgs};
+use crate::args::{LookArgs, MeshOptions, Settings, TopologyArgs};
 use crate::failure::Failure;
 use crate::output::say;
 use crate::printable::printable;
@@ -13,8 +13,11 @@ use crate::signals::Stop;
 
 pub(super) async fn run(args: TopologyArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let TopologyArgs { mesh, timeout, dot, json, options } = args;
-    let args = LookArgs { mesh, timeout, json, options: named("topology", options, settings) };
-    let Some(mesh) = join_briefly(args, settings, &mut stop).await? else { return Err(Failure::Interrupted) };
+    let args =
+        LookArgs { mesh, timeout, json, options: MeshOptions { default_name: Some("topology"), ..options } };
+    let Some(mesh) = join_briefly(args, Some(Right::Diagnostics), settings, &mut stop).await? else {
+        return Err(Failure::Interrupted);
+    };
     let topology = tokio::select! {
         topology = Topology::of(&mesh, timeout) => topology.map_err(Failure::from),
         () = stop.requested() => Err(Failure::Interrupted),

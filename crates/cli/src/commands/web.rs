@@ -11,11 +11,12 @@ use peerchannel::Mesh;
 use tokio::time::sleep;
 
 use self::folder::Folder;
+pub(super) use self::link::page_url;
 use self::link::{Access, Link};
 use self::site::Site;
 use crate::args::{MeshOptions, Settings, WebArgs};
-use crate::commands::dashboard::named;
 use crate::commands::invite::ADMIT_LIFETIME_MAX;
+use crate::credential::member_file;
 use crate::failure::{Failure, with_causes};
 use crate::output::{say, tell};
 use crate::session;
@@ -39,7 +40,9 @@ pub(super) async fn run(args: WebArgs, settings: &Settings, mut stop: Stop) -> R
     if !(LIFETIME_MIN..=ADMIT_LIFETIME_MAX).contains(&args.lifetime) {
         return Err(Failure::usage("--lifetime: a link lasts from 1 second to 30 days"));
     }
-    let mut options = settings.complete(named(NAME, args.options, settings));
+    let mut options = settings.complete(MeshOptions { default_name: Some(NAME), ..args.options });
+    let mesh = args.mesh.clone().map_or_else(|| session::mesh_name(None, &options), Ok)?;
+    options.member_file = member_file(&mesh, &options)?;
     let private: Vec<_> = options.paths_mut().map(|path| path.clone()).collect();
     let site = Site::new(args.page_dir.map(|path| Folder::open(&path, &private)).transpose()?);
     let access = access(&options, args.no_admit, args.lifetime)?;
@@ -61,7 +64,12 @@ pub(super) async fn run(args: WebArgs, settings: &Settings, mut stop: Stop) -> R
 
 fn access(options: &MeshOptions, no_admit: bool, lifetime: Duration) -> Result<Access, Failure> {
     if options.has_certificate() {
-        return Err(Failure::usage("browsers cannot join a mesh that requires certificates: use a password"));
+        return Err(Failure::usage(
+            "browsers cannot join a mesh that requires certificates of a CA: use `peerchannel create`, or a password",
+        ));
+    }
+    if options.member_file.is_some() {
+        return Ok(Access::Enrolled);
     }
     Ok(match (options.open, no_admit) {
         (true, _) => Access::Open,

@@ -101,6 +101,7 @@ fn lines() -> Vec<Line> {
         archive: true,
         intermittent: true,
         websocket_url: Some(text()),
+        rights: Some(text()),
     };
     let up = |metadata: &[u8]| Line::MemberUp {
         node: text(),
@@ -256,12 +257,14 @@ fn every_event_is_documented_with_its_fields() {
     let (requests, groups) = (RequestLine::samples(), GroupLine::samples());
     let others = requests.iter().map(RequestLine::text).chain(groups.iter().map(GroupLine::text));
     let others = others.chain(MqttLine::samples().map(|line| line.text()));
+    let others = others.chain(PermissionLine::samples().map(|line| line.text()));
     for line in lines().iter().map(Line::text).chain(others) {
         let line: Value = serde_json::from_str(&line).unwrap();
         let event = line["event"].as_str().unwrap().to_owned();
         written.entry(event).or_default().extend(names(&line, "event"));
     }
-    assert_eq!(written.len(), kinds() + RequestLine::KINDS + GroupLine::KINDS + MqttLine::samples().len());
+    let sampled = MqttLine::samples().len() + PermissionLine::samples().len();
+    assert_eq!(written.len(), kinds() + RequestLine::KINDS + GroupLine::KINDS + sampled);
     let documented = sections("Events");
     let titles: BTreeSet<&String> = documented.keys().collect();
     assert_eq!(titles, written.keys().collect(), "events of the document, and of the code");

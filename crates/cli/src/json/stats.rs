@@ -41,6 +41,8 @@ pub(crate) struct StatsLine {
     websockets: u64,
     filter_panics: u64,
     admissions_refused: u64,
+    forbidden: u64,
+    expulsions: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     certificate_expiry_ms: Option<u64>,
     #[serde(flatten)]
@@ -105,6 +107,8 @@ impl Line {
             websockets: stats.websockets,
             filter_panics: stats.filter_panics,
             admissions_refused: stats.admissions_refused,
+            forbidden: mesh.forbidden + stats.forbidden,
+            expulsions: stats.expulsions,
             certificate_expiry_ms: stats
                 .certificate_expiry
                 .and_then(|expiry| expiry.duration_since(UNIX_EPOCH).ok())

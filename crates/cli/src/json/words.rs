@@ -131,6 +131,7 @@ pub(crate) const fn publish_reason_word(error: &PublishError) -> &'static str {
         PublishError::Rejected(PublishRejectReason::Leaving) => "leaving",
         PublishError::OutboxFull { .. } => "outbox_full",
         PublishError::Store(_) => "store",
+        PublishError::Forbidden(_) => "forbidden",
         PublishError::Header(_) => "invalid_id",
         error => publish_error_word(error),
     }
@@ -158,6 +159,7 @@ pub(crate) const fn direct_reason_word(error: &DirectError) -> &'static str {
         DirectError::Failed(DirectFailureReason::TooLarge { .. }) => "too_large",
         DirectError::Failed(DirectFailureReason::TooMany(_)) => "too_many",
         DirectError::Failed(DirectFailureReason::Leaving) => "leaving",
+        DirectError::Forbidden | DirectError::RecipientForbidden => "forbidden",
         error => direct_error_word(error),
     }
 }
@@ -188,6 +190,7 @@ pub(crate) const fn request_reason_word(error: &RequestError) -> &'static str {
         RequestError::Unanswered => "unanswered",
         RequestError::Failed(_) => "rejected",
         RequestError::NoQuorum { .. } => "no_quorum",
+        RequestError::Forbidden(_) => "forbidden",
         RequestError::Left(_) => "left",
         _ => "other",
     }

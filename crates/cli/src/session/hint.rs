@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use peerchannel::{MeshName, Ticket};
 
-use crate::args::MeshOptions;
+use crate::args::{MeshOptions, admits};
 use crate::printable::shell_word;
 
 /// The credential and resolver options of the joined mesh, as command-line text. The first string is for this
@@ -42,7 +42,9 @@ fn without_local_details(options: &MeshOptions) -> MeshOptions {
     let is_shared = |uri: &&String| uri.parse::<Ticket>().is_err() && *uri != "none";
     MeshOptions {
         open: options.open,
-        ask_password: !options.open && (options.has_credential() || !options.has_certificate()),
+        ask_password: !options.open
+            && options.member_file.is_none()
+            && (options.has_credential() || !options.has_certificate()),
         ca: file("CA"),
         cert: file("CERT"),
         key: file("KEY"),
@@ -56,6 +58,7 @@ fn without_local_details(options: &MeshOptions) -> MeshOptions {
 
 fn words(options: &MeshOptions) -> String {
     let files = [
+        ("member-file", &options.member_file),
         ("password-file", &options.password_file),
         ("ticket-file", &options.ticket_file),
         ("ca", &options.ca),
@@ -68,11 +71,9 @@ fn words(options: &MeshOptions) -> String {
         .chain(options.crl.iter().map(|path| ("crl", path)))
         .map(|(flag, path)| (flag, shell_word(path)));
     let variable = options.password_env.iter().map(|name| ("password-env", shell_word(name)));
-    let resolvers = options.resolver.iter().map(|uri| match uri.parse::<Ticket>() {
-        // An admitting ticket is a secret, and messages end up in logs.
-        Ok(ticket) if ticket.grant().is_some() => ("resolver", "TICKET".to_owned()),
-        _ => ("resolver", shell_word(uri)),
-    });
+    // Messages end up in logs.
+    let redacted = |uri: &String| if admits(uri) { "TICKET".to_owned() } else { shell_word(uri) };
+    let resolvers = options.resolver.iter().map(|uri| ("resolver", redacted(uri)));
     let switches = [
         (" --open", options.open),
         (" --ask-password", options.ask_password),

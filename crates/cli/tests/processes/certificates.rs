@@ -8,6 +8,8 @@ mod identities;
 #[cfg(unix)]
 mod issuing;
 #[cfg(unix)]
+mod rights;
+#[cfg(unix)]
 mod workbench;
 
 use std::path::Path;

@@ -45,6 +45,7 @@ mod passwords;
 mod patterns;
 #[cfg(unix)]
 mod pauses;
+mod permissions;
 #[path = "../../../transport/tests/transport/port.rs"]
 mod port;
 mod refusal;

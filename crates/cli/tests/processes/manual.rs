@@ -1,4 +1,4 @@
-//! Tests that run the shell examples of the README and the getting-started guide as written.
+//! Tests that run the shell examples of the README and of two guides as written.
 //!
 //! All examples of one document run in one shell, in an empty folder and a network namespace, with the built
 //! binary as `peerchannel`. [`page`] describes how examples are extracted.
@@ -23,6 +23,11 @@ fn readme_examples_work() {
 #[test]
 fn getting_started_examples_work() {
     check("getting_started_examples_work", include_str!("../../../../docs/getting-started.md"));
+}
+
+#[test]
+fn permissions_examples_work() {
+    check("permissions_examples_work", include_str!("../../../../docs/permissions.md"));
 }
 
 #[test]

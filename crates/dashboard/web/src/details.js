@@ -52,10 +52,11 @@ export class Details {
 }
 
 /** @type {(member: MemberView) => Fact[]} */
-function factsOf({ node, addresses, diagnostics }) {
+function factsOf({ node, addresses, rights, diagnostics }) {
   const identity = [
     { name: "Id", value: node, wide: true },
     { name: "Addresses", value: printable(addresses.join(", ")) || "none known", wide: true },
+    ...(rights === "all" ? [] : [{ name: "Rights", value: printable(rights), wide: true }]),
   ];
   if (!diagnostics) return identity;
   const { rates, published, delivered, gaps, dropped } = diagnostics;

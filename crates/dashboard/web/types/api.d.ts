@@ -43,6 +43,8 @@ interface Member {
   /** Members that failed or left stay for 5 s, without links. */
   status: "alive" | "suspended" | "failed" | "left";
   archive: boolean;
+  /** "all", or a list such as "publish:sensors/7/# read:cmd/7/#". */
+  rights: string;
   addresses: string[];
   /** 0 is the observer's partition; null if unknown. */
   partition: number | null;

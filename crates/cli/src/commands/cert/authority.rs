@@ -5,10 +5,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use peerchannel::security::Rights;
 use peerchannel::{MemberName, Text};
+use peerchannel_security::{RESTRICTED_USAGE_OID, RIGHTS_OID, rights_extension};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair,
-    KeyUsagePurpose, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyIdMethod, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
 };
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -17,6 +19,7 @@ use zeroize::Zeroizing;
 use super::crl::PreviousCrl;
 use super::reader::Reader;
 use super::register::{self, Entry};
+use crate::args::IssueArgs;
 use crate::failure::Failure;
 use crate::new_file::{self, Readers};
 
@@ -125,14 +128,8 @@ impl Authority {
     }
 
     /// Issues a certificate with a new key.
-    pub(super) fn issue(
-        &self,
-        name: &str,
-        dns: &[String],
-        starts: Option<SystemTime>,
-        days: u32,
-        force: bool,
-    ) -> Result<Issued, Failure> {
+    pub(super) fn issue(&self, args: &IssueArgs) -> Result<Issued, Failure> {
+        let IssueArgs { ref name, ref dns, starts, days, force, .. } = *args;
         MemberName::new(name).map_err(|error| Failure::usage(format!("name {name:?}: {error}")))?;
         let mut params = named(name, starts.unwrap_or_else(SystemTime::now), days)?;
         for host in dns {
@@ -149,6 +146,13 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
+        if let Some(rights) = args.rights.rights()?.filter(Rights::is_restricted) {
+            // Releases that cannot enforce rights require client authentication, and so refuse the certificate.
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Other(RESTRICTED_USAGE_OID.to_vec())];
+            params
+                .custom_extensions
+                .push(CustomExtension::from_oid_content(&RIGHTS_OID, rights_extension(&rights)));
+        }
         // A positive serial number, one of 2^126, so that a collision is negligible.
         let serial = rand::random::<u128>() >> 2 | 1;
         params.serial_number = Some(SerialNumber::from_slice(&serial.to_be_bytes()));

@@ -16,10 +16,16 @@ use crate::printable::printable;
 pub(super) fn run(file: &Path, reader: &Reader) -> Result<(), Failure> {
     let fault = |why: String| Failure::runtime(format!("{}: {why}", file.display()));
     let content = reader.read(&File::open(file).map_err(|error| unreadable(file, &error))?, file)?;
-    for der in content.certificates() {
+    for (index, der) in content.certificates().enumerate() {
         let (_, certificate) = X509Certificate::from_der(der)
             .map_err(|error| fault(format!("a damaged certificate: {error}")))?;
         certificate_lines(&certificate)?;
+        if index == 0 {
+            let rights = content.rights().map_err(|error| fault(error.to_string()))?;
+            if rights.is_restricted() {
+                say(&format!("rights    {}", printable(&rights.to_string())))?;
+            }
+        }
     }
     for der in content.crls() {
         let (_, list) = CertificateRevocationList::from_der(der)

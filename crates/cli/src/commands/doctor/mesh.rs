@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use peerchannel::{CertificateRefusal, MemberStatus, Mesh, MeshEvent, NodeId, Refusal, ResolverInfo, Ticket};
+use peerchannel::{CertificateRefusal, MemberStatus, Mesh, MeshEvent, NodeId, Refusal, ResolverInfo};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Finding, network};
-use crate::args::{MeshOptions, Settings, duration_text};
+use crate::args::{MeshOptions, Settings, admits, duration_text};
+use crate::credential::member_file;
 use crate::failure::Failure;
 use crate::refusals::{REFUSED_GRACE, explained};
 use crate::session;
@@ -33,12 +34,11 @@ pub(super) async fn examine(
 ) -> Result<Vec<(&'static str, Finding)>, Failure> {
     let complete = settings.complete(options.clone());
     let chosen = complete.has_credential() || complete.has_certificate() || complete.ticket_file.is_some();
-    let admits =
-        name.and_then(|name| name.parse::<Ticket>().ok()).is_some_and(|ticket| ticket.grant().is_some());
-    if !chosen && !admits && std::env::var_os("PEERCHANNEL_PASSWORD").is_none() {
-        let name = session::mesh_name(name, &complete)?;
+    let mesh_name = session::mesh_name(name, &complete)?;
+    let chosen = chosen || name.is_some_and(admits) || member_file(&mesh_name, &complete)?.is_some();
+    if !chosen && std::env::var_os("PEERCHANNEL_PASSWORD").is_none() {
         let text = format!(
-            "{name:?} was not joined: give its --password-file, --password-env, --ask-password, certificates, --ticket-file or --open"
+            "{mesh_name:?} was not joined: give its --password-file, --password-env, --ask-password, --member-file, certificates, --ticket-file or --open"
         );
         return Ok(vec![("mesh", Finding::Warn(text))]);
     }

@@ -54,6 +54,7 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
         return Err(Failure::runtime(format!("interrupted: 0 of {} members have {it}", args.count)));
     };
     let contents = Contents::new(mesh.channel(channel.as_str()), ContentOptions::default());
+    session::require(&mesh, contents.check_rights()).await?;
     // The receivers' notices are meant for this process.
     mesh.channel(channel.as_str()).take_custody().await?;
     let mut deliveries = Deliveries::new(paths.len());

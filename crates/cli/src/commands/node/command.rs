@@ -9,6 +9,7 @@ use peerchannel::{ChannelName, Channels, NodeId};
 use serde_json::{Map, Value};
 
 use super::filter::Rule;
+use super::permissions::PermissionCommand;
 use crate::commands::subscribe::Start;
 use crate::group_options::GroupOptions;
 
@@ -64,6 +65,7 @@ pub(super) enum Command {
     },
     Unban(NodeId),
     Bans,
+    Permission(PermissionCommand),
     Refresh,
     Leave,
 }
@@ -135,7 +137,7 @@ impl Request {
         } else {
             Err("no \"cmd\": use one of publish, subscribe, unsubscribe, direct, request, serve, \
                  stop_serving, reply, fail, consume, stop_consuming, ack, groups, members, stats, filter, \
-                 metadata, suspend, resume, ban, unban, bans, refresh, leave"
+                 metadata, suspend, resume, ban, unban, bans, invite, expel, expulsions, refresh, leave"
                 .to_owned())
         };
         match parsed {

@@ -163,6 +163,7 @@ const fn reason_word(error: &RequestError) -> &'static str {
         RequestError::TimedOut(_) => "timed_out",
         RequestError::Unanswered => "unanswered",
         RequestError::Failed(_) => "failed",
+        RequestError::Forbidden(_) => "forbidden",
         _ => "other",
     }
 }

@@ -18,11 +18,13 @@ pub(super) enum Access {
     Open,
     /// The page asks for the password.
     Password,
+    /// Only a browser that has enrolled can join.
+    Enrolled,
     /// The link's ticket admits, for this long.
     Ticket(Duration),
 }
 
-/// `PAGE#TICKET`, followed by `&open` for an open mesh.
+/// `PAGE#TICKET`, followed by `&open` for an open mesh, or `&member` for one with member files.
 pub(super) struct Link {
     listener: WebSocketUrl,
     ticket: String,
@@ -33,7 +35,7 @@ impl Link {
     /// Creates a link to the page that `mesh` serves on its WebSocket listener.
     pub(super) async fn new(mesh: &Mesh, access: Access) -> Result<Self, InviteError> {
         let ticket = match access {
-            Access::Open | Access::Password => mesh.invite(None).await?,
+            Access::Open | Access::Password | Access::Enrolled => mesh.invite(None).await?,
             Access::Ticket(lifetime) => match mesh.admit_by_ticket(lifetime, None).await {
                 // A node that joined by ticket learns the password from its first neighbor.
                 Err(InviteError::Grant(GrantError::NotAdmitted)) => {
@@ -52,6 +54,10 @@ impl Link {
         let mut notes = match self.access {
             Access::Open => "Open this link in a browser; Ctrl-C stops. The mesh is open to anyone.",
             Access::Password => "Open this link in a browser; Ctrl-C stops. The page asks for the password.",
+            Access::Enrolled => {
+                "Enrolled browsers open this link; Ctrl-C stops. To enroll one, run \
+                 `peerchannel invite MESH --link --name NAME --all-rights`."
+            }
             Access::Ticket(_) => {
                 "Open this link in a browser; Ctrl-C stops. Whoever has it can join the mesh."
             }
@@ -85,12 +91,21 @@ impl Link {
 
 impl fmt::Display for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The page is in the folder of the WebSocket's path, so that a reverse proxy can add a prefix to both.
-        let listener = self.listener.to_string();
-        let folder = listener.rsplit_once('/').map_or(&*listener, |(folder, _)| folder);
-        let open = if self.access == Access::Open { "&open" } else { "" };
-        write!(f, "{}/#{}{open}", folder.replacen("ws", "http", 1), self.ticket)
+        let suffix = match self.access {
+            Access::Open => "&open",
+            Access::Enrolled => "&member",
+            Access::Password | Access::Ticket(_) => "",
+        };
+        write!(f, "{}#{}{suffix}", page_url(&self.listener), self.ticket)
     }
+}
+
+/// Returns the URL of the page that a WebSocket listener serves.
+pub(crate) fn page_url(listener: &WebSocketUrl) -> String {
+    // The page is in the folder of the WebSocket's path, so that a reverse proxy can add a prefix to both.
+    let listener = listener.to_string();
+    let folder = listener.rsplit_once('/').map_or(&*listener, |(folder, _)| folder);
+    format!("{}/", folder.replacen("ws", "http", 1))
 }
 
 #[cfg(test)]

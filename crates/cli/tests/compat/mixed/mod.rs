@@ -37,6 +37,7 @@ macro_rules! both_directions {
 
 mod before_0_2;
 mod headers;
+mod rights;
 mod since_0_2;
 
 both_directions!(

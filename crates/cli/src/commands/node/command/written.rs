@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use data_encoding::BASE64;
 use peerchannel::channel::Headers;
-use peerchannel::{ChannelName, ChannelPattern, Channels, NodeId, Verdict};
+use peerchannel::security::Invitee;
+use peerchannel::{ChannelName, ChannelPattern, Channels, MemberName, NodeId, Verdict};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -15,6 +16,7 @@ use crate::args::{BACKLOG_MAX, StartAt, parse_since};
 use crate::commands::BAN_TIME;
 use crate::commands::node::filter::Rule;
 use crate::commands::node::inbox::ALL;
+use crate::commands::node::permissions::PermissionCommand;
 use crate::commands::subscribe::Start;
 use crate::group_options::GroupOptions;
 
@@ -50,6 +52,9 @@ enum Written {
     Ban { node: String, lasts_ms: Option<u64> },
     Unban { node: String },
     Bans {},
+    Invite { name: String, rights: String, lifetime_ms: Option<u64> },
+    Expel { name: String },
+    Expulsions {},
     Refresh {},
     Leave {},
 }
@@ -172,6 +177,14 @@ fn check(written: Written) -> Result<Command, String> {
         }
         Written::Unban { node } => Command::Unban(node_id("node", &node)?),
         Written::Bans {} => Command::Bans,
+        Written::Invite { name, rights, lifetime_ms } => {
+            let name = MemberName::new(&name).map_err(|error| format!("name {name:?}: {error}"))?;
+            let mut invitee = Invitee::new(name, rights.parse().map_err(|error| format!("rights: {error}"))?);
+            invitee.lifetime = lifetime_ms.map_or(invitee.lifetime, Duration::from_millis);
+            Command::Permission(PermissionCommand::Invite(invitee))
+        }
+        Written::Expel { name } => Command::Permission(PermissionCommand::Expel(name)),
+        Written::Expulsions {} => Command::Permission(PermissionCommand::Expulsions),
         Written::Refresh {} => Command::Refresh,
         Written::Leave {} => Command::Leave,
     })

@@ -1,0 +1,114 @@
+//! The options of `create`, `enroll` and `expel`, and those that grant rights.
+
+use std::time::Duration;
+
+use clap::Args;
+use peerchannel::ChannelPattern;
+use peerchannel::security::{Right, Rights};
+
+use super::{MeshOptions, parse_duration};
+use crate::failure::Failure;
+
+/// Arguments of `create`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Writes the owner's member file and prints its path. Later commands find it by the mesh name. It holds the key
+of the mesh's CA, so keep it secret and back it up. --name is the owner's name; default: owner.
+
+Example:
+  peerchannel create plant
+  peerchannel invite plant --name sensor-7 --publish 'sensors/7/#' --read 'cmd/7/#'")]
+pub(crate) struct CreateArgs {
+    /// Mesh name; default: the configured mesh
+    pub(crate) mesh: Option<String>,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// Arguments of `enroll`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Creates a key, has the inviter certify it, writes the member file and prints its path. Later commands find
+it by the mesh name. Any other command that is given the ticket also enrolls first.")]
+pub(crate) struct EnrollArgs {
+    /// The ticket from `peerchannel invite --name NAME`; default: that of --ticket-file, or else a line of stdin
+    #[arg(value_name = "TICKET")]
+    pub(crate) mesh: Option<String>,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// Arguments of `expel`.
+#[derive(Debug, Args)]
+#[command(
+    allow_missing_positional = true,
+    after_help = "\
+Also expels every member that NAME has invited or renewed. The expulsion reaches members that are offline when
+they return, and cannot be undone, but the name can be invited again. Needs the right `expel`.
+
+Example:
+  peerchannel expel plant guest"
+)]
+pub(crate) struct ExpelArgs {
+    /// Mesh name or ticket; default: the configured mesh
+    pub(crate) mesh: Option<String>,
+    /// The member's name
+    #[arg(value_name = "NAME")]
+    pub(crate) member: String,
+    /// How long to wait for the first neighbor
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// The rights that a new certificate grants.
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "one flag for each right")]
+pub(crate) struct RightsArgs {
+    /// Grant the right to publish and send requests in these channels (repeatable)
+    #[arg(long, value_name = "PATTERN", value_parser = parse_pattern)]
+    publish: Vec<ChannelPattern>,
+    /// Grant the right to read these channels (repeatable)
+    #[arg(long, value_name = "PATTERN", value_parser = parse_pattern)]
+    read: Vec<ChannelPattern>,
+    /// Grant the right to be an archive, which stores and serves every channel
+    #[arg(long)]
+    archive: bool,
+    /// Grant the right to query the links and counters of other members
+    #[arg(long)]
+    diagnostics: bool,
+    /// Grant the right to invite members, with at most its own rights
+    #[arg(long)]
+    invite: bool,
+    /// Grant the right to expel members
+    #[arg(long)]
+    expel: bool,
+    /// Grant all rights
+    #[arg(long, conflicts_with_all = ["publish", "read", "archive", "diagnostics", "invite", "expel"])]
+    all_rights: bool,
+}
+
+impl RightsArgs {
+    /// Returns the rights, or `None` if no option grants any.
+    pub(crate) fn rights(&self) -> Result<Option<Rights>, Failure> {
+        let flags = [
+            (self.archive, Right::Archive),
+            (self.diagnostics, Right::Diagnostics),
+            (self.invite, Right::Invite),
+            (self.expel, Right::Expel),
+        ];
+        let mut rights: Vec<_> =
+            flags.into_iter().filter_map(|(is_set, right)| is_set.then_some(right)).collect();
+        rights.extend(self.publish.iter().map(crate::session::selected_pattern).map(Right::Publish));
+        rights.extend(self.read.iter().map(crate::session::selected_pattern).map(Right::Read));
+        if rights.is_empty() {
+            return Ok(self.all_rights.then_some(Rights::ALL));
+        }
+        Rights::only(rights).map(Some).map_err(|error| Failure::usage(error.to_string()))
+    }
+}
+
+fn parse_pattern(text: &str) -> Result<ChannelPattern, String> {
+    ChannelPattern::new(text).map_err(|error| error.to_string())
+}

@@ -1,0 +1,53 @@
+//! The commands `invite`, `expel` and `expulsions` of `node --json`.
+
+use peerchannel::Mesh;
+use peerchannel::security::Invitee;
+use serde_json::Value;
+
+use crate::json::{Line, PermissionLine, PermissionReply};
+use crate::output::Lines;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum PermissionCommand {
+    Invite(Invitee),
+    Expel(String),
+    Expulsions,
+}
+
+impl PermissionCommand {
+    /// Runs the command, and returns its last line. An invitation first writes its ticket to `lines`.
+    pub(super) async fn run(self, mesh: Mesh, lines: Lines, reference: Option<Value>) -> String {
+        let line = |reply| PermissionLine { reply, reference: reference.clone() }.text();
+        let error = |cmd, error: &dyn std::fmt::Display| Line::error(reference.clone(), cmd, error).text();
+        match self {
+            Self::Invite(invitee) => {
+                let name = invitee.name.to_string();
+                let enrolled = async {
+                    let invitation = mesh.invite_member(invitee).await?;
+                    let ticket = invitation.ticket().to_owned();
+                    // If stdout is closed, the main task stops the node.
+                    let _ =
+                        lines.line(line(PermissionReply::Invitation { name: name.clone(), ticket })).await;
+                    invitation.enrolled().await
+                };
+                match enrolled.await {
+                    Ok(()) => line(PermissionReply::Enrolled { name }),
+                    Err(why) => error("invite", &why),
+                }
+            }
+            Self::Expel(name) => match mesh.expel(&name).await {
+                Ok(nodes) => line(PermissionReply::Expulsion {
+                    name,
+                    nodes: nodes.iter().map(ToString::to_string).collect(),
+                }),
+                Err(why) => error("expel", &why),
+            },
+            Self::Expulsions => match mesh.expelled().await {
+                Ok(names) => line(PermissionReply::Expulsions {
+                    names: names.iter().map(ToString::to_string).collect(),
+                }),
+                Err(left) => error("left", &left),
+            },
+        }
+    }
+}

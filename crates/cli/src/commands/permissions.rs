@@ -1,0 +1,132 @@
+//! `create`, `enroll` and `expel`: the life cycle of the members of a mesh with rights.
+
+use std::io::{ErrorKind, IsTerminal as _};
+
+use peerchannel::security::{Right, create_mesh};
+use peerchannel::{Mesh, MeshName, Ticket};
+
+use super::status;
+use crate::args::{CreateArgs, EnrollArgs, ExpelArgs, Settings};
+use crate::credential::{default_member_file, member_file, open_ticket};
+use crate::failure::{Failure, with_causes};
+use crate::input::{self, InputLine};
+use crate::output::{say, tell};
+use crate::printable::{printable, shell_word};
+use crate::session::{self, hint};
+use crate::signals::Stop;
+
+/// The default name of a mesh's owner.
+const OWNER: &str = "owner";
+
+/// Maximum length of a ticket on stdin, in bytes.
+const TICKET_LINE_MAX: usize = 64 * 1024;
+
+/// Creates a mesh by writing its owner's member file.
+pub(super) fn create(args: CreateArgs, settings: &Settings) -> Result<(), Failure> {
+    let is_named = args.options.member_file.is_some();
+    if !is_named && (args.options.has_credential() || args.options.has_certificate()) {
+        return Err(Failure::usage(
+            "`create` makes the mesh's credential; a mesh with a password, a CA or --open needs no `create`",
+        ));
+    }
+    let options = settings.complete(args.options);
+    let mesh = session::mesh_name(args.mesh.as_deref(), &options)?;
+    let name =
+        MeshName::new(&mesh).map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
+    let owner = options.name.as_deref().unwrap_or(OWNER);
+    let credential = create_mesh(&mesh, owner)
+        .map_err(|error| Failure::usage(format!("--name {owner:?}: {}", with_causes(&error))))?;
+    let path = options.member_file.map_or_else(|| default_member_file(&name), Ok)?;
+    credential.save_new(&path).map_err(|error| {
+        Failure::runtime(match error.kind() {
+            ErrorKind::AlreadyExists => {
+                format!("{} exists: choose another mesh name, or another --member-file", path.display())
+            }
+            _ => format!("cannot write {}: {error}", path.display()),
+        })
+    })?;
+    say(&path.display().to_string())?;
+    let file = if is_named { format!(" --member-file {}", shell_word(&path)) } else { String::new() };
+    let next =
+        hint::for_others("invite", &name, &format!("{file} --name NAME --publish PATTERN --read PATTERN"));
+    tell(&format!("this file controls the mesh: keep it secret, and back it up\nadd a member with: {next}"));
+    Ok(())
+}
+
+/// Exchanges a ticket for a member file.
+pub(super) async fn enroll(args: EnrollArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let options = settings.complete_transient(args.options.clone());
+    let text = match (args.mesh.or_else(|| args.options.mesh_name.clone()), &args.options.ticket_file) {
+        (Some(text), _) => text,
+        (None, Some(path)) => open_ticket(path)?.0.to_string(),
+        (None, None) => tokio::select! {
+            line = line_of_stdin() => line?,
+            () = stop.requested() => return Err(Failure::Interrupted),
+        },
+    };
+    let advice = "give the ticket from `peerchannel invite MESH --name NAME`";
+    let ticket: Ticket = text.parse().map_err(|error| Failure::usage(format!("{error}; {advice}")))?;
+    if ticket.enrollment().is_none() {
+        return Err(Failure::usage(format!("this ticket does not enroll: {advice}")));
+    }
+    let path = member_file(&ticket.to_string(), &options)?.ok_or_else(|| {
+        Failure::usage("the ticket is the whole credential: remove the password, certificate or --open")
+    })?;
+    let Some(mesh) = session::visit(Some(&ticket.to_string()), args.options, settings, &mut stop).await?
+    else {
+        return Err(Failure::Interrupted);
+    };
+    session::leave(&mesh).await;
+    say(&path.display().to_string())?;
+    tell(&printable(&format!(
+        "enrolled in {:?} as {:?}, with the rights: {}",
+        mesh.mesh_name().as_str(),
+        mesh.name().as_str(),
+        mesh.rights()
+    )));
+    Ok(())
+}
+
+/// Reads one line, so that the ticket can be piped from an `invite` that is still running.
+async fn line_of_stdin() -> Result<String, Failure> {
+    if std::io::stdin().is_terminal() {
+        tell("paste the ticket, and press Enter");
+    }
+    match input::lines(TICKET_LINE_MAX).recv().await {
+        Some(InputLine::Bytes(line)) => Ok(String::from_utf8_lossy(&line).into_owned()),
+        Some(InputLine::Failed(why)) => Err(Failure::runtime(why)),
+        Some(InputLine::TooLong) | None => Err(Failure::usage("stdin has no ticket: give it as an argument")),
+    }
+}
+
+/// Expels a name, and passes the expulsion to another member.
+pub(super) async fn expel(args: ExpelArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
+        return Err(Failure::Interrupted);
+    };
+    let result = tokio::select! {
+        result = expel_from(&mesh, &args.member, args.timeout) => result,
+        () = stop.requested() => Err(Failure::Interrupted),
+    };
+    session::leave(&mesh).await;
+    result
+}
+
+async fn expel_from(mesh: &Mesh, name: &str, timeout: std::time::Duration) -> Result<(), Failure> {
+    mesh.rights().check(Right::Expel)?;
+    let found = status::found(mesh, timeout).await;
+    let nodes = mesh.expel(name).await.map_err(|error| Failure::runtime(with_causes(&error)))?;
+    // The expelled member may have been the only neighbor.
+    let passed = if found.is_ok() { status::found(mesh, timeout).await } else { found };
+    passed.map_err(|failure| {
+        Failure::runtime(format!(
+            "{name:?} is expelled only on this machine so far; the others learn it when this member next \
+             connects: {failure}"
+        ))
+    })?;
+    tell(&format!("{name:?} is expelled"));
+    if nodes.is_empty() {
+        tell("warning: no member of that name is online: check the spelling");
+    }
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! Tests of `create`, `invite`, `enroll` and `expel`, and of the rights that the commands honor.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::common::{ONLINE, Place, Proc, Ran, eventually, peerchannel, run};
+
+/// The members of the mesh `plant`, each with its own configuration folder.
+struct Plant(Place);
+
+impl Plant {
+    fn create() -> Self {
+        let plant = Self(Place::open());
+        plant.run("owner", "create plant").expect(0, &["back it up"]);
+        plant
+    }
+
+    /// Builds a command of a member. `args` is split at spaces.
+    fn command(&self, member: &str, args: &str) -> Command {
+        let mut command = peerchannel(args.split(' '));
+        command.env("XDG_CONFIG_HOME", self.0.path(member)).current_dir(self.0.path(""));
+        command.envs([("PEERCHANNEL_LISTEN", "127.0.0.1:0"), ("PEERCHANNEL_RESOLVER", "none")]);
+        command
+    }
+
+    fn run(&self, member: &str, args: &str) -> Ran {
+        run(self.command(member, args), "", ONLINE)
+    }
+
+    fn node(&self, member: &str, resolver: &str) -> Proc {
+        Proc::start(member, self.command(member, &format!("node plant -r {resolver}")))
+    }
+
+    /// Enrolls a member, and returns its ticket.
+    fn enroll(&self, name: &str, rights: &str) -> String {
+        let invite = format!("invite plant --name {name} {rights} --out {name}.ticket");
+        let mut inviter = Proc::start("inviter", self.command("owner", &invite));
+        let path = self.0.path(&format!("{name}.ticket"));
+        eventually("the ticket", ONLINE, || path.exists());
+        self.run(name, &format!("enroll --ticket-file {name}.ticket")).expect(0, &["enrolled in \"plant\""]);
+        assert!(inviter.wait_end(ONLINE).0.success());
+        fs::read_to_string(path).unwrap().trim().to_owned()
+    }
+}
+
+fn ask(node: &mut Proc, command: &Value, answer: &str) -> Value {
+    let mark = node.mark();
+    node.send(command);
+    node.wait_from(mark, answer, ONLINE, |_| true).event
+}
+
+#[test]
+fn expelled_guest_stays_out_after_everything_is_killed() {
+    let plant = Plant::create();
+    plant.enroll("hub", "--read #");
+    plant.enroll("sensor", "--publish sensors/7/#");
+    plant.enroll("guest", "--read sensors/#");
+    let hub = plant.node("hub", "none");
+    let guest = plant.node("guest", &hub.addr());
+    guest.wait("online", ONLINE);
+    let publish = |hub: &Proc, channel: &str| {
+        plant.run("sensor", &format!("publish plant -c {channel} 21 -r {}", hub.addr()))
+    };
+    publish(&hub, "sensors/7/t").expect(0, &[]);
+    assert_eq!(guest.wait("message", ONLINE).event["name"], "sensor");
+    publish(&hub, "sensors/8/t").expect(1, &["lacks the right `publish:sensors/8/t`"]);
+    let members = plant.run("guest", &format!("members plant -r {}", hub.addr()));
+    assert!(members.stdout.contains("rights: read:sensors/#"), "{members:?}");
+
+    plant.run("owner", &format!("expel plant guest -r {}", hub.addr())).expect(0, &["is expelled"]);
+    assert_eq!(hub.wait("expelled", ONLINE).event["name"], "guest");
+    let stored = plant.0.path("hub/peerchannel/members/plant.member.expulsions");
+    eventually("the stored expulsion", ONLINE, || {
+        stored.read_dir().is_ok_and(|mut files| {
+            files.any(|file| !file.unwrap().file_name().to_string_lossy().starts_with('.'))
+        })
+    });
+    hub.crash();
+    guest.crash();
+
+    let hub = plant.node("hub", "none");
+    let subscribe = format!("subscribe plant --match sensors/# -r {}", hub.addr());
+    plant.run("guest", &subscribe).expect(1, &["revoked"]);
+    publish(&hub, "sensors/7/t").expect(0, &[]);
+}
+
+#[test]
+fn commands_without_their_right_fail_at_once() {
+    let plant = Plant::create();
+    let ticket = plant.enroll("sensor", "--publish c");
+    for (args, right) in [
+        ("subscribe plant -c c", "read:c"),
+        ("reply plant -c c -x cat", "read:c"),
+        ("consume plant -c c -g g -x cat", "read:c"),
+        ("receive-files plant --dir in", "read:files"),
+        ("archive plant --store store", "archive"),
+        ("topology plant", "diagnostics"),
+        ("mqtt plant --mqtt-listen 127.0.0.1:0", "$mqtt/#"),
+        ("invite plant --name friend --publish c", "invite"),
+        ("expel plant owner", "expel"),
+    ] {
+        plant.run("sensor", args).expect(1, &["lacks the right", right]);
+    }
+    plant.run("sensor", &format!("enroll {ticket}")).expect(0, &["as \"sensor\""]);
+    plant.run("owner", &format!("enroll {ticket}")).expect(1, &["already holds the member \"owner\""]);
+    plant.run("owner", "create plant").expect(1, &["exists"]);
+    plant.run("owner", "invite plant --name ann").expect(2, &["--all-rights"]);
+    plant.run("owner", "invite plant --open --name ann --read c").expect(2, &["peerchannel create"]);
+    plant.run("owner", "expel plant sensor --timeout 10ms").expect(1, &["only on this machine"]);
+}
+
+#[test]
+fn node_invites_and_expels_by_json() {
+    let plant = Plant::create();
+    let mut owner = plant.node("owner", "none");
+    let invite = json!({ "cmd": "invite", "name": "ann", "rights": "read:news" });
+    let ticket = ask(&mut owner, &invite, "invitation")["ticket"].as_str().unwrap().to_owned();
+    let mut ann = Proc::start("ann", plant.command("ann", &format!("node {ticket}")));
+    assert_eq!(owner.wait("enrolled", ONLINE).event["name"], "ann");
+    owner.wait("member_up", ONLINE);
+    assert!(owner.members().iter().any(|member| member["rights"] == "read:news"));
+    let refused = ask(&mut ann, &json!({ "cmd": "publish", "channel": "news", "payload": "x" }), "error");
+    assert_eq!(refused["reason"], "forbidden");
+
+    assert_eq!(
+        ask(&mut owner, &json!({ "cmd": "expel", "name": "ann" }), "expulsion")["nodes"],
+        json!([ann.id()])
+    );
+    assert_eq!(ask(&mut owner, &json!({ "cmd": "expulsions" }), "expulsions")["names"], json!(["ann"]));
+    assert_eq!(owner.stats()["expulsions"], 1);
+    ann.wait("offline", ONLINE);
+}
