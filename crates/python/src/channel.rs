@@ -141,6 +141,8 @@ impl Channel {
     fn subscribe<'py>(&self, py: Python<'py>, options: Bound<'_, PyDict>) -> PyResult<Bound<'py, PyAny>> {
         let shared = self.0.get()?;
         shared.joined.check_not_left()?;
+        let name = shared.channel.name().map_err(Failure::invalid)?.clone();
+        shared.channel.rights().check_read(&peerchannel::Channels::One(name)).map_err(Failure::from)?;
         Receiver::subscribe(py, self.0.runtime(), shared.channel.subscribe(), &Options(options))
     }
 
@@ -194,6 +196,7 @@ impl Channel {
     fn requests(&self, concurrency: Option<Concurrency>) -> PyResult<Receiver> {
         let Shared { joined, channel, .. } = &**self.0.get()?;
         joined.check_not_left()?;
+        channel.rights().check_exchange(channel.name().map_err(Failure::invalid)?).map_err(Failure::from)?;
         let mut requests = channel.requests();
         if let Some(Concurrency(limit)) = concurrency {
             requests = requests.concurrency(limit.get());

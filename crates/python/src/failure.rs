@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::sync::OnceLock;
 use std::thread::{self, ThreadId};
 
-use peerchannel::error::{DirectFailureReason, PublishRejectReason};
+use peerchannel::error::{DirectFailureReason, MissingRight, PublishRejectReason};
 use peerchannel::{
     CommitError, DeliveryError, DirectError, HistoryError, InviteError, JoinError, Left, MetadataError,
     PasswordError, PublishError, RevokeError, StoreError, StoredError,
@@ -96,8 +96,8 @@ impl From<JoinError> for Failure {
         // Replace the library's messages that name Rust methods or do not name the Python argument.
         let message = match error {
             JoinError::NoCredential { mesh } => format!(
-                "joining {mesh:?} needs a credential: password=, password_file=, certificate=, a ticket \
-                 made by admit_by_ticket(), or open=True for a mesh that anyone may join"
+                "joining {mesh:?} needs a credential: password=, password_file=, member_file=, certificate=, a \
+                 ticket made by admit_by_ticket(), or open=True for a mesh that anyone may join"
             ),
             JoinError::TwoCredentials => "open=True cannot be combined with a password or certificate".into(),
             JoinError::Password(PasswordError::Empty) => {
@@ -140,6 +140,12 @@ impl From<DirectError> for Failure {
             DirectError::Left(_) | DirectError::Failed(DirectFailureReason::Leaving) => Self::Left,
             error => Self::new("DirectError", error),
         }
+    }
+}
+
+impl From<MissingRight> for Failure {
+    fn from(missing: MissingRight) -> Self {
+        Self::new("Forbidden", missing)
     }
 }
 

@@ -48,6 +48,7 @@ impl Files {
     ) -> PyResult<Self> {
         let channel = joined.mesh.channel(channel);
         let name = channel.name().map_err(Failure::invalid)?.clone();
+        channel.rights().check_exchange(&name).map_err(Failure::from)?;
         if options.replace && options.folder.is_none() {
             return Err(
                 Failure::invalid("replace needs a folder: use files(folder=..., replace=True)").into()

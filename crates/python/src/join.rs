@@ -88,6 +88,7 @@ fn configuration(options: &Options<'_>) -> PyResult<Steps> {
         Join::certificate,
         options.fields("certificate", "Certificate")?.as_ref().map(certificate).transpose()?,
     );
+    steps.add(Join::member_file, options.get::<PathBuf>("member_file")?);
     steps.add_if(Join::open, options.flag("open")?);
     steps.add_if(Join::allow_weak_password, options.flag("allow_weak_password")?);
     steps.add_if(Join::literal_name, options.flag("literal_name")?);

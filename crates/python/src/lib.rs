@@ -33,6 +33,7 @@ mod log;
 mod members;
 mod mesh;
 mod mqtt;
+mod permissions;
 mod receiver;
 mod request;
 mod secrets;
@@ -58,6 +59,7 @@ mod _native {
         message::Message,
         mqtt::MqttListener,
         pending::Pending,
+        permissions::{Invitation, create},
         receiver::{Burst, Reading, Receiver},
         request::Request,
         runtime::{after_fork, runtime_marker},

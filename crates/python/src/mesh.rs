@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use peerchannel::{Events, Left};
+use peerchannel::{Channels, Events, Left};
 use peerchannel_content::ContentOptions;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -24,6 +24,7 @@ use crate::lock;
 use crate::members::{self, Recipient};
 use crate::mqtt;
 use crate::pending::{Pending, within};
+use crate::permissions::Invitation;
 use crate::receiver::{Receiver, Source};
 use crate::runtime::{Local, Runtime};
 use crate::turns::Turns;
@@ -47,6 +48,8 @@ pub(crate) struct Mesh {
     node_id: String,
     #[pyo3(get)]
     local_address: String,
+    #[pyo3(get)]
+    rights: String,
 }
 
 /// The state that a mesh shares with its channels and operations.
@@ -111,6 +114,7 @@ impl Mesh {
             name: mesh.name().to_string(),
             node_id: mesh.node_id().to_string(),
             local_address: mesh.local_address().to_string(),
+            rights: mesh.rights().to_string(),
             joined: Local::new(
                 runtime,
                 Arc::new(Joined {
@@ -162,6 +166,8 @@ impl Mesh {
     ) -> PyResult<Bound<'py, PyAny>> {
         let joined = self.joined.get()?;
         joined.check_not_left()?;
+        let channels = Channels::Matching(pattern.parse().map_err(Failure::invalid)?);
+        joined.mesh.rights().check_read(&channels).map_err(Failure::from)?;
         let subscription = joined.mesh.subscribe_matching(pattern).map_err(Failure::invalid)?;
         Receiver::subscribe(py, self.joined.runtime(), subscription, &Options(options))
     }
@@ -269,6 +275,22 @@ impl Mesh {
 
     fn revoke_ticket(&self, ticket: String) -> PyResult<Pending> {
         self.spawn(async move |joined| Ok(joined.mesh.revoke_ticket(&ticket).await?))
+    }
+
+    fn invite_member(&self, name: String, rights: String, lifetime: Option<Seconds>) -> PyResult<Pending> {
+        self.spawn(|joined| Invitation::new(self.joined.runtime(), joined, (name, rights), lifetime))
+    }
+
+    fn expel(&self, name: String) -> PyResult<Pending> {
+        self.spawn(async move |joined| {
+            Ok(joined.mesh.expel(&name).await?.iter().map(ToString::to_string).collect::<Vec<_>>())
+        })
+    }
+
+    fn expelled(&self) -> PyResult<Pending> {
+        self.spawn(async |joined| {
+            Ok(joined.mesh.expelled().await?.iter().map(ToString::to_string).collect::<Vec<_>>())
+        })
     }
 
     fn store_usage(&self) -> PyResult<Pending> {

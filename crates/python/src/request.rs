@@ -133,6 +133,7 @@ impl From<RequestError> for Failure {
             RequestError::Gone(_) => ("gone", None),
             RequestError::TimedOut(_) => ("timed_out", None),
             RequestError::Unanswered => ("unanswered", None),
+            RequestError::Forbidden(_) => ("forbidden", None),
             RequestError::Failed(_) => ("failed", None),
             RequestError::NoQuorum { .. } => ("no_quorum", None),
             _ => ("other", None),

@@ -64,7 +64,7 @@ macro_rules! converted_by_pyo3 {
     )*};
 }
 
-converted_by_pyo3!(bool, u64, String);
+converted_by_pyo3!(bool, u64, String, crate::permissions::Invitation);
 converted_by_pyo3!(crate::mesh::Mesh, crate::channel::Published, crate::receiver::Receiver);
 converted_by_pyo3!(crate::request::Request, crate::work::Claim, crate::group::Job, crate::mqtt::MqttListener);
 
@@ -208,7 +208,9 @@ fn event_fields<'py>(py: Python<'py>, event: &MeshEvent) -> PyResult<Bound<'py, 
         E::Lagged(count) => dict!(py, count: count),
         E::ResolverFailed { resolver, error } => dict!(py, resolver: resolver, reason: error),
         E::ResolverRecovered { resolver } => dict!(py, resolver: resolver),
-        E::StoreFailed { error } | E::CertificatesUnusable { error } => dict!(py, reason: error),
+        E::StoreFailed { error } | E::CertificatesUnusable { error } | E::CredentialNotSaved { error } => {
+            dict!(py, reason: error)
+        }
         E::StoreDamaged { damage, .. } => damage_fields(py, damage)?,
         E::Uncommitted { channel, first, last } => {
             dict!(py, channel: channel.as_str(), first: first.get(), last: last.get())
@@ -239,6 +241,7 @@ impl ToPython for MemberInfo {
                 archive: self.archive,
                 intermittent: self.intermittent,
                 websocket_url: self.websocket_url.as_ref().map(ToString::to_string),
+                rights: self.rights.to_string(),
             }
         )
     }

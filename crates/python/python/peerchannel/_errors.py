@@ -50,6 +50,14 @@ class TicketError(Error):
     """A ticket could not be made or revoked."""
 
 
+class Forbidden(Error):
+    """This member lacks a right to read a channel, to serve it, or to exchange files in it."""
+
+
+class ExpelError(Error):
+    """A member was not expelled, or the expulsion could not be stored."""
+
+
 class StoreError(Error):
     """The message store failed."""
 
@@ -71,7 +79,7 @@ class RequestError(Error):
 
     reason: str
     """One of "nobody", "not_served", "failed", "unanswered", "timed_out", "busy", "absent",
-    "unreachable", "gone", "unsupported", "no_quorum" and "other"."""
+    "unreachable", "gone", "unsupported", "no_quorum", "forbidden" and "other"."""
 
     may_have_arrived: bool
     """If false, no application saw the request, and it is safe to repeat."""

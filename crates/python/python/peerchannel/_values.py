@@ -99,6 +99,8 @@ class Member:
     """Whether it may stop at any time, as a browser tab does."""
     websocket_url: str | None = None
     """The URL through which browsers can join, if it has a `WebSocket` listener."""
+    rights: str = "all"
+    """What it may do, in the form of `Mesh.rights`."""
 
 
 @dataclass(frozen=True, kw_only=True)

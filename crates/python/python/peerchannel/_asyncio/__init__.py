@@ -26,6 +26,7 @@ from ._groups import Consumer, Job
 from ._listener import Listener
 from ._mesh import Mesh, join
 from ._mqtt import MqttListener
+from ._permissions import Invitation, create
 from ._receiver import Receiver, Subscription
 from ._requests import Request
 from ._work import WorkQueue
@@ -34,6 +35,7 @@ __all__ = [
     "Channel",
     "Consumer",
     "Files",
+    "Invitation",
     "Job",
     "Listener",
     "Mesh",
@@ -43,5 +45,6 @@ __all__ = [
     "Request",
     "Subscription",
     "WorkQueue",
+    "create",
     "join",
 ]

@@ -28,6 +28,7 @@ from ._groups import Consumer, Job
 from ._listener import Listener
 from ._mesh import Mesh, join
 from ._mqtt import MqttListener
+from ._permissions import Invitation, create
 from ._receiver import Receiver, Subscription
 from ._requests import Request
 from ._work import WorkQueue
@@ -36,6 +37,7 @@ __all__ = [
     "Channel",
     "Consumer",
     "Files",
+    "Invitation",
     "Job",
     "Listener",
     "Mesh",
@@ -45,5 +47,6 @@ __all__ = [
     "Request",
     "Subscription",
     "WorkQueue",
+    "create",
     "join",
 ]

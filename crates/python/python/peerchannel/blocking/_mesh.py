@@ -18,6 +18,7 @@ from ._channel import Channel
 from ._files import Files
 from ._groups import Consumer
 from ._mqtt import MqttListener
+from ._permissions import Invitation
 from ._receiver import Receiver, Subscription
 from ._work import WorkQueue
 
@@ -28,6 +29,7 @@ def join(
     name: str = "",
     password: str | None = None,
     password_file: Path | None = None,
+    member_file: Path | None = None,
     certificate: Certificate | None = None,
     ticket: str | Sequence[str] = (),
     ticket_file: Path | None = None,
@@ -52,7 +54,8 @@ def join(
 ) -> "Mesh":
     """Joins a mesh. Use it as `with join(...) as mesh` or `mesh = join(...)`.
 
-    One credential is required: a password, a certificate, both, a ticket that admits, or `open`.
+    One credential is required: a password, a certificate, both, a member file, a ticket that admits
+    or enrolls, or `open`.
     Joining succeeds without another member, and the node keeps looking for one. If members refuse
     it, the "peerchannel" logger gets a warning and `Mesh.events` a "refused" event.
 
@@ -61,8 +64,10 @@ def join(
         name: The display name of this member, at most 64 bytes.
         password: The mesh's password. Six random words are strong enough.
         password_file: A file whose only line is the password.
+        member_file: This member's credential, from `create`. If it is missing, a ticket from
+            `Mesh.invite_member` creates it.
         certificate: The files for a mesh that requires X.509 certificates.
-        ticket: From `Mesh.invite` or `Mesh.admit_by_ticket`.
+        ticket: From `Mesh.invite`, `Mesh.invite_member` or `Mesh.admit_by_ticket`.
         ticket_file: A file with a ticket.
         open: Join the mesh that anyone may join by name.
         allow_weak_password: Accept a password that is easy to guess.
@@ -145,6 +150,11 @@ class Mesh:
     def local_address(self) -> str:
         """The UDP address that this node listens at, as "ip:port"."""
         return self._native.local_address
+
+    @property
+    def rights(self) -> str:
+        """What this member may do: "all", or a list such as "publish:sensors/7/# read:cmd/7/#"."""
+        return self._native.rights
 
     @property
     def online(self) -> bool:
@@ -380,6 +390,37 @@ class Mesh:
             TicketError: It is no such ticket.
         """
         finish(self._native.revoke_ticket(ticket))
+
+    def invite_member(
+        self, name: str, rights: str, *, lifetime: Seconds | None = None
+    ) -> Invitation:
+        """Makes a single-use ticket that enrolls a member, in a mesh made with `create`.
+
+        Args:
+            name: The newcomer's name.
+            rights: "all", or any of "publish:PATTERN", "read:PATTERN", "archive", "diagnostics",
+                "invite" and "expel", separated by spaces.
+            lifetime: The validity of its certificate, which renews itself while an inviter is
+                reachable. The default is 365 days.
+
+        Raises:
+            TicketError: This member may not invite, or lacks one of the rights.
+        """
+        return Invitation(finish(self._native.invite_member(name, rights, lifetime)))
+
+    def expel(self, name: str) -> list[str]:
+        """Expels a name for good, and all members that it has invited or renewed.
+
+        Returns the node ids of that name that this node knew. Offline members are expelled too.
+
+        Raises:
+            ExpelError: The mesh has no certificates, or this member may not expel the other.
+        """
+        return finish(self._native.expel(name))
+
+    def expelled(self) -> list[str]:
+        """Lists the names that have been expelled, including those that were invited again."""
+        return finish(self._native.expelled())
 
     def store_usage(self) -> StoreUsage | None:
         """Tells what this node's store holds; `None` without a store."""

@@ -1,0 +1,92 @@
+//! Creating a mesh, and the Python class of an invitation.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use peerchannel::MemberName;
+use peerchannel::error::{ExpelError, InviteMemberError};
+use peerchannel::security::{Invitee, create_mesh};
+use pyo3::prelude::*;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::arguments::Seconds;
+use crate::failure::Failure;
+use crate::mesh::Joined;
+use crate::pending::{Pending, within};
+use crate::runtime::{Local, Runtime};
+
+/// Creates a mesh by writing its owner's member file.
+#[pyfunction]
+pub(crate) fn create(py: Python<'_>, mesh: &str, member_file: PathBuf, owner: &str) -> PyResult<()> {
+    let credential = create_mesh(mesh, owner).map_err(Failure::invalid)?;
+    py.detach(|| credential.save_new(&member_file)).map_err(|error| {
+        Failure::new("FileError", format!("cannot create {}: {error}", member_file.display())).into()
+    })
+}
+
+/// The result of an invitation, once it has one.
+type Outcome = watch::Receiver<Option<Result<(), Arc<InviteMemberError>>>>;
+
+/// A ticket that stays valid until it is used, cancelled or expired, even if this object is dropped.
+#[pyclass(frozen, module = "peerchannel._native")]
+pub(crate) struct Invitation {
+    state: Local<(Outcome, AbortHandle)>,
+    #[pyo3(get)]
+    ticket: String,
+}
+
+impl Invitation {
+    pub(crate) async fn new(
+        runtime: &'static Runtime,
+        joined: Arc<Joined>,
+        (name, rights): (String, String),
+        lifetime: Option<Seconds>,
+    ) -> Result<Self, Failure> {
+        let name = MemberName::new(&name).map_err(Failure::invalid)?;
+        let mut invitee = Invitee::new(name, rights.parse().map_err(Failure::invalid)?);
+        invitee.lifetime = lifetime.map_or(invitee.lifetime, |Seconds(lifetime)| lifetime);
+        let invitation = joined.mesh.invite_member(invitee).await.map_err(|error| failure(&error))?;
+        let (ticket, (sender, outcome)) = (invitation.ticket().to_owned(), watch::channel(None));
+        let task = tokio::spawn(async move {
+            sender.send_replace(Some(invitation.enrolled().await.map_err(Arc::new)));
+        });
+        Ok(Self { state: Local::new(runtime, (outcome, task.abort_handle())), ticket })
+    }
+}
+
+#[pymethods]
+impl Invitation {
+    fn enrolled(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
+        let mut outcome = self.state.get()?.0.clone();
+        let wait = async move {
+            match outcome.wait_for(Option::is_some).await.as_deref() {
+                Ok(Some(result)) => result.clone().map_err(|error| failure(&error)),
+                _ => Err(Failure::new("TicketError", "the invitation was cancelled")),
+            }
+        };
+        Ok(Pending::spawn(self.state.runtime(), within(timeout, "nobody enrolled", wait)))
+    }
+
+    fn cancel(&self) -> PyResult<()> {
+        self.state.get()?.1.abort();
+        Ok(())
+    }
+}
+
+fn failure(error: &InviteMemberError) -> Failure {
+    match error {
+        InviteMemberError::Left(_) => Failure::Left,
+        error => Failure::new("TicketError", error),
+    }
+}
+
+impl From<ExpelError> for Failure {
+    fn from(error: ExpelError) -> Self {
+        match error {
+            ExpelError::Left(_) => Self::Left,
+            ExpelError::Name(_) | ExpelError::Nameless => Self::invalid(error),
+            error => Self::new("ExpelError", error),
+        }
+    }
+}
