@@ -6,6 +6,8 @@ import type { Storage } from "./values.js";
 
 /** The storage of one node, which nobody else uses until it is released. */
 export interface NodeStorage extends Storage {
+  /** The values that all nodes of this mesh share, if there can be several. */
+  shared?: Storage;
   /** Waits until everything that was set is stored. */
   flush(): Promise<void>;
   release(): Promise<void>;

@@ -78,6 +78,7 @@ export class RequestError extends PeerChannelError {
     | "timed_out"
     | "unanswered"
     | "failed"
+    | "forbidden"
     | "other" = "other";
   /** Whether a member may have run the request. */
   mayHaveArrived = false;

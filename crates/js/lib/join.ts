@@ -4,8 +4,8 @@ import { FLAG, SIGNAL, TEXT, check, checkOptions, integerFrom } from "./argument
 import { Bridge, type StartThread } from "./bridge.js";
 import type { NodeStorage } from "./context.js";
 import { ClosedError } from "./errors.js";
-import { Mesh } from "./mesh.js";
-import { identitySeed, rememberedUrls } from "./storage/records.js";
+import { Mesh, type Joined } from "./mesh.js";
+import { identitySeed, rememberedUrls, storeCredential, storedCredential } from "./storage/records.js";
 import type { Abortable, LogLevel, Storage } from "./values.js";
 
 export interface JoinOptions extends Abortable {
@@ -15,11 +15,11 @@ export interface JoinOptions extends Abortable {
   allowWeakPassword?: boolean;
   /** Joins a mesh without a credential, which is separate from a password mesh of the same name. */
   open?: boolean;
-  /** A ticket for the named mesh. */
+  /** A ticket for the named mesh. One that enrolls stores a credential, which later joins use. */
   ticket?: string;
   /** The `ws://` or `wss://` URL of a member, or a directory as `service:KEY@HOST:PORT`, or several. */
   resolver?: string | readonly string[];
-  /** This node's display name, of at most 64 bytes. */
+  /** This node's display name, of at most 64 bytes. An enrolled member has the name of its invitation. */
   name?: string;
   /** Whether this node's subscriptions yield its own messages. Default: no. */
   echo?: boolean;
@@ -64,9 +64,12 @@ export async function joinOn(
     const join = {
       ...{ mesh, name, password, allowWeakPassword, open, ticket, echo, queueBytes, queueItems },
       seed: identitySeed(storage),
+      member: storedCredential(storage),
       resolvers: [options.resolver ?? [], rememberedUrls(storage)].flat(),
     };
-    return new Mesh(bridge, storage, await bridge.ask({ join }, signal));
+    const joined = await bridge.ask<Joined>({ join }, signal);
+    await storeCredential(storage, joined.credential);
+    return new Mesh(bridge, storage, joined);
   } catch (error) {
     bridge.close(new ClosedError("the join failed"));
     await storage?.release();

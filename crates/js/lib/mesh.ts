@@ -36,12 +36,19 @@ export interface InviteOptions {
   uses?: number;
 }
 
+/** @internal The result of a join. */
+export type Joined = Pick<Mesh, "meshName" | "name" | "nodeId" | "rights"> & {
+  credential: string | null;
+};
+
 export class Mesh {
   readonly meshName: string;
   /** This node's display name. */
   readonly name: string;
   /** This node's public key, as 64 hex digits. */
   readonly nodeId: string;
+  /** What this member may do: `all`, or a list such as `publish:chat read:#`. */
+  readonly rights: string;
   /** Resolves when the node is gone: with `undefined` after `leave`, or with the `WorkerError`. */
   readonly closed: Promise<Error | undefined>;
   #context: Context;
@@ -51,11 +58,8 @@ export class Mesh {
   #leaving: Promise<void> | undefined;
 
   /** @internal */
-  constructor(
-    bridge: Bridge,
-    storage: NodeStorage,
-    joined: Pick<Mesh, "meshName" | "name" | "nodeId">,
-  ) {
+  constructor(bridge: Bridge, storage: NodeStorage, joined: Joined) {
+    this.rights = joined.rights;
     ({ meshName: this.meshName, name: this.name, nodeId: this.nodeId } = joined);
     const monitor = (this.#monitor = new Monitor(bridge, storage));
     this.#firstEvents = new Events(monitor.events);

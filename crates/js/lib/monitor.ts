@@ -1,12 +1,13 @@
 // Follows the events of a mesh, for the calls that wait for a neighbor or a member. It also remembers the
-// members' URLs for the next join.
+// members' URLs and a renewed credential for the next join.
 
 import type { Bridge } from "./bridge.js";
+import type { NodeStorage } from "./context.js";
 import { ClosedError, JoinError, MemberError, type JoinErrorReason } from "./errors.js";
 import { EventQueue } from "./event-queue.js";
 import { Events, readEvents } from "./events.js";
-import { rememberUrls } from "./storage/records.js";
-import type { Member, MeshEvent, Status, Storage } from "./values.js";
+import { rememberUrls, storeCredential } from "./storage/records.js";
+import type { Member, MeshEvent, Status } from "./values.js";
 import { Condition, ignore } from "./waiting.js";
 
 /** How long other listeners may still answer after one has refused. It allows for a slow handshake. */
@@ -16,7 +17,7 @@ export class Monitor {
   /** All events since the join. Only the Worker's first subscription has the early ones, and the monitor takes it. */
   readonly events = new EventQueue();
   #bridge: Bridge;
-  #storage: Storage;
+  #storage: NodeStorage;
   #changes = new Condition();
   #isOnline = false;
   #wasOnline = false;
@@ -24,7 +25,7 @@ export class Monitor {
   /** The last lasting refusal since the node went offline, and the time of the first. */
   #refusal: { error: JoinError; since: number } | undefined;
 
-  constructor(bridge: Bridge, storage: Storage) {
+  constructor(bridge: Bridge, storage: NodeStorage) {
     this.#bridge = bridge;
     this.#storage = storage;
     this.#follow()
@@ -72,6 +73,7 @@ export class Monitor {
     for await (const event of new Events(readEvents(this.#bridge))) {
       this.#note(event);
       if (event.type === "members_known" || event.type === "member_up") this.#rememberUrls();
+      if (event.type === "certificate_renewed") this.#storeCredential();
       this.events.push(event);
     }
     this.events.end(new ClosedError("this node has left the mesh"));
@@ -91,6 +93,13 @@ export class Monitor {
       }
     }
     this.#changes.notify();
+  }
+
+  #storeCredential(): void {
+    this.#bridge
+      .ask<string | null>("credential")
+      .then((text) => storeCredential(this.#storage, text), ignore)
+      .catch((error) => console.warn("peerchannel: cannot store the renewed certificate:", error));
   }
 
   /** Lists the members once for a burst of events. */

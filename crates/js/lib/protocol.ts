@@ -14,6 +14,7 @@ export type Command =
   | "waitMembers"
   | "status"
   | "stats"
+  | "credential"
   | "setMetadata"
   | "events"
   | { meshName: string }
@@ -42,6 +43,7 @@ interface JoinCommand {
   allowWeakPassword: boolean;
   open: boolean;
   ticket?: string;
+  member?: string;
   resolvers: string[];
   echo: boolean;
   queueBytes?: number;

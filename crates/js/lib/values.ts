@@ -59,6 +59,8 @@ export interface Member {
   intermittent: boolean;
   /** The URL through which pages can join at this member. */
   websocketUrl: string | null;
+  /** What it may do, in the form of `Mesh.rights`. */
+  rights: string;
 }
 
 export interface MeshEvent {

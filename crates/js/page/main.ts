@@ -7,7 +7,7 @@ import { setUpLayout, showMeshName } from "./layout.js";
 import { parseLink } from "./link.js";
 import { ownName } from "./names.js";
 import { People } from "./people.js";
-import { setUpRenaming } from "./rename.js";
+import { setUpRenaming, showOwnName } from "./rename.js";
 import { Session } from "./session.js";
 
 // A link that differs only in its fragment does not load the page again.
@@ -23,6 +23,7 @@ if (typeof WebAssembly !== "object") {
   // First, so that the Worker loads while the rest is set up.
   void session.run((mesh) => {
     showMeshName(mesh.meshName);
+    showOwnName(mesh.name);
     people.attach(mesh);
     return Promise.all([chat.attach(mesh), whiteboard.attach(mesh)]);
   });

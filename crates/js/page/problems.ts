@@ -10,6 +10,11 @@ export const PROBLEMS = {
       "The command “peerchannel web” prints both.",
     canReload: false,
   },
+  not_enrolled: {
+    title: "You need an invitation",
+    advice: "This link is for browsers that are already members. Ask for an invitation link.",
+    canReload: true,
+  },
   damaged_ticket: {
     title: "This link is damaged",
     advice: "It may have been cut off or changed. Copy the whole link again, or scan its QR code.",
@@ -28,7 +33,8 @@ export const PROBLEMS = {
   declined: {
     title: "The mesh declined this browser",
     advice:
-      "A member has banned it, or runs an incompatible release. Ask the person who invited you.",
+      "It was banned or expelled, its invitation has lapsed, or a member runs an incompatible release. " +
+      "Ask the person who invited you.",
     canReload: true,
   },
   unreachable: {

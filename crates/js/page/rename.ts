@@ -3,6 +3,12 @@
 import { byId } from "./dom.js";
 import { cleanName, ownName, setOwnName } from "./names.js";
 
+/** Shows the name with which the node joined. A name from an invitation cannot be changed. */
+export function showOwnName(name: string): void {
+  byId("own-name").textContent = name;
+  byId<HTMLButtonElement>("rename").disabled = name !== ownName();
+}
+
 export function setUpRenaming(onRenamed: (name: string) => void): void {
   const dialog = byId<HTMLDialogElement>("rename-dialog");
   const input = byId<HTMLInputElement>("name");

@@ -43,6 +43,7 @@ export class Session {
       try {
         await this.#joinAndStay(attach);
       } catch (error) {
+        if (isRefusal(error, "credential") && this.#link.member) return showProblem("not_enrolled");
         if (!isRefusal(error, "credential") || this.#link.open) {
           return showProblem(problemOf(error), error);
         }

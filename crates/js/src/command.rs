@@ -34,6 +34,7 @@ pub(crate) enum Command {
     WaitMembers,
     Status,
     Stats,
+    Credential,
     SetMetadata,
     Invite(Option<Millis>),
     AdmitByTicket(Millis, Option<NonZeroU32>),
@@ -65,6 +66,7 @@ impl Command {
             Self::WaitMembers => mesh()?.wait_members().await?.iter().map(values::member).collect(),
             Self::Status => values::status(&mesh()?.status().await?),
             Self::Stats => values::stats(&mesh()?.stats().await?),
+            Self::Credential => join::credential(&*mesh()?),
             Self::SetMetadata => done(mesh()?.set_metadata(payload).await?),
             Self::Invite(lifetime) => json!(mesh()?.invite(lifetime.map(Into::into)).await?),
             Self::AdmitByTicket(lifetime, uses) => {

@@ -67,7 +67,11 @@ impl From<JoinError> for Failure {
             ref error => {
                 return Self::new("JoinError", error).with(
                     "reason",
-                    if matches!(error, JoinError::TicketExpired) { "ticket" } else { "invalid" },
+                    if matches!(error, JoinError::TicketExpired | JoinError::Enroll(_)) {
+                        "ticket"
+                    } else {
+                        "invalid"
+                    },
                 );
             }
         };
@@ -105,6 +109,7 @@ impl From<RequestError> for Failure {
             RequestError::TimedOut(_) => ("timed_out", None),
             RequestError::Unanswered => ("unanswered", None),
             RequestError::Failed(_) => ("failed", None),
+            RequestError::Forbidden(_) => ("forbidden", None),
             _ => ("other", None),
         };
         Self::new("RequestError", message.map_or_else(|| error.to_string(), str::to_owned))

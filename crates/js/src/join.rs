@@ -3,7 +3,7 @@
 use peerchannel::error::JoinError;
 use peerchannel::membership::MeshName;
 use peerchannel::options::WebSocketUrl;
-use peerchannel::security::{Identity, Ticket};
+use peerchannel::security::{Identity, MemberCredential, Ticket};
 use peerchannel::{Config, Mesh};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,6 +22,8 @@ pub(crate) struct Options {
     allow_weak_password: bool,
     open: bool,
     ticket: Option<String>,
+    /// The stored credential of an enrolled member.
+    member: Option<String>,
     resolvers: Vec<String>,
     echo: bool,
     queue_bytes: Option<usize>,
@@ -34,7 +36,12 @@ impl Options {
         config.mesh.intermittent = true;
         config.subscription_bytes = self.queue_bytes.unwrap_or(config.subscription_bytes);
         config.subscription_items = self.queue_items.unwrap_or(config.subscription_items);
-        let mut join = Mesh::join(self.mesh).config(config).name(self.name).echo(self.echo);
+        let member = self.member()?;
+        let mut join = Mesh::join(self.mesh).config(config).echo(self.echo);
+        join = match member {
+            Some(credential) => join.member(credential),
+            None => join.name(self.name),
+        };
         join = join.identity_key(Identity::from_seed(&self.seed));
         // A remembered URL may be another spelling of a given one.
         let canonical = |uri: String| uri.parse::<WebSocketUrl>().map_or(uri, |url| url.to_string());
@@ -59,10 +66,30 @@ impl Options {
             "meshName": mesh.mesh_name().as_str(),
             "name": mesh.name().as_str(),
             "nodeId": mesh.node_id().to_string(),
+            "rights": mesh.rights().to_string(),
+            "credential": credential(&mesh),
         });
         objects::insert(MESH, mesh);
         Ok(joined)
     }
+
+    /// Returns the stored credential, unless the options give another one.
+    fn member(&self) -> Result<Option<MemberCredential>, Failure> {
+        let tickets: Vec<Ticket> =
+            self.ticket.iter().chain([&self.mesh]).flat_map(|text| text.parse()).collect();
+        let admits = self.open || self.password.is_some() || tickets.iter().any(|it| it.grant().is_some());
+        let Some(text) = self.member.as_ref().filter(|_| !admits) else { return Ok(None) };
+        let stored = text.parse::<MemberCredential>();
+        if let Some(ticket) = tickets.iter().find(|ticket| ticket.enrollment().is_some()) {
+            return Ok(stored.ok().filter(|stored| stored.is_from(ticket)));
+        }
+        stored.map(Some).map_err(|error| Failure::invalid(format!("the \"member\" in the storage: {error}")))
+    }
+}
+
+/// Returns the text of an enrolled member's credential.
+pub(crate) fn credential(mesh: &Mesh) -> Value {
+    json!(mesh.credential().map(|credential| credential.to_text()).as_deref())
 }
 
 /// Returns the normalized name of the mesh that a name or a ticket refers to.

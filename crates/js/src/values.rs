@@ -148,6 +148,7 @@ pub(crate) fn member(member: &MemberInfo) -> Value {
         "own": member.own,
         "archive": member.archive,
         "intermittent": member.intermittent,
+        "rights": member.rights.to_string(),
         "websocketUrl": member.websocket_url.as_ref().map(ToString::to_string),
     })
 }

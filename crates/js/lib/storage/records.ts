@@ -1,5 +1,6 @@
-// The node's key and the members' URLs in a storage.
+// The node's key, its credential and the members' URLs in a storage.
 
+import type { NodeStorage } from "../context.js";
 import type { Member, Storage } from "../values.js";
 
 /** Maximum number of remembered URLs. Each is dialed at the next join. */
@@ -13,6 +14,17 @@ export function identitySeed(storage: Storage): number[] {
     throw new TypeError('the "identity" in the storage must be 64 hex digits');
   }
   return Array.from(hex.matchAll(/../g), ([digits]) => parseInt(digits, 16));
+}
+
+/** Returns the credential of an enrolled member. */
+export function storedCredential(storage: NodeStorage): string | undefined {
+  return (storage.shared ?? storage).get("member") ?? undefined;
+}
+
+export async function storeCredential(storage: NodeStorage, text: string | null): Promise<void> {
+  if (text === null || text === storedCredential(storage)) return;
+  (storage.shared ?? storage).set("member", text);
+  if (!storage.shared) await storage.flush();
 }
 
 export function rememberedUrls(storage: Storage): string[] {

@@ -12,6 +12,7 @@
 // taken, and gets another one.
 
 import type { NodeStorage } from "../context.js";
+import type { Storage } from "../values.js";
 import { abortable, ignore, within } from "../waiting.js";
 import { randomHex } from "./records.js";
 
@@ -107,6 +108,7 @@ async function claim(database: IDBDatabase, slot: Slot, signal: AbortSignal): Pr
 }
 
 class OwnedSlot implements NodeStorage {
+  readonly shared: Storage;
   #database: IDBDatabase;
   #slot: Slot;
   #owner = PAGE + randomHex(8);
@@ -121,6 +123,11 @@ class OwnedSlot implements NodeStorage {
   private constructor(database: IDBDatabase, mesh: string) {
     this.#database = database;
     this.#slot = { id: randomHex(8), mesh, owner: this.#owner, writtenAt: 0, values: {} };
+    const key = (name: string) => `peerchannel shared ${name} ${mesh}`;
+    this.shared = {
+      get: (name) => localStorage.getItem(key(name)) ?? undefined,
+      set: (name, value) => localStorage.setItem(key(name), value),
+    };
   }
 
   static async open(mesh: string, signal: AbortSignal): Promise<OwnedSlot> {

@@ -1,0 +1,47 @@
+// A browser in a mesh whose members have their own rights.
+
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { after } from "node:test";
+import * as h from "./harness/index.js";
+
+const browser = await h.launchBrowser();
+after(() => browser.close());
+
+h.test("a link enrolls a browser, whose tabs keep its rights until it is expelled", async (t) => {
+  const credential = ["--member-file", join(h.temporaryFolder(t), "owner.member")];
+  await new h.Command(t, "create", h.MESH, ...credential).succeeded();
+  const web = await h.startWeb(t, { credential });
+  const network = [...credential, "--listen", "127.0.0.1:0", "--resolver", `ticket:${web.ticket}`];
+  const invite = new h.Command(
+    t,
+    ...["invite", h.MESH, ...network, "--ws-listen", "127.0.0.1:0", "--link"],
+    ...["--name", "guest", "--read", "#", "--publish", "chat"],
+  );
+  const profile = await h.newProfile(t, browser);
+  const shows = (page, selector, text) =>
+    page.waitForFunction(
+      `document.querySelector(${JSON.stringify(selector)})?.textContent === ${JSON.stringify(text)}`,
+    );
+
+  const first = await h.openTab(profile, web.link);
+  await shows(first, "#gate-title", "You need an invitation");
+  await first.goto(await invite.line());
+  await invite.succeeded();
+  await shows(first, "#connection", "Online");
+  await shows(first, "#own-name", "guest");
+
+  const second = await h.openTab(profile, web.link);
+  await shows(second, "#connection", "Online");
+  const [rights, error] = await second.evaluate(async (ticket) => {
+    const mesh = await (await import("./peerchannel.js")).join(ticket);
+    const refused = await mesh.channel("news").publish("x").catch(String);
+    await mesh.leave();
+    return [mesh.rights, refused];
+  }, web.ticket);
+  assert.equal(rights, "publish:chat read:#");
+  assert.match(error, /PublishError.*publish:news/);
+
+  await new h.Command(t, "expel", h.MESH, "guest", ...network).succeeded();
+  await shows(second, "#gate-title", "The mesh declined this browser");
+});
