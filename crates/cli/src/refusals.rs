@@ -27,8 +27,8 @@ fn advice(reason: &Refusal) -> Option<(Duration, String)> {
                 CertificateRefusal::NotYetValid => "or wait until it becomes valid",
                 CertificateRefusal::Declined => "ask the mesh's operator",
                 _ => {
-                    "ask the operator of this mesh's CA for a new one (`peerchannel cert issue DIR NAME`), or \
-                     delete the member file and ask for a new invitation"
+                    "with a member file, delete it and ask for a new invitation; otherwise ask the operator of \
+                     this mesh's CA for a new one (`peerchannel cert issue DIR NAME`)"
                 }
             };
             (REFUSED_GRACE, text.to_owned())

@@ -215,7 +215,7 @@ impl Contents {
     ///
     /// # Errors
     /// [`MissingRight`] if not.
-    pub fn check_rights(&self) -> Result<(), MissingRight> {
+    fn check_rights(&self) -> Result<(), MissingRight> {
         self.permission.clone()
     }
 

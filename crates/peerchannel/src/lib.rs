@@ -184,8 +184,8 @@ pub mod membership {
 /// Start with [`Join::identity`], [`Mesh::invite`], [`Join::certificate`] or [`Mesh::invite_member`].
 pub mod security {
     pub use peerchannel_security::{
-        Applicant, CertificateFault, Identity, Invitee, MemberCredential, Text, TextEncoding, X509File,
-        exposed_mode,
+        Applicant, CertificateFault, Identity, Invitee, MemberCredential, RESTRICTED_USAGE_OID, RIGHTS_OID,
+        Text, TextEncoding, X509File, exposed_mode, rights_extension,
     };
     pub use peerchannel_wire::{Right, Rights, Ticket};
 

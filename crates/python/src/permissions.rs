@@ -20,9 +20,10 @@ use crate::runtime::{Local, Runtime};
 #[pyfunction]
 pub(crate) fn create(py: Python<'_>, mesh: &str, member_file: PathBuf, owner: &str) -> PyResult<()> {
     let credential = create_mesh(mesh, owner).map_err(Failure::invalid)?;
-    py.detach(|| credential.save_new(&member_file)).map_err(|error| {
-        Failure::new("FileError", format!("cannot create {}: {error}", member_file.display())).into()
-    })
+    Ok(py.detach(move || {
+        let failure = |error| format!("cannot create {}: {error}", member_file.display());
+        credential.save_new(&member_file).map_err(|error| Failure::new("FileError", failure(error)))
+    })?)
 }
 
 /// The result of an invitation, once it has one.

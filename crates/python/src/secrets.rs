@@ -34,7 +34,7 @@ pub(crate) fn ticket(path: &Path) -> Result<String, Failure> {
     let fault = |why: String| Failure::new("JoinError", format!("ticket file {}: {why}", path.display()));
     let (text, file) = read(path).map_err(fault)?;
     let ticket = text.as_str().parse::<Ticket>().map_err(|error| fault(error.to_string()))?;
-    if ticket.grant().is_some() {
+    if ticket.grant().is_some() || ticket.enrollment().is_some() {
         warn_if_exposed(path, &file);
     }
     Ok(ticket.to_string())

@@ -14,7 +14,8 @@ mod encrypted;
 mod expelled;
 mod expulsion_folder;
 mod file;
-#[cfg(all(test, feature = "aws-lc-rs"))]
+#[cfg(test)]
+#[cfg(feature = "aws-lc-rs")]
 mod forgery_tests;
 mod hierarchy;
 mod history;

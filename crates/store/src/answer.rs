@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 
 use peerchannel_wire::{
-    Channels, Listed, ReplayEnd, ReplayQuery, ReplayReply, Scan, ScanEnd, Scanned, Sequence, StreamId,
-    StreamRange, Window,
+    Channels, Listed, ReplayEnd, ReplayQuery, ReplayReply, Right, Rights, Scan, ScanEnd, Scanned, Sequence,
+    StreamId, StreamRange, Window,
 };
 
 use crate::error::StoreError;
@@ -34,6 +34,8 @@ pub struct Answer {
     end: Option<ReplayEnd>,
     rest: Phase,
     selection: Selection,
+    /// The reader's rights, if it may read only some of the channels.
+    partial: Option<Rights>,
 }
 
 /// The streams that a listing covers.
@@ -72,7 +74,18 @@ impl Answer {
     }
 
     const fn new(channels: Channels, rest: Phase) -> Self {
-        Self { channels, end: None, rest, selection: Selection::All }
+        Self { channels, end: None, rest, selection: Selection::All, partial: None }
+    }
+
+    /// Makes a request for the last N messages count only those that a reader with `rights` may read.
+    #[must_use]
+    pub fn for_reader(self, rights: &Rights) -> Self {
+        let reads_all = match &self.channels {
+            Channels::One(channel) => rights.may_read(channel),
+            Channels::Matching(pattern) => rights.holds(&Right::Read(pattern.clone())),
+            Channels::All => !rights.is_restricted(),
+        };
+        Self { partial: (!reads_all).then(|| rights.clone()), ..self }
     }
 
     /// Creates an answer with the latest values, ordered by channel and key.
@@ -114,7 +127,9 @@ impl Answer {
         let mut frames = Vec::new();
         let more = match &mut self.rest {
             Phase::Scan { scan, now_ms } => {
-                self.selection = match log.scan(scan, *now_ms)? {
+                // A scan would count the messages of every channel.
+                let counts_some = self.partial.is_some() && matches!(scan.query.window, Window::Last(1..));
+                self.selection = match if counts_some { None } else { log.scan(scan, *now_ms)? } {
                     Some((mut streams, end)) => {
                         streams.sort_unstable_by(|a, b| a.listed.stream.cmp(&b.listed.stream));
                         Selection::Scanned(streams, end)
@@ -126,7 +141,9 @@ impl Answer {
                 return self.page(log);
             }
             Phase::Choose { query, count, last } => {
-                if let Some(window) = last.step(log, &self.selection, query, *count)? {
+                if let Some(window) =
+                    last.step(log, (&self.selection, self.partial.as_ref()), query, *count)?
+                {
                     let (query, starts) =
                         (ReplayQuery { window, ..query.clone() }, std::mem::take(&mut last.starts));
                     self.rest = Phase::List { query, starts, after: None };
@@ -261,13 +278,14 @@ impl Last {
     fn step(
         &mut self,
         log: &(impl Log + ?Sized),
-        selection: &Selection,
+        (selection, reader): (&Selection, Option<&Rights>),
         query: &ReplayQuery,
         count: u32,
     ) -> Result<Option<Window>, StoreError> {
         let Some(newest) = &mut self.newest else {
             let page = selection.streams(log, query, self.after.as_ref())?;
-            for listed in page.items {
+            let is_readable = |listed: &Listed| reader.is_none_or(|it| it.may_read(&listed.stream.channel));
+            for listed in page.items.into_iter().filter(is_readable) {
                 let lengths = listed.held.ranges().map(|(first, last)| last.get() - first.get() + 1);
                 self.total = lengths.fold(self.total, u64::saturating_add);
                 self.candidates

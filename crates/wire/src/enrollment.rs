@@ -69,7 +69,7 @@ pub struct IssuedCertificates {
 }
 
 impl IssuedCertificates {
-    /// Maximum size of the encoding.
+    /// Maximum size of the encoding in bytes. It fits the largest value of every field.
     pub const ENCODED_MAX: usize =
         (CERTIFICATE_CHAIN_MAX + 2) * (MEMBER_CERTIFICATE_MAX + 8) + TICKET_TEXT_MAX;
 
@@ -106,9 +106,28 @@ impl IssuedCertificates {
 pub struct RenewalTerms {
     /// The validity of each renewal.
     pub lifetime: Duration,
-    /// The inviters of the member's earlier certificates, each with the start of its validity in seconds since 1970.
-    /// Expelling one of them also expels the member.
-    pub sponsors: Vec<(MemberName, u64)>,
+    /// The inviters of the member's earlier certificates. Expelling one of them also expels the member.
+    pub sponsors: Vec<Sponsor>,
+}
+
+/// The facts about a certificate's holder that decide whether an expulsion applies to it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Sponsor {
+    /// Its name, in NFC.
+    pub name: MemberName,
+    /// The start of the certificate's validity, in seconds since 1970.
+    pub since: u64,
+    /// Whether its rights are limited.
+    pub is_restricted: bool,
+}
+
+impl Sponsor {
+    /// Describes a holder.
+    #[must_use]
+    pub fn new(name: &MemberName, since: u64, is_restricted: bool) -> Self {
+        Self { name: name.normalized(), since, is_restricted }
+    }
 }
 
 impl RenewalTerms {
@@ -121,8 +140,11 @@ impl RenewalTerms {
     /// Encodes the terms.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let sponsor =
-            |(name, since): &(MemberName, u64)| proto::Sponsor { name: name.to_string(), since: *since };
+        let sponsor = |Sponsor { name, since, is_restricted }: &Sponsor| proto::Sponsor {
+            name: name.to_string(),
+            since: *since,
+            unrestricted: !is_restricted,
+        };
         let sponsors = self.sponsors.iter().map(sponsor).collect();
         proto::RenewalTerms { lifetime: self.lifetime.as_secs(), sponsors }.encode_to_vec()
     }
@@ -134,8 +156,9 @@ impl RenewalTerms {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message = proto::RenewalTerms::decode(bytes)?;
         limit("sponsors", message.sponsors.len(), SPONSORS_MAX)?;
-        let sponsors =
-            message.sponsors.iter().map(|sponsor| Ok((decode_name(&sponsor.name)?, sponsor.since)));
+        let sponsors = message.sponsors.iter().map(|sponsor| {
+            Ok(Sponsor::new(&decode_name(&sponsor.name)?, sponsor.since, !sponsor.unrestricted))
+        });
         let sponsors = sponsors.collect::<Result<_, DecodeError>>()?;
         Ok(Self { lifetime: Duration::from_secs(message.lifetime), sponsors })
     }

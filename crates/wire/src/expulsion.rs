@@ -29,6 +29,8 @@ pub struct Expulsion {
     pub signer: NodeId,
     /// The signer's certificate.
     pub certificate: Arc<MemberCertificate>,
+    /// Whether it repeats one from a signer with limits, and so applies only to certificates with limits.
+    pub is_limited: bool,
     /// The signer's signature over the [`transcript`](Self::transcript).
     pub signature: Signature,
 }
@@ -64,8 +66,24 @@ impl Expulsion {
         sign: impl FnOnce(&[u8]) -> Signature,
     ) -> Self {
         let (name, signature) = (name.normalized(), Signature::from_bytes([0; 64]));
-        let unsigned = Self { name, through, signed, signer, certificate, signature };
-        Self { signature: sign(unsigned.transcript(mesh).as_bytes()), ..unsigned }
+        let unsigned = Self { name, through, signed, signer, certificate, is_limited: false, signature };
+        unsigned.signed_by(mesh, sign)
+    }
+
+    /// Returns the same expulsion from another signer, which supersedes this one.
+    #[must_use]
+    pub fn repeated(
+        &self,
+        mesh: &MeshId,
+        (signer, certificate, signed): (NodeId, Arc<MemberCertificate>, u64),
+        sign: impl FnOnce(&[u8]) -> Signature,
+    ) -> Self {
+        let (signed, is_limited) = (signed.max(self.signed.saturating_add(1)), !self.is_unrestricted());
+        Self { signed, signer, certificate, is_limited, ..self.clone() }.signed_by(mesh, sign)
+    }
+
+    fn signed_by(self, mesh: &MeshId, sign: impl FnOnce(&[u8]) -> Signature) -> Self {
+        Self { signature: sign(self.transcript(mesh).as_bytes()), ..self }
     }
 
     /// Returns the bytes that the signer signs.
@@ -76,13 +94,14 @@ impl Expulsion {
         transcript.part(&self.through.to_be_bytes());
         transcript.part(&self.signed.to_be_bytes());
         transcript.part(self.certificate.rights().to_string().as_bytes());
+        transcript.part(&[self.is_limited.into()]);
         transcript
     }
 
-    /// Returns whether it also applies to certificates without limits, because the signer's has none.
+    /// Returns whether it also applies to certificates without limits.
     #[must_use]
     pub fn is_unrestricted(&self) -> bool {
-        !self.certificate.rights().is_restricted()
+        !self.is_limited && !self.certificate.rights().is_restricted()
     }
 
     /// Encodes the expulsion for storage.
@@ -105,6 +124,7 @@ impl Expulsion {
             through: self.through,
             signed: self.signed,
             signer: Bytes::copy_from_slice(self.signer.as_bytes()),
+            limited: self.is_limited,
             certificate: Some(self.certificate.to_proto()),
             signature: Bytes::copy_from_slice(self.signature.as_bytes()),
         }
@@ -122,6 +142,7 @@ impl Expulsion {
             signed: message.signed,
             signer: NodeId::decode("signer", &message.signer)?,
             certificate: Arc::new(MemberCertificate::from_proto(certificate)?),
+            is_limited: message.limited,
             signature: Signature::decode(&message.signature)?,
         })
     }
@@ -193,6 +214,7 @@ mod tests {
             Expulsion { name: MemberName::new("owner").unwrap(), ..one.clone() },
             Expulsion { through: 8, ..one.clone() },
             Expulsion { signed: 7, ..one.clone() },
+            Expulsion { is_limited: true, ..one.clone() },
             Expulsion { certificate, ..one.clone() },
         ] {
             assert_ne!(other.transcript(&mesh), one.transcript(&mesh));

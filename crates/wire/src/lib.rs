@@ -128,7 +128,7 @@ pub use diagnostics::{
     RuleDiagnostics,
 };
 pub use digest::{DigestContent, DigestRange, Fingerprint};
-pub use enrollment::{EnrollmentRequest, IssuedCertificates, MemberFile, RenewalTerms};
+pub use enrollment::{EnrollmentRequest, IssuedCertificates, MemberFile, RenewalTerms, Sponsor};
 pub use epoch_notice::{EpochNotice, JoinState};
 pub use error::DecodeError;
 pub use expulsion::{Expulsion, ExpulsionFrame};

@@ -30,10 +30,10 @@ pub const MEMBER_CERTIFICATE_MAX: usize = 2880;
 /// Bytes of a member's rights in their text form. A member's record has them twice.
 pub const RIGHTS_TEXT_MAX: usize = 1024;
 
-/// Earlier inviters that a renewed certificate can name.
+/// Earlier inviters that a renewed certificate can name (a guess).
 pub const SPONSORS_MAX: usize = 8;
 
-/// Expulsions in one frame.
+/// Expulsions in one frame. So many of the largest size fit into a control frame.
 pub const EXPULSIONS_PER_FRAME_MAX: usize = 8;
 
 /// Maximum size of the signed content of a member record, in bytes. This release uses at most 1.1 KiB, plus a

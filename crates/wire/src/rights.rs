@@ -10,9 +10,6 @@ use crate::limits::RIGHTS_TEXT_MAX;
 use crate::name::ChannelName;
 use crate::pattern::{ChannelPattern, Channels, PatternError};
 
-/// The channel whose rights apply to direct messages, which have no channel of their own.
-const DIRECT_CHANNEL: &str = "$direct";
-
 /// What a member may do: everything, or a set of [`Right`]s.
 ///
 /// The text form lists the rights, separated by spaces. In a pattern, a space is `%20` and `%` is `%25`.
@@ -165,7 +162,7 @@ impl Rights {
             Right::Read(match channels {
                 Channels::One(channel) => ChannelPattern::of_name(channel.clone()),
                 Channels::Matching(pattern) => pattern.clone(),
-                Channels::All => ChannelPattern::new("#").expect("a valid pattern"),
+                Channels::All => everything(),
             })
         })
     }
@@ -188,7 +185,7 @@ impl Rights {
         if !self.is_restricted() && !recipient.is_restricted() {
             return Ok(());
         }
-        let channel = ChannelName::new(DIRECT_CHANNEL).expect("a valid name");
+        let channel = direct_channel();
         self.check_publish(&channel)?;
         recipient.check_read(&Channels::One(channel)).map_err(MissingRight::remote)
     }
@@ -196,6 +193,15 @@ impl Rights {
     fn any(&self, grants: impl FnMut(&Right) -> bool) -> bool {
         self.limits().is_none_or(|rights| rights.iter().any(grants))
     }
+}
+
+fn everything() -> ChannelPattern {
+    ChannelPattern::new("#").expect("a valid pattern")
+}
+
+/// Returns the channel whose rights apply to direct messages, which have no channel of their own.
+fn direct_channel() -> ChannelName {
+    ChannelName::new("$direct").expect("a valid name")
 }
 
 fn require(is_held: bool, right: impl FnOnce() -> Right) -> Result<(), MissingRight> {

@@ -117,21 +117,26 @@ pub enum TicketError {
 }
 
 /// A ticket that is not signed yet.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct UnsignedTicket {
     facts: TicketFacts,
     directories: Vec<String>,
     websocket_urls: Vec<WebSocketUrl>,
-    enrollment: Option<EnrollmentSecret>,
+    enrollment: Option<[u8; 32]>,
     encoded: Bytes,
 }
 
-#[derive(Clone, PartialEq, Eq)]
-struct EnrollmentSecret([u8; 32]);
-
-impl fmt::Debug for EnrollmentSecret {
+/// Omits the encoding, which contains any secret.
+impl fmt::Debug for UnsignedTicket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("redacted")
+        f.debug_struct("UnsignedTicket").field("facts", &self.facts).finish_non_exhaustive()
+    }
+}
+
+/// Omits the encoding, which contains any secret.
+impl fmt::Debug for Ticket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ticket").field("facts", &self.facts).finish_non_exhaustive()
     }
 }
 
@@ -142,7 +147,7 @@ impl UnsignedTicket {
         let field =
             proto::TicketContent { enrollment: Bytes::copy_from_slice(&secret), ..Default::default() };
         self.encoded = [&self.encoded[..], &field.encode_to_vec()].concat().into();
-        self.enrollment = Some(EnrollmentSecret(secret));
+        self.enrollment = Some(secret);
         self
     }
 
@@ -179,12 +184,12 @@ impl UnsignedTicket {
 
 /// A signed invitation. Parsing verifies the checksum and validates the facts. The security crate verifies
 /// the signature, using [`transcript`](Self::transcript) and [`signature`](Self::signature).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Ticket {
     facts: TicketFacts,
     directories: Vec<String>,
     websocket_urls: Vec<WebSocketUrl>,
-    enrollment: Option<EnrollmentSecret>,
+    enrollment: Option<[u8; 32]>,
     encoded: Bytes,
     signature: Signature,
 }
@@ -236,8 +241,8 @@ impl Ticket {
 
     /// Returns the secret for which the inviter issues a certificate, if the ticket enrolls its holder.
     #[must_use]
-    pub fn enrollment(&self) -> Option<&[u8; 32]> {
-        self.enrollment.as_ref().map(|secret| &secret.0)
+    pub const fn enrollment(&self) -> Option<&[u8; 32]> {
+        self.enrollment.as_ref()
     }
 
     fn decode(bytes: Bytes) -> Result<Self, ParseTicketError> {
@@ -252,9 +257,7 @@ impl Ticket {
         let enrollment = Some(&content.enrollment).filter(|secret| !secret.is_empty());
         Ok(Self {
             facts: facts_from_proto(&content)?,
-            enrollment: enrollment
-                .map(|secret| array("enrollment", secret).map(EnrollmentSecret))
-                .transpose()?,
+            enrollment: enrollment.map(|secret| array("enrollment", secret)).transpose()?,
             // A later release may allow more kinds of URL.
             websocket_urls: content.websocket_urls.iter().filter_map(|url| url.parse().ok()).collect(),
             directories: content.directories,

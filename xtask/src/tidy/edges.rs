@@ -97,6 +97,7 @@ const TABLE: &[Allowed] = &[
             "peerchannel-simnet",
             "peerchannel-work",
             "peerchannel-mqtt",
+            "peerchannel-content",
         ],
         never: &[],
     },

@@ -17,6 +17,8 @@ mod pictures;
 
 use std::io::IsTerminal as _;
 
+use peerchannel::Channels;
+
 use crate::args::{ChatArgs, Settings};
 use crate::failure::Failure;
 use crate::session;
@@ -34,6 +36,7 @@ pub(super) async fn run(args: ChatArgs, settings: &Settings, mut stop: Stop) -> 
     let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
         return Ok(());
     };
+    session::require(&mesh, mesh.rights().check_read(&Channels::One(channel.normalized()))).await?;
     let channel = mesh.channel(channel.as_str());
     if full_screen {
         screen::run(&mesh, &channel, stop).await

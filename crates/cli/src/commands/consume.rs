@@ -110,6 +110,7 @@ fn group_options(args: &ConsumeArgs) -> Result<GroupOptions, Failure> {
 
 fn invalid_option(error: &GroupError, group: &GroupOptions) -> Failure {
     Failure::usage(match (error, &group.dead_letters) {
+        (GroupError::Forbidden(missing), _) => return missing.clone().into(),
         (GroupError::GroupName, _) => format!("--group {:?}: {error}", group.name),
         // The consumed channel was validated before the join.
         (GroupError::Channel(_), Some(channel)) => format!("--dead-letters {channel:?}: {error}"),

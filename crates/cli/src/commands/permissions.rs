@@ -120,13 +120,16 @@ async fn expel_from(mesh: &Mesh, name: &str, timeout: std::time::Duration) -> Re
     let passed = if found.is_ok() { status::found(mesh, timeout).await } else { found };
     passed.map_err(|failure| {
         Failure::runtime(format!(
-            "{name:?} is expelled only on this machine so far; the others learn it when this member next \
-             connects: {failure}"
+            "{name:?} is expelled only on this machine so far; run this command again when another member \
+             is online: {failure}"
         ))
     })?;
-    tell(&format!("{name:?} is expelled"));
+    tell(&format!("{name:?} is expelled, with any members that it has invited"));
     if nodes.is_empty() {
-        tell("warning: no member of that name is online: check the spelling");
+        let exempt = if mesh.rights().is_restricted() { "a member with all rights" } else { "the owner" };
+        tell(&format!(
+            "warning: no member of that name is online: check the spelling; this has no effect on {exempt}"
+        ));
     }
     Ok(())
 }

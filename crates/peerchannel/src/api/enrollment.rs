@@ -67,7 +67,7 @@ impl MemberInvitation {
                     Ok(Some(request)) => match inviter.answer(request).await {
                         Ok(true) => break Ok(()),
                         Ok(false) if inviter.issued.is_some() => {
-                            deadline = deadline.min(Instant::now() + REPEAT_WINDOW)
+                            deadline = deadline.min(Instant::now() + REPEAT_WINDOW);
                         }
                         Ok(false) => {}
                         Err(error) => break Err(error),
@@ -89,7 +89,8 @@ impl MemberInvitation {
         &self.ticket
     }
 
-    /// Waits until the newcomer has its certificate. Enrollment does not depend on this call.
+    /// Waits until the newcomer has its certificate. Enrollment does not depend on this call. Dropping the
+    /// future invalidates the ticket.
     ///
     /// # Errors
     /// [`InviteMemberError`] if the ticket has become invalid without being used.
@@ -176,8 +177,7 @@ pub(super) async fn enroll(node: &LocalNode, ticket: &Ticket) -> Result<MemberCr
 
 fn plan(secret: &[u8; 32], resolver: CheckedChoice) -> Plan {
     let name = blake3::Hash::from(blake3::derive_key("peerchannel/1 enrollment mesh", secret)).to_hex();
-    let mut config = Config::default();
-    config.diagnostics = false;
+    let config = Config { diagnostics: false, ..Config::default() };
     Plan {
         mesh: MeshName::new(&format!("enrollment-{}", &name[..32])).expect("a valid name"),
         name: MemberName::default(),

@@ -1,4 +1,6 @@
-//! The [`Join`] builder: its options, their validation, and the start of the mesh's driver.
+//! The [`Join`] builder and its options.
+
+mod start;
 
 use std::fmt;
 use std::future::{Future, IntoFuture};
@@ -11,24 +13,22 @@ use peerchannel_mesh::{Filter, Role};
 use peerchannel_resolver::Resolver;
 use peerchannel_security::{AdmissionRule, Applicant, Identity, MemberCredential};
 use peerchannel_transport::{CongestionControl, DatagramSocket};
-use peerchannel_wire::{Features, MemberName, MeshName, Ticket};
+use peerchannel_wire::{Features, Ticket};
 use zeroize::Zeroizing;
 
 use super::credential::Credential;
-use super::member::{Member, MemberOption};
+use super::member::MemberOption;
 use super::mesh::Mesh;
 use super::node::NodeOptions;
-use super::resolvers::Spelling;
-use super::{resolvers, role, spelling};
-use crate::driver::{self, CertificateFiles, CertificateSource, CheckedChoice, ResolverChoice};
+use crate::driver::{CertificateFiles, ResolverChoice};
 use crate::net::{LocalNode, WebSocketOptions};
 use crate::platform::Cache;
 use crate::types::{Config, JoinError, StoreOptions};
 
 /// A builder for joining a mesh: set options, then `.await` it.
 ///
-/// Choose [`password`](Self::password), [`certificate`](Self::certificate), both, or [`open`](Self::open);
-/// every other option has a default. The join succeeds even if no other node is found: the node keeps
+/// Choose [`password`](Self::password), [`certificate`](Self::certificate), both, a
+/// [`member_file`](Self::member_file), or [`open`](Self::open); every other option has a default. The join succeeds even if no other node is found: the node keeps
 /// searching until it leaves, and reports its progress as [`MeshEvent`](crate::MeshEvent)s.
 ///
 /// In the examples, `loopback` is `127.0.0.1:0`, and `ann` is a member of the open mesh "kitchen". On a LAN,
@@ -101,7 +101,7 @@ impl Join {
 
     /// Uses the mesh name verbatim, as release 0.1.0 does.
     ///
-    /// Default: the name is [normalized](MeshName::normalized), unless an existing mesh already uses the
+    /// Default: the name is [normalized](crate::MeshName::normalized), unless an existing mesh already uses the
     /// unnormalized spelling. The node detects such a mesh from a ticket, from its stored state, or by
     /// querying the resolvers for up to 4 s (14 s with the DHT).
     pub fn literal_name(mut self) -> Self {
@@ -169,12 +169,14 @@ impl Join {
 
     /// Joins as the enrolled member in a file, which is updated when its certificate is renewed. If there is none, a
     /// ticket from [`Mesh::invite_member`] creates it. Expulsions are kept beside it, in `PATH.expulsions`.
+    ///
+    /// Default: none; a ticket that enrolls then gives a credential that is only in memory.
     pub fn member_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.credential.member = Some(MemberOption::File(path.into()));
         self
     }
 
-    /// Joins as an enrolled member, like [`member_file`](Self::member_file), but stores nothing.
+    /// Joins as an enrolled member, like [`member_file`](Self::member_file), but stores nothing. Default: none.
     pub fn member(mut self, credential: MemberCredential) -> Self {
         self.credential.member = Some(MemberOption::Credential(Box::new(credential)));
         self
@@ -528,62 +530,6 @@ impl Join {
         self.first_node_option.get_or_insert(option);
         self
     }
-
-    async fn join(mut self) -> Result<Mesh, JoinError> {
-        let mesh = MeshName::new(&self.mesh)?;
-        let name = MemberName::new(&self.name)?.normalized();
-        self.config.mesh.echo = self.echo.unwrap_or(self.config.mesh.echo);
-        self.config.mesh.standalone |= self.standalone;
-        self.config.validate()?;
-        let (role, store) = role::resolve(&self.config.mesh, self.role, self.store, self.outbox)?;
-        let member = Member::choose(self.credential.member.take(), &mesh, &mut self.resolvers).await?;
-        let spelling = if self.literal_name { Spelling::Literal } else { Spelling::OfTicket };
-        let has_authorities = member.is_some() || self.credential.certificate.is_some();
-        let resolvers = resolvers::check(self.resolvers, (&mesh, spelling), has_authorities)?;
-        let cache = self.cache.as_ref().filter(|_| role == Role::Transient);
-        let password = match member {
-            Some(_) => self.credential.check_unused().map(|()| None)?,
-            None => self.credential.secret(&mesh, &resolvers, cache).await?,
-        };
-        let public = resolvers.iter().any(CheckedChoice::is_public);
-        let weak_password = self.credential.allow_weak_password && !public;
-        let private = self.node.is_none();
-        let node = match (self.node, self.first_node_option) {
-            (Some(_), Some(option)) => return Err(JoinError::OptionOfNode { option }),
-            (Some(node), None)
-                if self.config.low_power_connections && !node.state().endpoint.is_low_power() =>
-            {
-                return Err(JoinError::OptionOfNode { option: "low_power_connections" });
-            }
-            (Some(node), None) => node,
-            (None, _) => {
-                self.options.low_power_connections(self.config.low_power_connections).start().await?.local
-            }
-        };
-        let mut plan = driver::Plan {
-            mesh,
-            name,
-            password,
-            weak_password,
-            certificate: self.credential.certificate.map(CertificateSource::Files),
-            checks_own_rights: !self.credential.ignores_own_rights,
-            rule: self.rule,
-            resolvers,
-            filter: self.filter,
-            config: self.config,
-            private,
-            role,
-            store,
-            dials_only: false,
-        };
-        if let Some(member) = member {
-            member.complete(&node, &mut plan).await?;
-        }
-        if !self.literal_name {
-            spelling::choose(&node, &mut plan).await?;
-        }
-        driver::start(node, plan).await.map(Mesh::new)
-    }
 }
 
 impl IntoFuture for Join {
@@ -596,7 +542,7 @@ impl IntoFuture for Join {
     /// # Errors
     /// [`JoinError`]; a failed join leaves no state behind.
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.join())
+        Box::pin(start::start(self))
     }
 }
 

@@ -438,6 +438,14 @@ impl Reloader {
 
     /// Switches to a certificate that an inviter has renewed.
     pub(super) fn present_renewed(&self, holder: Arc<CertificateHolder>) -> Result<(), CertificateError> {
+        let shown = {
+            let (Delegate { mesh, node, epoch, .. }, _) =
+                &*self.delegate.lock().unwrap_or_else(PoisonError::into_inner);
+            holder.delegate(mesh, node, *epoch)?
+        };
+        if self.certification.is_expelled(&shown) {
+            return Err(peerchannel_security::CertificateFault::Expelled.into());
+        }
         self.present(holder).inspect(|()| self.changes.send_modify(|count| *count += 1))
     }
 

@@ -26,6 +26,9 @@ use crate::types::{
     MeshStats, PublishError, Reached, Status,
 };
 
+/// The nodes of an expelled name, and the store that has yet to write the expulsion.
+type Expelled = Result<(Vec<NodeId>, Arc<ExpulsionStore>), ExpelError>;
+
 /// A request from a handle to the driver.
 pub(crate) enum Command {
     /// Publishes a message.
@@ -99,7 +102,7 @@ pub(crate) enum Command {
     /// Returns the reloader of the certificate files, if the mesh uses certificates.
     Reloader(oneshot::Sender<Option<Arc<Reloader>>>),
     /// Expels a name. Replies with its nodes, and with the store that the caller must flush.
-    Expel { name: MemberName, reply: oneshot::Sender<Result<(Vec<NodeId>, Arc<ExpulsionStore>), ExpelError>> },
+    Expel { name: MemberName, reply: oneshot::Sender<Expelled> },
     /// Lists the expelled names.
     Expelled(oneshot::Sender<Vec<MemberName>>),
     /// Returns the node that the mesh is joined on.

@@ -21,7 +21,7 @@ const NODES_MAX: usize = 4;
 const _: () = assert!(NODES_MAX <= TICKET_NODES_MAX);
 
 /// The kind of ticket to create.
-#[derive(Debug, Clone, Copy)]
+#[derive(Clone, Copy)]
 pub(crate) enum Invitation {
     /// A ticket that only locates the mesh. Holds the ticket's lifetime, or `None` if it never expires.
     Find(Option<Duration>),

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use peerchannel_mesh::{Filter, Me, Role};
-use peerchannel_security::{Admission, AdmissionRule, Password, StretchError, StretchedPassword, mesh_id};
+use peerchannel_security::{
+    Admission, AdmissionRule, CertificateFault, ExpulsionFault, Password, StretchError, StretchedPassword,
+    mesh_id,
+};
 use peerchannel_wire::{ArchiveScope, CredentialKind, GrantTerms, MemberName, MeshName, Right, Rights};
 use tokio::sync::watch;
 use tracing::Instrument as _;
@@ -39,6 +42,7 @@ use super::subscriptions::Subscriptions;
 use super::tasks::Tasks;
 use crate::dispatch::{QueueLimits, Registry};
 use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, diagnostics};
+use crate::platform::unix_time;
 use crate::platform::{Clock, KeyCache, addresses, blocking, wall_ms};
 use crate::types::{Config, JoinError, StartError, StoreOptions, log_target};
 
@@ -115,7 +119,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         None => None,
     }
     .unzip();
-    let (expulsion_store, expulsions) = expulsions.unwrap_or_default();
+    let (expulsion_store, mut expulsions) = expulsions.unwrap_or_default();
     let member = plan.certificate.as_ref().and_then(CertificateSource::member).cloned();
     let rights = loaded
         .as_ref()
@@ -150,6 +154,15 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let reloader = loaded.map(|loaded| loaded.delegate(delegate, registry.clone())).transpose()?;
     let certification = reloader.as_ref().map(|reloader| reloader.certification().clone());
     if let Some(certification) = &certification {
+        if member.is_some() {
+            // The folder may be left from an earlier mesh of this name, which had another CA.
+            let foreign = Err(ExpulsionFault::Signer(CertificateFault::UnknownIssuer));
+            let mut signers = std::collections::BTreeMap::new();
+            expulsions.retain(|expulsion| {
+                let is_own = || certification.check_expulsion(&mesh, expulsion, unix_time()) != foreign;
+                *signers.entry(expulsion.certificate.own().clone()).or_insert_with(is_own)
+            });
+        }
         // Stored expulsions must apply before any peer can be admitted.
         expulsions.iter().for_each(|expulsion| certification.expel(expulsion));
         if member.is_some() {

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 use super::clones::CloneProbe;
 use super::inbox::{Arrival, Opened};
-use super::opener::Peer;
+use super::peer::Peer;
 use super::pool::{Use, Uses};
 use super::state::NodeState;
 use super::stream;
@@ -140,8 +140,7 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
                         return relay(&node, &admitted, control).await;
                     }
                     let certificate = responder.peer_certificate().cloned();
-                    let peer = Peer { features: admitted.features, certificate };
-                    return hand_over(&node, (&admitted, peer), control, usage, began).await;
+                    return hand_over(&node, (&admitted, certificate), control, usage, began).await;
                 }
                 Output::Refused(refused) => {
                     report_refusal(&node, &responder, peer, address, refused);
@@ -191,13 +190,14 @@ fn answer(node: &NodeState, control: &ControlStream, responder: &mut Responder, 
 
 async fn hand_over(
     node: &NodeState,
-    (admitted, peer): (&Admitted, Peer),
+    (admitted, certificate): (&Admitted, Option<Arc<peerchannel_wire::MemberCertificate>>),
     control: ControlStream,
     usage: Use,
     began: Instant,
 ) {
     // The node has just left the mesh. The peer sees the stream end and dials another member.
     let Some(entry) = node.mesh(&admitted.mesh) else { return control.reject(CloseReason::Abandoned) };
+    let peer = Peer::new(admitted.features, certificate, &entry.admission);
     if admitted.features & !Features::REQUEST_SESSIONS == Features::BYTE_STREAMS {
         // A request session may outlast the mesh, so it must not hold the mesh's entry.
         let listeners = entry.listeners.clone();

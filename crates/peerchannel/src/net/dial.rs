@@ -17,7 +17,8 @@ use tokio::task::JoinSet;
 
 use super::admit;
 use super::inbox::Opened;
-use super::opener::{AdmissionError, Peer, Purpose, run_admission};
+use super::opener::{AdmissionError, Purpose, run_admission};
+use super::peer::Peer;
 use super::pool::Use;
 use super::relayed::connect_through_relays;
 use super::state::{MeshEntry, NodeState};

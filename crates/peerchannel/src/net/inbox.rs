@@ -7,7 +7,7 @@ use peerchannel_mesh::{DialId, LinkId, LinkLoss};
 use peerchannel_transport::{ControlStream, InFlight, Link, LinkReader};
 use peerchannel_wire::{ControlFrame, DataFrame, Features, NodeId, Rights};
 
-use super::opener::{Peer, rights_of};
+use super::peer::{Peer, rights_of};
 use super::pool::Use;
 
 /// A message in the driver's inbox.

@@ -20,6 +20,7 @@ mod listeners;
 mod nat;
 mod node;
 mod opener;
+mod peer;
 mod pool;
 mod relayed;
 mod relays;

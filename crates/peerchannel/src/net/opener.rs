@@ -1,7 +1,6 @@
 //! The dialing side of admission, on an established connection.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_runtime::time::{Instant, sleep_until, timeout, timeout_at};
@@ -9,8 +8,9 @@ use peerchannel_security::{
     ADMISSION_DEADLINE, Admission, Context, EXPORTER_LABEL, Offer, Opener, Output, Refused, RefusedBy,
 };
 use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError};
-use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, Features, MemberCertificate, Rights};
+use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, Features};
 
+use super::peer::Peer;
 use super::state::NodeState;
 use crate::platform::unix_time;
 use crate::types::Refusal;
@@ -26,19 +26,6 @@ pub(super) enum Purpose {
     /// An application byte stream. The dialer signals this purpose by offering only the features of byte
     /// streams and requests.
     Bytes,
-}
-
-/// What admission has established about a peer.
-#[derive(Debug, Clone)]
-pub(crate) struct Peer {
-    /// The features that both ends support.
-    pub(super) features: Features,
-    pub(super) certificate: Option<Arc<MemberCertificate>>,
-}
-
-pub(super) fn rights_of(certificate: Option<&MemberCertificate>) -> &Rights {
-    static ALL: Rights = Rights::ALL;
-    certificate.map_or(&ALL, MemberCertificate::rights)
 }
 
 impl Purpose {
@@ -153,7 +140,7 @@ async fn try_admission(
                 }
                 Output::Admitted(admitted) => {
                     let certificate = opener.peer_certificate().cloned();
-                    return Ok((control, Peer { features: admitted.features, certificate }));
+                    return Ok((control, Peer::new(admitted.features, certificate, admission)));
                 }
                 Output::Refused(refused) => {
                     // Flush the last frame in the background.

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use tokio::sync::mpsc;
 use super::dial::AdmittedStream;
 use super::exchange;
 use super::listeners::{Builtin, Listeners};
-use super::opener::{Peer, rights_of};
+use super::peer::{Peer, PeerCertificate, rights_of};
 use super::pool::Use;
 use crate::types::StreamError;
 
@@ -42,7 +41,7 @@ pub(super) const BUSY: &[u8] = &[1, 1];
 /// and does not keep the mesh joined.
 pub struct MemberStream {
     bytes: ByteStream,
-    certificate: Option<Arc<MemberCertificate>>,
+    certificate: Option<PeerCertificate>,
     // Keeps the connection open.
     _usage: Use,
 }
@@ -50,7 +49,7 @@ pub struct MemberStream {
 impl MemberStream {
     pub(super) fn new(
         control: ControlStream,
-        certificate: Option<Arc<MemberCertificate>>,
+        certificate: Option<PeerCertificate>,
         usage: Use,
     ) -> Result<Self, ControlError> {
         Ok(Self { bytes: control.into_bytes()?, certificate, _usage: usage })
@@ -76,6 +75,13 @@ impl MemberStream {
         self.certificate.as_deref()
     }
 
+    fn check_member(&mut self) -> io::Result<()> {
+        if self.certificate.as_mut().is_some_and(PeerCertificate::is_expelled) {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the other member was expelled"));
+        }
+        Ok(())
+    }
+
     /// Returns the smoothed round-trip time to the other member.
     #[must_use]
     pub fn rtt(&self) -> std::time::Duration {
@@ -98,6 +104,7 @@ impl AsyncRead for MemberStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.check_member()?;
         Pin::new(&mut self.bytes).poll_read(context, buffer)
     }
 }
@@ -108,6 +115,7 @@ impl AsyncWrite for MemberStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.check_member()?;
         Pin::new(&mut self.bytes).poll_write(context, bytes)
     }
 

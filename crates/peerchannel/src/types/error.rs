@@ -259,7 +259,7 @@ pub enum JoinError {
     RightsWithoutSignatures,
     /// A ticket that enrolls was given to a member that has enrolled with another one.
     #[error(
-        "{} already holds the member {name:?}: join without the ticket, or name a new member file for it",
+        "{} already holds the member {name:?}: delete it if that member was expelled or has expired, or name a new member file",
         path.as_ref().map_or("the credential".into(), |path| path.to_string_lossy())
     )]
     AlreadyEnrolled {

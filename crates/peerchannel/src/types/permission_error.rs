@@ -84,6 +84,9 @@ pub enum ExpelError {
     /// The other member has all rights, and this one does not.
     #[error("that member has all rights, so only another member with all rights can expel it")]
     Unrestricted,
+    /// The other member created the mesh.
+    #[error("that member is the mesh's owner, which nobody can expel")]
+    Owner,
     /// The mesh has too many expulsions.
     #[error(transparent)]
     TooMany(#[from] TooManyExpulsions),

@@ -214,30 +214,26 @@ impl Authorities {
         if constrained && !subject.name_is_dns {
             return Err(CertificateFault::NameNotPermitted);
         }
-        let lineage = self.check_rights(&subject, shown, &path)?;
+        let lineage = self.check_rights(shown, &path)?;
         Ok((Certified { name: subject.name, expires }, lineage))
     }
 
     /// Checks that the member states the rights in its certificate, and that each issuer has the rights that it grants.
     fn check_rights(
         &self,
-        subject: &Subject,
         shown: &MemberCertificate,
         path: &VerifiedPath<'_>,
     ) -> Result<Lineage, CertificateFault> {
         let fault = |why: &str| Err(CertificateFault::BadRights(why.to_owned()));
-        let (mut granted, mut lineage) = (Terms::read(shown.own())?, Lineage::default());
+        let mut granted = Terms::read(shown.own())?;
         if granted.rights != *shown.rights() {
             return fault("the member states others");
         }
-        lineage.push(&subject.name, &granted);
-        for issuer in path.intermediate_certificates() {
-            let terms = Terms::read(&issuer.der())?;
+        let issuers: Vec<_> = path.intermediate_certificates().map(webpki::Cert::der).collect();
+        for issuer in &issuers {
+            let terms = Terms::read(issuer)?;
             if !terms.rights.covers(&granted.rights) {
                 return fault("they exceed those of its issuer");
-            }
-            if terms.renewal.is_some() {
-                lineage.push(&Subject::read(&issuer.der())?.name, &terms);
             }
             granted = terms;
         }
@@ -245,7 +241,7 @@ impl Authorities {
         if !roots.any(|(root, rights)| std::ptr::eq(root, path.anchor()) && rights.covers(&granted.rights)) {
             return fault("they exceed those of its CA");
         }
-        Ok(lineage)
+        Lineage::read(shown, issuers.iter().map(AsRef::as_ref))
     }
 
     /// Verifies the certificate that a directory presented. TLS must already have authenticated the

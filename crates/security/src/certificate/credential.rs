@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 use super::inviter::{self, Invitee, Inviter, IssueError};
 use super::subject::Subject;
-use super::terms::Terms;
+use super::terms::{Terms, is_owner};
 use super::{Authorities, CertificateError, CertificateHolder, X509File};
 use crate::{Identity, Text, durable, exposed_mode};
 
@@ -106,8 +106,8 @@ impl MemberCredential {
         let mut file = self.file.clone();
         (file.certificates.chain, file.certificates.issuer) = (certificates.chain, certificates.issuer);
         let renewed = Self::verified(file, now).ok()?;
-        let is_same = (renewed.name(), renewed.rights(), renewed.lifetime())
-            == (self.name(), self.rights(), self.lifetime());
+        let is_same = (renewed.name(), renewed.rights(), renewed.lifetime(), renewed.terms.since)
+            == (self.name(), self.rights(), self.lifetime(), self.terms.since);
         (is_same && renewed.expires() > self.expires()).then_some(renewed)
     }
 
@@ -120,7 +120,8 @@ impl MemberCredential {
         Ok(Self { file, holder: Arc::new(holder), terms })
     }
 
-    #[cfg(all(test, feature = "aws-lc-rs"))]
+    #[cfg(test)]
+    #[cfg(feature = "aws-lc-rs")]
     pub(super) fn unverified(key: &Identity, certificates: IssuedCertificates) -> Self {
         Self::from_file(MemberFile::new(MeshName::new("m").unwrap(), secret(&*key.seed()), certificates))
             .unwrap()
@@ -212,12 +213,13 @@ impl MemberCredential {
         self.terms.renewal.as_ref().map(|renewal| renewal.lifetime)
     }
 
-    /// Returns whether a renewal by this other member would add no inviter to the certificate: it has no limits, or it
+    /// Returns whether a renewal by this other member would add no inviter to the certificate: it is the owner, or it
     /// issued the current one.
     #[must_use]
     pub fn trusts_to_renew(&self, other: &MemberRecord) -> bool {
         let issuer = self.file.certificates.chain.get(1).and_then(|issuer| Subject::read(issuer).ok());
-        !other.rights().is_restricted() || issuer.is_some_and(|issuer| issuer.name == other.facts().name)
+        other.facts().certificate.as_deref().is_some_and(is_owner)
+            || issuer.is_some_and(|issuer| issuer.name == other.facts().name)
     }
 
     /// Returns a ticket with the addresses at which the mesh was found at enrollment.

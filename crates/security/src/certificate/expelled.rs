@@ -15,9 +15,12 @@ pub enum ExpulsionFault {
     /// The signature is not that of the signer, for this mesh.
     #[error("its signature is invalid")]
     Signature,
-    /// One of its times is more than a day ahead of this node's clock.
+    /// It is dated more than a day ahead of this node's clock.
     #[error("it is dated more than a day ahead: check the clocks")]
     Premature,
+    /// It applies to certificates that were issued after it was signed.
+    #[error("it covers certificates from after its signature")]
+    Backdated,
     /// The signer's certificate was not valid when it signed, or has since been revoked or expelled.
     #[error("its signer is no member: {0}")]
     Signer(#[from] CertificateFault),

@@ -88,6 +88,9 @@ fn expulsion_needs_the_right_and_the_signature_of_a_member() {
     let claimed = guest.with_rights("expel".parse().unwrap()).unwrap();
     assert!(matches!(check(&expulsion(claimed, "guard")), Err(ExpulsionFault::Signer(_))));
     assert!(matches!(check(&expulsion(shown(&mesh().0, &node), "guard")), Err(ExpulsionFault::Signer(_))));
+    let signer = (node.node_id(), Arc::new(guard), NOW.as_secs() - 1000);
+    let backdated = Expulsion::new(&MESH, (&name("guest"), NOW.as_secs()), signer, |bytes| node.sign(bytes));
+    assert_eq!(check(&backdated), Err(ExpulsionFault::Backdated));
     let mut renamed = valid.clone();
     renamed.name = name("sensor");
     assert_eq!(check(&renamed), Err(ExpulsionFault::Signature));

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_wire::limits::SPONSORS_MAX;
+use peerchannel_wire::limits::{CERTIFICATE_CHAIN_MAX, SPONSORS_MAX};
 use peerchannel_wire::{
-    IssuedCertificates, MemberCertificate, MemberName, MissingRight, RenewalTerms, Right, Rights,
+    IssuedCertificates, MemberCertificate, MemberName, MissingRight, RenewalTerms, Right, Rights, Sponsor,
 };
 use thiserror::Error;
 
@@ -62,10 +62,18 @@ pub enum IssueError {
          have the owner invite it"
     )]
     TooLong,
+    /// The new member could not use its right to invite.
+    #[error(
+        "this member is three inviters below the owner, so its invitee cannot invite: have the owner invite it"
+    )]
+    TooDeep,
+    /// The inviter's own certificate has expired.
+    #[error("this member's certificate has expired: it needs a new invitation before it can invite")]
+    Expired,
     /// The certificate is not from an inviter.
     #[error("the certificate is not from an inviter, so its CA must renew it")]
     NotRenewable,
-    /// Members would refuse the certificate, for example because the inviter's own has expired.
+    /// Members would refuse the certificate.
     #[error("members would refuse the new certificate: {0}")]
     Refused(CertificateError),
     /// The certificate cannot be encoded.
@@ -102,7 +110,12 @@ pub(super) fn found(
     if name.as_str().trim().is_empty() {
         return Err(IssueError::Nameless);
     }
-    let terms = Terms { rights: Rights::ALL, renewal: None, since: now.as_secs().saturating_sub(BACKDATED) };
+    let terms = Terms {
+        rights: Rights::ALL,
+        renewal: None,
+        since: now.as_secs().saturating_sub(BACKDATED),
+        is_owner: true,
+    };
     let (public_key, expires) = (*authority.node_id().as_bytes(), (now + LIFETIME_MAX).as_secs());
     let root = Template { name: "peerchannel", public_key, terms: &terms, expires, is_ca: true };
     let mut issued = IssuedCertificates::default();
@@ -133,7 +146,12 @@ impl Inviter<'_> {
             return Err(IssueError::Nameless);
         }
         let since = now.as_secs().saturating_sub(BACKDATED).max(expelled_through.map_or(0, |time| time + 1));
-        let terms = Terms { rights: rights.clone(), renewal: Some(RenewalTerms::new(*lifetime)), since };
+        let terms = Terms {
+            rights: rights.clone(),
+            renewal: Some(RenewalTerms::new(*lifetime)),
+            since,
+            is_owner: false,
+        };
         self.issue(&name.normalized(), public_key, &terms, now)
     }
 
@@ -148,7 +166,11 @@ impl Inviter<'_> {
         let renewal = terms.renewal.as_mut().ok_or(IssueError::NotRenewable)?;
         for issuer in shown.intermediates() {
             let earlier = Terms::read(issuer)?;
-            renewal.sponsors.push((Subject::read(issuer)?.name, earlier.since));
+            renewal.sponsors.push(Sponsor::new(
+                &Subject::read(issuer)?.name,
+                earlier.since,
+                earlier.rights.is_restricted(),
+            ));
             renewal.sponsors.extend(earlier.renewal.into_iter().flat_map(|renewal| renewal.sponsors));
         }
         renewal.sponsors.sort();
@@ -179,6 +201,9 @@ impl Inviter<'_> {
         let issuer = if self.is_owner { &self.own.authority } else { &self.own.issuer };
         let expires = (now + lifetime.ok_or(IssueError::Lifetime)?).min(subject::expires(issuer)?).as_secs();
 
+        if expires <= now.as_secs() {
+            return Err(IssueError::Expired);
+        }
         let template = Template { name: name.as_str(), public_key, terms, expires, is_ca: false };
         let mut issued = IssuedCertificates::default();
         issued.authority = self.own.authority.clone();
@@ -189,6 +214,9 @@ impl Inviter<'_> {
                 .extend(std::iter::once(issuer).chain(self.own.chain.iter().skip(1)).map(Bytes::clone));
         }
         if terms.rights.holds(&Right::Invite) {
+            if issued.chain.len() >= CERTIFICATE_CHAIN_MAX {
+                return Err(IssueError::TooDeep);
+            }
             issued.issuer = issue::sign(&Template { is_ca: true, ..template }, Some(issuer), self.key)?;
         }
         Ok(issued)

@@ -10,7 +10,7 @@ use rcgen::{
 use x509_parser::asn1_rs::Tag;
 
 use super::inviter::{IssueError, Template};
-use super::terms::{RENEWAL_OID, RESTRICTED_USAGE_OID, RIGHTS_OID, der, rights_extension};
+use super::terms::{OWNER_OID, RENEWAL_OID, RESTRICTED_USAGE_OID, RIGHTS_OID, der, rights_extension};
 use crate::Identity;
 
 /// Signs a certificate with `key`, for which `issuer` is the CA certificate. Without one, it is self-signed.
@@ -49,6 +49,11 @@ fn params(Template { name, terms, expires, is_ca, .. }: &Template<'_>) -> Certif
         params
             .custom_extensions
             .push(CustomExtension::from_oid_content(&RIGHTS_OID, rights_extension(&terms.rights)));
+    }
+    if terms.is_owner && !is_ca {
+        params
+            .custom_extensions
+            .push(CustomExtension::from_oid_content(&OWNER_OID, der(Tag::OctetString, &[])));
     }
     if let Some(renewal) = &terms.renewal {
         let content = der(Tag::OctetString, &renewal.encode());

@@ -1,15 +1,15 @@
 //! A member's own certificate, its trusted CAs and the expelled names, which change at run time. A mesh's admission
 //! handshakes and its member table share them.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use peerchannel_wire::{Expulsion, MemberCertificate, MemberName, MemberRecord, MeshId, NodeId, Right};
 
 use super::expelled::{Expelled, ExpulsionFault};
-use super::terms::Lineage;
-use super::{Authorities, CertificateFault, Certified};
+use super::terms::{Lineage, is_owner};
+use super::{Authorities, CLOCK_SKEW, CertificateFault, Certified};
 use crate::verify;
 
 /// How far ahead of this node's clock an expulsion may be dated, in seconds.
@@ -25,6 +25,7 @@ struct Shared {
     own: RwLock<Arc<MemberCertificate>>,
     authorities: RwLock<Arc<Authorities>>,
     expelled: RwLock<Expelled>,
+    expulsion_count: AtomicU64,
     has_restricted: AtomicBool,
     refuses_restricted: AtomicBool,
 }
@@ -35,9 +36,16 @@ impl Certification {
     #[must_use]
     pub fn new(own: MemberCertificate, authorities: Authorities) -> Self {
         let has_restricted = own.rights().is_restricted().into();
-        let (expelled, refuses_restricted) = Default::default();
+        let (expelled, expulsion_count, refuses_restricted) = Default::default();
         let (own, authorities) = (RwLock::new(Arc::new(own)), RwLock::new(Arc::new(authorities)));
-        Self(Arc::new(Shared { own, authorities, expelled, has_restricted, refuses_restricted }))
+        Self(Arc::new(Shared {
+            own,
+            authorities,
+            expelled,
+            expulsion_count,
+            has_restricted,
+            refuses_restricted,
+        }))
     }
 
     /// Verifies a certificate like [`Authorities::check`], and checks that it is not expelled.
@@ -93,8 +101,11 @@ impl Certification {
     ) -> Result<(), ExpulsionFault> {
         let Expulsion { signer, certificate, signed, through, signature, .. } = expulsion;
         certificate.rights().check(Right::Expel)?;
-        if *signed.max(through) > now.as_secs() + DATED_AHEAD_MAX {
+        if *signed > now.as_secs() + DATED_AHEAD_MAX {
             return Err(ExpulsionFault::Premature);
+        }
+        if *through > signed + CLOCK_SKEW.as_secs() {
+            return Err(ExpulsionFault::Backdated);
         }
         if !verify(signer, expulsion.transcript(mesh).as_bytes(), signature) {
             return Err(ExpulsionFault::Signature);
@@ -114,6 +125,25 @@ impl Certification {
         self.0.expelled.write().unwrap_or_else(PoisonError::into_inner).insert(expulsion);
         // An expelled member could otherwise publish history with an uncertified key.
         self.expect_restricted();
+        self.0.expulsion_count.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns how many expulsions have been applied.
+    #[must_use]
+    pub fn expulsion_count(&self) -> u64 {
+        self.0.expulsion_count.load(Ordering::Acquire)
+    }
+
+    /// Returns whether a certificate that was verified earlier is expelled now.
+    #[must_use]
+    pub fn is_expelled(&self, shown: &MemberCertificate) -> bool {
+        Lineage::of(shown).is_ok_and(|lineage| self.expelled().applies_to(&lineage))
+    }
+
+    /// Returns whether a verified record is that of the mesh's owner, to which no expulsion applies.
+    #[must_use]
+    pub fn is_owner(record: &MemberRecord) -> bool {
+        record.facts().certificate.as_deref().is_some_and(is_owner)
     }
 
     /// Returns the latest [`Expulsion::through`] of a name.

@@ -3,12 +3,13 @@
 //! A certificate with rights has this project's extended key usage in place of `clientAuth`. Verifiers that do not
 //! enforce rights, such as earlier releases and TLS servers, therefore refuse it.
 
-use peerchannel_wire::{MemberName, RenewalTerms, Rights};
+use peerchannel_wire::{MemberCertificate, RenewalTerms, Rights, Sponsor};
 use webpki::{ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter};
 use x509_parser::asn1_rs::{Any, FromDer as _, Oid, Tag};
 use x509_parser::prelude::X509Certificate;
 
-use super::{CertificateFault, subject};
+use super::CertificateFault;
+use super::subject::{self, Subject};
 
 /// Returns an object identifier of this project. The arc is derived from a GUID, which needs no registration.
 const fn oid(last: u64) -> [u64; 15] {
@@ -24,6 +25,9 @@ pub const RESTRICTED_USAGE_OID: [u64; 15] = oid(2);
 
 /// The extension with [`RenewalTerms`], in an `OCTET STRING`.
 pub(super) const RENEWAL_OID: [u64; 15] = oid(3);
+
+/// The extension that marks the owner of a mesh, with an empty `OCTET STRING`.
+pub(super) const OWNER_OID: [u64; 15] = oid(4);
 
 const CLIENT_AUTH_OID: [u64; 9] = [1, 3, 6, 1, 5, 5, 7, 3, 2];
 
@@ -52,6 +56,8 @@ pub(super) struct Terms {
     pub(super) renewal: Option<RenewalTerms>,
     /// The start of its validity, in seconds since 1970.
     pub(super) since: u64,
+    /// Never set together with `renewal`, so that the owner cannot be made to copy it.
+    pub(super) is_owner: bool,
 }
 
 impl Terms {
@@ -78,7 +84,8 @@ impl Terms {
         let renewal = extension(&certificate, &RENEWAL_OID, Tag::OctetString)?.map(RenewalTerms::decode);
         let renewal = renewal.transpose().map_err(|error| bad_rights(&error))?;
         let since = certificate.validity().not_before.timestamp().try_into().unwrap_or(0);
-        Ok(Self { rights, renewal, since })
+        let is_owner = renewal.is_none() && extension(&certificate, &OWNER_OID, Tag::OctetString)?.is_some();
+        Ok(Self { rights, renewal, since, is_owner })
     }
 }
 
@@ -125,28 +132,51 @@ impl ExtendedKeyUsageValidator for MemberUsage {
     }
 }
 
-/// The names by which a verified certificate can be expelled: its own, and those of the members that invited it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Lineage(Vec<Ancestor>);
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ancestor {
-    /// In NFC.
-    pub(super) name: MemberName,
-    pub(super) since: u64,
-    pub(super) is_restricted: bool,
+/// Returns whether a verified certificate is that of a mesh's owner. Only the root can confer that.
+pub(super) fn is_owner(shown: &MemberCertificate) -> bool {
+    shown.intermediates().is_empty() && Terms::read(shown.own()).is_ok_and(|terms| terms.is_owner)
 }
 
+/// The names by which a verified certificate can be expelled: its own, and those of the members that invited it.
+/// That of a mesh's owner is empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Lineage(Vec<Sponsor>);
+
 impl Lineage {
-    /// Adds the holder of a certificate in the chain, starting with the member's own.
-    pub(super) fn push(&mut self, name: &MemberName, terms: &Terms) {
-        let is_restricted = terms.rights.is_restricted();
-        let sponsors = terms.renewal.iter().flat_map(|renewal| renewal.sponsors.iter().cloned());
-        let names = std::iter::once((name.clone(), terms.since)).chain(sponsors);
-        self.0.extend(names.map(|(name, since)| Ancestor { name: name.normalized(), since, is_restricted }));
+    /// Reads the lineage of a chain that was verified earlier.
+    pub(super) fn of(shown: &MemberCertificate) -> Result<Self, CertificateFault> {
+        Self::read(shown, shown.intermediates().iter().map(AsRef::as_ref))
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Ancestor> {
+    /// Reads the lineage of a member's certificate and its intermediate `issuers`.
+    pub(super) fn read<'a>(
+        shown: &MemberCertificate,
+        issuers: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<Self, CertificateFault> {
+        let mut lineage = Self::default();
+        if !is_owner(shown) {
+            lineage.push(shown.own(), Terms::read(shown.own())?)?;
+        }
+        for issuer in issuers {
+            let terms = Terms::read(issuer)?;
+            if terms.renewal.is_some() {
+                lineage.push(issuer, terms)?;
+            }
+        }
+        Ok(lineage)
+    }
+
+    fn push(&mut self, certificate: &[u8], terms: Terms) -> Result<(), CertificateFault> {
+        self.0.push(Sponsor::new(
+            &Subject::read(certificate)?.name,
+            terms.since,
+            terms.rights.is_restricted(),
+        ));
+        self.0.extend(terms.renewal.into_iter().flat_map(|renewal| renewal.sponsors));
+        Ok(())
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Sponsor> {
         self.0.iter()
     }
 }

@@ -1517,9 +1517,12 @@ pub struct Expulsion {
     pub signer: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "5")]
     pub certificate: ::core::option::Option<MemberCertificate>,
-    /// The signer's signature over the mesh id, the name, both times and the signer's rights.
+    /// The signer's signature over the mesh id, the name, both times, the signer's rights and `limited`.
     #[prost(bytes = "bytes", tag = "6")]
     pub signature: ::prost::bytes::Bytes,
+    /// Whether it repeats one from a signer with limited rights, and so applies only to certificates with limits.
+    #[prost(bool, tag = "7")]
+    pub limited: bool,
 }
 /// Requests a page of expulsions, unless the receiver's table has this digest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1555,6 +1558,9 @@ pub struct Sponsor {
     /// The start of the validity of its certificate, in seconds since 1970.
     #[prost(uint64, tag = "2")]
     pub since: u64,
+    /// Whether it had all rights.
+    #[prost(bool, tag = "3")]
+    pub unrestricted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EnrollmentRequest {

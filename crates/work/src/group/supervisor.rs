@@ -184,7 +184,7 @@ impl Connector {
         loop {
             match channel.open_stream(dispatcher).await {
                 Ok(stream) if self.settings.names.check_worker(stream.rights()).is_ok() => {
-                    self.serve(stream).await
+                    self.serve(stream).await;
                 }
                 Ok(_) => _ = self.absent.try_send(dispatcher),
                 Err(error)

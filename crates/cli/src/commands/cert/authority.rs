@@ -5,9 +5,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use peerchannel::security::Rights;
+use peerchannel::security::{RESTRICTED_USAGE_OID, RIGHTS_OID, Rights, rights_extension};
 use peerchannel::{MemberName, Text};
-use peerchannel_security::{RESTRICTED_USAGE_OID, RIGHTS_OID, rights_extension};
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyIdMethod, KeyPair, KeyUsagePurpose, SanType, SerialNumber,

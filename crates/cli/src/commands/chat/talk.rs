@@ -129,6 +129,9 @@ pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &
             (Ok(status), Ok(stats)) => status_table(&status, &stats),
             (Err(error), _) | (_, Err(error)) => error.to_string(),
         }),
+        ChatInput::Invite if mesh.credential().is_some() => Outcome::Show(
+            "each newcomer needs its own invitation: see `peerchannel invite --help`".to_owned(),
+        ),
         ChatInput::Invite => match mesh.invite(None).await {
             Ok(ticket) => Outcome::Invite(format!("others join with --resolver and:\nticket:{ticket}")),
             Err(error) => Outcome::Show(with_causes(&error)),

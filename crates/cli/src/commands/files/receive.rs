@@ -39,8 +39,8 @@ pub(crate) async fn receive(
     options.accept_folders = true;
     options.replace = args.replace;
     let mut tally = Tally { size_max: options.size_max, ..Tally::default() };
+    session::require(&mesh, mesh.rights().check_exchange(&channel.normalized())).await?;
     let contents = Contents::new(mesh.channel(channel.as_str()), options);
-    session::require(&mesh, contents.check_rights()).await?;
     let (lines, written) = Lines::stdout();
     let ended = tokio::select! {
         ended = take(&mesh, contents, &lines, args.count, &mut tally) => ended,

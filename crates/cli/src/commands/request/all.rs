@@ -187,6 +187,7 @@ impl Tally {
 /// Returns whether `error` means that the member does not answer requests in this channel.
 const fn is_not_listening(error: &RequestError) -> bool {
     matches!(error, RequestError::NotTaken | RequestError::Unsupported)
+        || matches!(error, RequestError::Forbidden(missing) if missing.is_remote)
 }
 
 #[cfg(test)]

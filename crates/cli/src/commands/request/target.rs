@@ -69,7 +69,10 @@ impl Target {
 
     async fn explain(&self, error: &RequestError, member: Option<NodeId>) -> String {
         let within = match error {
-            RequestError::Failed(_) | RequestError::Unanswered | RequestError::Gone(_) => String::new(),
+            RequestError::Failed(_)
+            | RequestError::Unanswered
+            | RequestError::Gone(_)
+            | RequestError::Forbidden(_) => String::new(),
             _ => format!(" within {}", duration_text(self.timeout)),
         };
         let member = match member {

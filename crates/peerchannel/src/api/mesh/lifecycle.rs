@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use peerchannel_runtime::time::timeout;
 use peerchannel_wire::Ticket;
 
 use super::Mesh;
 use crate::api::Join;
-use crate::driver::Command;
+use crate::driver::{Command, MemberSource};
 use crate::types::{LeaveError, Left};
+
+/// How long leaving waits for the renewal of a certificate. It allows for a dial and a few round trips.
+const RENEWAL_WAIT: Duration = Duration::from_secs(2);
 
 /// Joining and leaving.
 impl Mesh {
@@ -96,8 +100,23 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn leave(&self) {
+        self.leave_after_renewal(None).await;
+    }
+
+    /// A member that only ever joins briefly would otherwise never renew its certificate.
+    async fn leave_after_renewal(&self, limit: Option<Duration>) {
+        let member = self.driver.info().member.as_ref().filter(|_| self.is_online());
         // The command fails only if the driver has already stopped.
-        let _ = self.driver.command(Command::Leave(None)).await;
+        match member.and_then(MemberSource::overdue_renewal) {
+            Some(renewal) => {
+                let driver = self.driver.clone();
+                tokio::spawn(async move {
+                    let _ = timeout(RENEWAL_WAIT, renewal).await;
+                    let _ = driver.command(Command::Leave(limit)).await;
+                });
+            }
+            None => _ = self.driver.command(Command::Leave(limit)).await,
+        }
         self.driver.stopped().await;
     }
 
@@ -118,8 +137,7 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn leave_within(&self, timeout: Duration) -> Result<(), LeaveError> {
-        let _ = self.driver.command(Command::Leave(Some(timeout.min(peerchannel_mesh::TIME_MAX)))).await;
-        self.driver.stopped().await;
+        self.leave_after_renewal(Some(timeout.min(peerchannel_mesh::TIME_MAX))).await;
         self.driver.readiness().left_behind.into_result()
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use peerchannel_runtime::HAS_FILES;
 use peerchannel_runtime::time::sleep;
 use peerchannel_security::{CLOCK_SKEW, CertificateFault, Certification, ExpulsionFault, ExpulsionFolder};
-use peerchannel_wire::{Expulsion, MemberName, MemberRecord, NodeId};
+use peerchannel_wire::{Expulsion, MemberName, MemberRecord, NodeId, Right, Signature};
 use tokio::sync::Notify;
 
 use crate::dispatch::Registry;
@@ -23,6 +23,9 @@ const PENDING_MAX: usize = 4 * peerchannel_mesh::EXPULSIONS_MAX;
 /// Maximum number of expulsions that the driver verifies per wakeup, which takes about 5 ms.
 const CHECKS_PER_WAKE: usize = 16;
 
+/// How far ahead this node dates an expulsion at most. Others accept a day, which leaves room for slow clocks.
+const THROUGH_AHEAD_MAX: Duration = Duration::from_hours(12);
+
 /// Interval at which storing is retried after a failure, such as a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -31,11 +34,13 @@ pub(crate) struct Expulsions {
     certification: Certification,
     store: Arc<ExpulsionStore>,
     pending: VecDeque<Expulsion>,
+    /// Whether an expulsion has been accepted since `pending` was last empty.
+    has_new: bool,
 }
 
 impl Expulsions {
     pub(crate) const fn new(certification: Certification, store: Arc<ExpulsionStore>) -> Self {
-        Self { certification, store, pending: VecDeque::new() }
+        Self { certification, store, pending: VecDeque::new(), has_new: false }
     }
 
     pub(crate) const fn store(&self) -> &Arc<ExpulsionStore> {
@@ -60,11 +65,19 @@ impl Expulsions {
         let is_new = |expulsion: &Expulsion| {
             self.apply(cx, expulsion).unwrap_or_else(|error| {
                 let name = expulsion.name.as_str();
-                tracing::warn!(target: log_target::CERTIFICATES, name, %error, "an expulsion is ignored");
+                // A neighbor keeps offering those of an expelled signer until it learns their repetition.
+                if !matches!(error, ExpelError::Invalid(ExpulsionFault::Signer(CertificateFault::Expelled))) {
+                    tracing::warn!(target: log_target::CERTIFICATES, name, %error, "an expulsion is ignored");
+                }
                 false
             })
         };
-        batch.into_iter().filter(is_new).map(|expulsion| expulsion.name).collect()
+        let names: Vec<_> = batch.into_iter().filter(is_new).map(|expulsion| expulsion.name).collect();
+        self.has_new |= !names.is_empty();
+        if self.pending.is_empty() && std::mem::take(&mut self.has_new) {
+            self.repeat_orphans(cx);
+        }
+        names
     }
 
     /// Expels a name, and returns the nodes that have it.
@@ -74,46 +87,58 @@ impl Expulsions {
         name: &MemberName,
     ) -> Result<Vec<NodeId>, ExpelError> {
         let is_named = |record: &&MemberRecord| record.facts().name.matches(name.as_str());
-        let named: Vec<_> = cx.core.with(|core, _| core.records().filter(is_named).cloned().collect());
-        let is_exempt = |record: &MemberRecord| !record.rights().is_restricted();
-        if self.certification.own().rights().is_restricted() && named.iter().any(is_exempt) {
-            self.certification
-                .own()
-                .rights()
-                .check(peerchannel_wire::Right::Expel)
-                .map_err(ExpulsionFault::from)?;
+        let records: Vec<_> = cx.core.with(|core, _| core.records().filter(is_named).cloned().collect());
+        let (owners, named): (Vec<_>, Vec<_>) = records.into_iter().partition(Certification::is_owner);
+        let own = self.certification.own();
+        own.rights().check(Right::Expel).map_err(ExpulsionFault::from)?;
+        if named.is_empty() && !owners.is_empty() {
+            return Err(ExpelError::Owner);
+        }
+        if own.rights().is_restricted() && named.iter().any(|record| !record.rights().is_restricted()) {
             return Err(ExpelError::Unrestricted);
         }
-        // A certificate from a CA with a fast clock is accepted before its validity begins.
         let (now, mesh) = (unix_time(), &cx.info.mesh);
-        let earlier = self.certification.expelled_through(name).map(|through| through + 1);
-        self.sign_and_apply(cx, name, now.as_secs().max(earlier.unwrap_or_default()))?;
+        let expel_through = |through: u64| {
+            let signer =
+                (cx.info.node, own.clone(), now.as_secs().max(through.saturating_sub(CLOCK_SKEW.as_secs())));
+            self.apply(cx, &Expulsion::new(mesh, (name, through), signer, |bytes| sign(cx, bytes)))
+        };
+        // A name that was invited again has a certificate from just after its earlier expulsion.
+        let reinvited = self.certification.expelled_through(name).map_or(0, |through| through + 1);
+        expel_through(reinvited.clamp(now.as_secs(), (now + THROUGH_AHEAD_MAX).as_secs()))?;
+        // A certificate from a CA with a fast clock is accepted before its validity begins.
         if named.iter().any(|record| self.certification.check_record(mesh, record, now).is_ok()) {
-            self.sign_and_apply(cx, name, (now + CLOCK_SKEW).as_secs())?;
+            expel_through((now + CLOCK_SKEW).as_secs())?;
         }
-        // Nodes that have yet to learn the expelled member's own expulsions would no longer accept them.
-        let all: Vec<_> = cx.core.with(|core, _| core.expulsions().cloned().collect());
-        let mut signers = BTreeMap::new();
-        for expulsion in all {
-            let is_orphaned = *signers.entry(expulsion.signer).or_insert_with(|| {
-                let checked = self.certification.check_expulsion(mesh, &expulsion, now);
-                checked == Err(ExpulsionFault::Signer(CertificateFault::Expelled))
-            });
-            if is_orphaned && let Err(error) = self.sign_and_apply(cx, &expulsion.name, expulsion.through) {
-                tracing::warn!(name = expulsion.name.as_str(), %error, "an earlier expulsion cannot be repeated");
-            }
-        }
+        self.repeat_orphans(cx);
         Ok(named.iter().map(|record| record.facts().node).collect())
     }
 
-    fn sign_and_apply(&self, cx: &Context, name: &MemberName, through: u64) -> Result<bool, ExpelError> {
-        let superseded = cx.core.with(|core, _| {
-            core.expulsions().filter(|other| other.name == *name).map(|other| other.signed + 1).max()
-        });
-        let signed = unix_time().as_secs().max(superseded.unwrap_or_default());
-        let (signer, identity) =
-            ((cx.info.node, self.certification.own(), signed), &cx.node.state().identity);
-        self.apply(cx, &Expulsion::new(&cx.info.mesh, (name, through), signer, |bytes| identity.sign(bytes)))
+    /// Signs the expulsions of expelled and revoked members again, because a node that lacks them would refuse them.
+    fn repeat_orphans(&self, cx: &Context) {
+        let (own, now, mesh) = (self.certification.own(), unix_time(), &cx.info.mesh);
+        if !own.rights().holds(&Right::Expel) {
+            return;
+        }
+        let (all, mut signers) =
+            (cx.core.with(|core, _| Vec::from_iter(core.expulsions().cloned())), BTreeMap::new());
+        for expulsion in all {
+            let chain = (expulsion.certificate.own().clone(), expulsion.certificate.intermediates().to_vec());
+            let is_orphaned = *signers.entry(chain).or_insert_with(|| {
+                let checked = self.certification.check_expulsion(mesh, &expulsion, now);
+                matches!(
+                    checked,
+                    Err(ExpulsionFault::Signer(CertificateFault::Expelled | CertificateFault::Revoked))
+                )
+            });
+            if !is_orphaned {
+                continue;
+            }
+            let signer = (cx.info.node, own.clone(), now.as_secs());
+            if let Err(error) = self.apply(cx, &expulsion.repeated(mesh, signer, |bytes| sign(cx, bytes))) {
+                tracing::warn!(name = expulsion.name.as_str(), %error, "an earlier expulsion cannot be repeated");
+            }
+        }
     }
 
     fn apply(&self, cx: &Context, expulsion: &Expulsion) -> Result<bool, ExpelError> {
@@ -123,12 +148,16 @@ impl Expulsions {
             tracing::info!(event = "expulsion", name = expulsion.name.as_str(), "a name is expelled");
             self.certification.expel(expulsion);
             cx.core.with(|core, _| core.require_publisher_records());
-            // Streams and request sessions of members that are not in the table must pass admission again.
+            // The request sessions of members that are not in the table must pass admission again.
             cx.listeners.expire_sessions();
             self.store.add(expulsion.clone());
         }
         Ok(is_new)
     }
+}
+
+fn sign(cx: &Context, bytes: &[u8]) -> Signature {
+    cx.node.state().identity.sign(bytes)
 }
 
 /// The accepted expulsions that have yet to be written to this node's folder.

@@ -15,11 +15,13 @@ use crate::types::MemberFileError;
 pub(crate) struct MemberSource {
     credential: Arc<watch::Sender<MemberCredential>>,
     path: Option<PathBuf>,
+    /// Whether a renewal that was due at the join has yet to be tried.
+    is_overdue: Arc<watch::Sender<bool>>,
 }
 
 impl MemberSource {
     pub(crate) fn in_memory(credential: MemberCredential) -> Self {
-        Self { credential: Arc::new(watch::Sender::new(credential)), path: None }
+        Self { credential: Arc::new(watch::Sender::new(credential)), path: None, is_overdue: Arc::default() }
     }
 
     pub(crate) async fn load(path: PathBuf) -> Result<Self, MemberFileError> {
@@ -40,6 +42,17 @@ impl MemberSource {
 
     pub(crate) fn path(&self) -> Option<&Path> {
         self.path.as_deref()
+    }
+
+    pub(super) fn set_overdue(&self, is_overdue: bool) {
+        self.is_overdue.send_replace(is_overdue);
+    }
+
+    /// Returns a future for the end of the first attempt, if a renewal that was due at the join has yet to be tried.
+    pub(crate) fn overdue_renewal(&self) -> Option<impl Future<Output = ()> + use<>> {
+        let mut is_overdue = self.is_overdue.subscribe();
+        let is_pending = *is_overdue.borrow();
+        is_pending.then_some(async move { _ = is_overdue.wait_for(|is_overdue| !is_overdue).await })
     }
 
     pub(super) fn replace(&self, credential: MemberCredential) {

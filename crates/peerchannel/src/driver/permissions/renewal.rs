@@ -39,6 +39,7 @@ pub(in crate::driver) async fn renew(host: Arc<Host>, source: MemberSource, relo
     let (interval, mut peers) = ((lifetime / 20).clamp(RETRY_MIN, RETRY_MAX), host.peers.clone());
     let (mut due, mut is_saved, mut has_warned) =
         (source.credential().expires().saturating_sub(lifetime / 2), true, false);
+    source.set_overdue(unix_time() >= due);
     while host.settled().await.is_ok() {
         let (credential, now) = (source.credential(), unix_time());
         let is_urgent = credential.expires().saturating_sub(now) < lifetime / 4;
@@ -58,6 +59,7 @@ pub(in crate::driver) async fn renew(host: Arc<Host>, source: MemberSource, relo
                 tracing::warn!(target: log_target::CERTIFICATES, ?left, "no inviter renews this member's certificate: start one");
             }
         }
+        source.set_overdue(false);
         is_saved = is_saved || save(&host, &source, false).await;
         sleep(RETRY_MIN).await;
         // A new neighbor may be an inviter that is online only briefly.
@@ -131,7 +133,7 @@ pub(in crate::driver) async fn serve_renewals(
                 }));
             }
             Err(error) => {
-                tracing::debug!(node = %stream.member().short(), %error, "a certificate is not renewed")
+                tracing::debug!(node = %stream.member().short(), %error, "a certificate is not renewed");
             }
         }
     }

@@ -93,7 +93,7 @@ impl Server {
             let _ = timeout(FLUSH_WAIT, self.durable.flush()).await;
         }
         let reader = stream.rights().clone();
-        let mut answer = LocalAnswer::new(self.durable.host().clone(), request)?;
+        let mut answer = LocalAnswer::new(self.durable.host().clone(), request, &reader)?;
         // The semaphores are never closed.
         let _turn = timeout(SESSION_TIMEOUT, self.answers.acquire()).await?;
         loop {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use peerchannel_mesh::{MemberView, Node};
 use peerchannel_runtime::time::timeout;
 use peerchannel_store::Answer;
-use peerchannel_wire::{Channels, MemberStatus, NodeId, ReplayReply, ReplayRequest, Tier};
+use peerchannel_wire::{Channels, MemberStatus, NodeId, ReplayReply, ReplayRequest, Rights, Tier};
 
 use super::ledger::ARCHIVES_MAX;
 use super::memory::Memory;
@@ -82,7 +82,7 @@ impl Source {
         request: impl FnOnce(Duration) -> ReplayRequest,
     ) -> Result<Reading, SessionError> {
         let Some(member) = self.member else {
-            let answer = LocalAnswer::new(host.clone(), request(Duration::ZERO))?;
+            let answer = LocalAnswer::new(host.clone(), request(Duration::ZERO), &host.info.rights)?;
             return Ok(Reading(Inner::Local(Box::new(answer), Vec::new().into_iter())));
         };
         let mut limit = SEARCH_MAX;
@@ -167,7 +167,11 @@ pub(super) struct LocalAnswer {
 }
 
 impl LocalAnswer {
-    pub(super) fn new(host: Arc<Host>, request: ReplayRequest) -> Result<Self, SessionError> {
+    pub(super) fn new(
+        host: Arc<Host>,
+        request: ReplayRequest,
+        reader: &Rights,
+    ) -> Result<Self, SessionError> {
         let mut preamble = Vec::new();
         if let ReplayRequest::Scan(Tier::Archive, scan) = &request
             && scan.streams.is_empty()
@@ -184,7 +188,7 @@ impl LocalAnswer {
             ReplayRequest::Read(tier, ranges) => (tier, Answer::read(ranges)),
             _ => return Err(SessionError::Violation("a request out of turn")),
         };
-        Ok(Self { host, tier, preamble, answer: Some(answer) })
+        Ok(Self { host, tier, preamble, answer: Some(answer.for_reader(reader)) })
     }
 
     pub(super) async fn page(&mut self) -> Result<Vec<ReplayReply>, SessionError> {

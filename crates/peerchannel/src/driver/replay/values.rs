@@ -342,11 +342,19 @@ pub(crate) async fn learn(
     while through.is_none() || query.after < through {
         let Next::Value(value) = read(host, &query, &mut verifier, &mut reading).await? else { break };
         if select(&value) {
-            keep(host, &value, &verifier.check(host, source, &value.logged)?)?;
+            let checked = verifier.check(host, source, &value.logged)?;
+            if !may_be_forged(host, source, &checked) {
+                keep(host, &value, &checked)?;
+            }
         }
         query.after = Some(value.key);
     }
     Ok(())
+}
+
+/// Returns whether a neighbor may have signed a value with a key of its own, to supersede one that it may not write.
+fn may_be_forged(host: &Host, source: Source, checked: &Checked) -> bool {
+    checked.uncertified && source.is_neighbor() && host.has_restricted()
 }
 
 /// Passes a verified value to the core. If the propagation filter or a missing certificate forbids retaining
@@ -434,13 +442,22 @@ impl Values {
         let rivals = self.open.iter_mut().filter_map(|(source, _, next)| {
             next.take_if(|value| Some(&value.key) == key).map(|value| (*source, value))
         });
-        let newest =
-            rivals.reduce(|best, other| if other.1.stamp.supersedes(&best.1.stamp) { other } else { best });
-        let Some((source, value)) = newest else { return Ok(None) };
-        let checked =
-            self.verifier.check(&self.host, source, &value.logged).map_err(|error| (source, error))?;
-        keep(&self.host, &value, &checked).map_err(|left| (source, left.into()))?;
-        Ok(Some((value, checked)))
+        let mut rivals: Vec<_> = rivals.collect();
+        loop {
+            let newer = |best: usize, other: usize| {
+                if rivals[other].1.stamp.supersedes(&rivals[best].1.stamp) { other } else { best }
+            };
+            let Some(newest) = (0..rivals.len()).reduce(newer) else { return Ok(None) };
+            let (source, value) = rivals.remove(newest);
+            let checked =
+                self.verifier.check(&self.host, source, &value.logged).map_err(|error| (source, error))?;
+            if !may_be_forged(&self.host, source, &checked) {
+                keep(&self.host, &value, &checked).map_err(|left| (source, left.into()))?;
+            } else if !rivals.is_empty() {
+                continue;
+            }
+            return Ok(Some((value, checked)));
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use super::{
     Stream, malformed, put_field, read_field,
 };
 use crate::net::dial::AdmittedStream;
-use crate::net::opener::Peer;
+use crate::net::peer::Peer;
 use crate::net::stream::{BUSY, MemberStream, TAKEN, frame};
 use crate::types::RequestError;
 

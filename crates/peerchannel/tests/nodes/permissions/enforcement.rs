@@ -172,8 +172,8 @@ async fn attempt(operation: Operation, rogue: &Mesh, honest: &Mesh) -> bool {
 async fn sends_file(rogue: &Mesh, honest: &Mesh) -> bool {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("file"), "x").unwrap();
-    let mut receiver =
-        Contents::new(honest.channel("c"), ContentOptions::receive_into(folder.path().join("in")));
+    let inbox = tempfile::tempdir().unwrap();
+    let mut receiver = Contents::new(honest.channel("c"), ContentOptions::receive_into(inbox.path()));
     let sender = Contents::new(rogue.channel("c"), ContentOptions::default());
     sender.offer(folder.path().join("file")).await.unwrap();
     sender.offer_to(honest.node_id(), folder.path().join("file")).await.unwrap();
@@ -270,6 +270,12 @@ async fn pattern_yields_the_readable_channels_without_a_loss_report() {
             let mut subscription = reader.subscribe_matching("#").unwrap().history(history).await.unwrap();
             assert_eq!(items(&mut subscription).await, ["a/1", "a/2"], "archive: {has_archive}");
         }
+        for (channel, number) in [("a/1", 1), ("a/1", 2), ("a/2", 3), ("b", 4), ("b", 5), ("b", 6)] {
+            plant.owner.channel(channel).publish(number.to_string()).await.unwrap();
+            wait(1).await;
+        }
+        let mut last = late.subscribe_matching("#").unwrap().history(History::Last(2)).await.unwrap();
+        assert_eq!(items(&mut last).await, ["2", "3"], "archive: {has_archive}");
     }
 }
 

@@ -1,9 +1,9 @@
 //! Tests of tickets that enroll, member files and renewal.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use peerchannel::error::{EnrollError, InviteMemberError, IssueError};
-use peerchannel::security::{Invitee, MemberCredential};
+use peerchannel::security::{Identity, Invitee, MemberCredential};
 use peerchannel::{JoinError, MeshEvent};
 
 use super::{Plant, invitee, names, wait};
@@ -84,4 +84,33 @@ async fn certificate_is_renewed_by_any_inviter_and_saved() {
         assert!(names(leaver).await.contains(&"sensor".to_owned()));
         leaver.leave().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_joins_only_briefly_is_renewed() {
+    let mut plant = Plant::new().await;
+    let (owner, key) = (plant.owner.credential().unwrap(), Identity::generate());
+    let ticket = plant.owner.invite(None).await.unwrap().parse().unwrap();
+    let earlier = SystemTime::UNIX_EPOCH.elapsed().unwrap() - Duration::from_secs(1200);
+    let mut invitee = invitee("sensor", "publish:a");
+    invitee.lifetime = Duration::from_secs(1800);
+    let issued = owner.enroll(&invitee, *key.node_id().as_bytes(), None, earlier).unwrap();
+    let credential = MemberCredential::enrolled(&ticket, &key, issued, earlier).unwrap();
+
+    let sensor = plant.join().member(credential.clone()).await.unwrap();
+    sensor.channel("a").publish("x").await.unwrap().committed().await.unwrap();
+    sensor.leave().await;
+    assert!(sensor.credential().unwrap().expires() > credential.expires());
+}
+
+#[tokio::test(start_paused = true)]
+async fn right_to_invite_is_not_granted_at_the_end_of_the_longest_chain() {
+    let mut plant = Plant::new().await;
+    let mut inviter = plant.owner.clone();
+    for name in ["first", "second", "third"] {
+        inviter = plant.enroll_by(&inviter, invitee(name, "invite")).await;
+    }
+    let refused = inviter.invite_member(invitee("fourth", "invite")).await.unwrap_err();
+    assert!(refused.to_string().contains("have the owner invite it"), "{refused}");
+    plant.enroll_by(&inviter, invitee("fourth", "none")).await;
 }

@@ -1,7 +1,9 @@
 //! Tests of expulsions: their reach, their storage, and what they leave alone.
 
 use peerchannel::error::{ExpelError, ExpulsionFault};
+use peerchannel::security::create_mesh;
 use peerchannel::{History, JoinError, SimulatedDisk, StoreOptions};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{Plant, invitee, items, names, wait};
 use crate::common::at;
@@ -44,7 +46,7 @@ async fn expelling_an_inviter_removes_its_invitees_and_keeps_its_expulsions() {
     let (_friend, _guest) =
         (plant.enroll_by(&admin, invitee("friend", "read:a")).await, plant.member("guest", "none").await);
     let _ann = plant.member("ann", "none").await;
-    assert!(matches!(admin.expel("owner").await, Err(ExpelError::Unrestricted)));
+    assert!(matches!(admin.expel("owner").await, Err(ExpelError::Owner)));
     assert!(matches!(admin.expel("admin").await, Err(ExpelError::Invalid(ExpulsionFault::Oneself))));
     admin.expel("guest").await.unwrap();
     wait(2).await;
@@ -60,7 +62,7 @@ async fn expelling_an_inviter_removes_its_invitees_and_keeps_its_expulsions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_with_limits_cannot_expel_an_absent_owner() {
+async fn member_with_limits_cannot_expel_one_with_all_rights() {
     let mut plant = Plant::new().await;
     let credential = plant.credential("second", "all").await;
     let admin = plant.member("admin", "expel").await;
@@ -69,6 +71,51 @@ async fn member_with_limits_cannot_expel_an_absent_owner() {
     let _second = plant.join().member(credential).await.unwrap();
     wait(5).await;
     assert_eq!(names(&plant.owner).await, ["admin", "owner", "second"]);
+    assert!(matches!(admin.expel("second").await, Err(ExpelError::Unrestricted)));
+    plant.owner.expel("admin").await.unwrap();
+    wait(5).await;
+    assert_eq!(names(&plant.owner).await, ["owner", "second"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nobody_can_expel_the_owner() {
+    let mut plant = Plant::new().await;
+    let (credential, ann) = (plant.credential("thief", "all").await, plant.member("ann", "none").await);
+    plant.owner.leave().await;
+    wait(900).await;
+    let thief = plant.join().member(credential).resolver(at(&ann)).await.unwrap();
+    thief.expel("owner").await.unwrap();
+    let owner = plant.join().member(plant.owner.credential().unwrap()).resolver(at(&ann)).await.unwrap();
+    wait(10).await;
+    assert_eq!(ann.expelled().await.unwrap().len(), 1);
+    owner.expel("thief").await.unwrap();
+    wait(30).await;
+    assert_eq!(names(&ann).await, ["ann", "owner"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_stream_of_an_expelled_member_carries_nothing_more() {
+    let mut plant = Plant::new().await;
+    let guest = plant.member("guest", "read:c publish:c").await;
+    // A second mesh on the node keeps the connection open.
+    let _invitation = plant.owner.invite_member(invitee("ann", "none")).await.unwrap();
+    let mut streams = plant.owner.channel("c").streams();
+    let mut sent = guest.channel("c").open_stream(plant.owner.node_id()).await.unwrap();
+    let mut accepted = streams.next().await.unwrap();
+    sent.write_all(b"ab").await.unwrap();
+    assert_eq!(accepted.read_u8().await.unwrap(), b'a');
+    plant.owner.expel("guest").await.unwrap();
+    assert!(accepted.read_u8().await.is_err() && accepted.write_all(b"secret").await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn expulsions_of_an_earlier_mesh_of_the_same_name_do_not_apply() {
+    let (mut plant, folder) = (Plant::new().await, tempfile::tempdir().unwrap());
+    let path = folder.path().join("owner.member");
+    plant.owner.credential().unwrap().save(&path).unwrap();
+    plant.join().member_file(&path).await.unwrap().expel("ann").await.unwrap();
+    create_mesh("m", "owner").unwrap().save(&path).unwrap();
+    assert!(plant.join().member_file(&path).await.unwrap().expelled().await.unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

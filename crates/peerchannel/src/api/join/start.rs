@@ -1,0 +1,66 @@
+//! The validation of a join's options, and the start of the mesh's driver.
+
+use peerchannel_mesh::Role;
+use peerchannel_wire::{MemberName, MeshName};
+
+use super::Join;
+use crate::api::member::Member;
+use crate::api::mesh::Mesh;
+use crate::api::resolvers::{self, Spelling};
+use crate::api::{role, spelling};
+use crate::driver::{self, CertificateSource, CheckedChoice};
+use crate::types::JoinError;
+
+pub(super) async fn start(mut join: Join) -> Result<Mesh, JoinError> {
+    let mesh = MeshName::new(&join.mesh)?;
+    let name = MemberName::new(&join.name)?.normalized();
+    join.config.mesh.echo = join.echo.unwrap_or(join.config.mesh.echo);
+    join.config.mesh.standalone |= join.standalone;
+    join.config.validate()?;
+    let (role, store) = role::resolve(&join.config.mesh, join.role, join.store, join.outbox)?;
+    let member = Member::choose(join.credential.member.take(), &mesh, &mut join.resolvers).await?;
+    let spelling = if join.literal_name { Spelling::Literal } else { Spelling::OfTicket };
+    let has_authorities = member.is_some() || join.credential.certificate.is_some();
+    let resolvers = resolvers::check(join.resolvers, (&mesh, spelling), has_authorities)?;
+    let cache = join.cache.as_ref().filter(|_| role == Role::Transient);
+    let password = match member {
+        Some(_) => join.credential.check_unused().map(|()| None)?,
+        None => join.credential.secret(&mesh, &resolvers, cache).await?,
+    };
+    let public = resolvers.iter().any(CheckedChoice::is_public);
+    let weak_password = join.credential.allow_weak_password && !public;
+    let private = join.node.is_none();
+    let node = match (join.node, join.first_node_option) {
+        (Some(_), Some(option)) => return Err(JoinError::OptionOfNode { option }),
+        (Some(node), None) if join.config.low_power_connections && !node.state().endpoint.is_low_power() => {
+            return Err(JoinError::OptionOfNode { option: "low_power_connections" });
+        }
+        (Some(node), None) => node,
+        (None, _) => {
+            join.options.low_power_connections(join.config.low_power_connections).start().await?.local
+        }
+    };
+    let mut plan = driver::Plan {
+        mesh,
+        name,
+        password,
+        weak_password,
+        certificate: join.credential.certificate.map(CertificateSource::Files),
+        checks_own_rights: !join.credential.ignores_own_rights,
+        rule: join.rule,
+        resolvers,
+        filter: join.filter,
+        config: join.config,
+        private,
+        role,
+        store,
+        dials_only: false,
+    };
+    if let Some(member) = member {
+        member.complete(&node, &mut plan).await?;
+    }
+    if !join.literal_name {
+        spelling::choose(&node, &mut plan).await?;
+    }
+    driver::start(node, plan).await.map(Mesh::new)
+}
