@@ -103,7 +103,7 @@ async fn is_accepted(operation: Operation, rights: &Rights) -> bool {
             !names(&plant.owner).await.contains(&"victim".to_owned())
         }
         Operation::SendFile => sends_file(&rogue, &plant.owner).await,
-        Operation::AcknowledgeJob => gets_job(&rogue, &plant.owner).await,
+        Operation::AcknowledgeJob => finishes_job(&rogue, &plant.owner).await,
         _ => attempt(operation, &rogue, &plant.owner).await,
     }
 }
@@ -182,14 +182,18 @@ async fn sends_file(rogue: &Mesh, honest: &Mesh) -> bool {
         .is_some()
 }
 
-/// The honest worker is the dispatcher, and holds one job, so the next one is the rogue's or nobody's.
-async fn gets_job(rogue: &Mesh, honest: &Mesh) -> bool {
+/// The honest worker is the dispatcher, and holds one job, so it gets the next one only if the rogue's
+/// acknowledgement does not count.
+async fn finishes_job(rogue: &Mesh, honest: &Mesh) -> bool {
     let mut dispatcher = Group::new(honest, "g").channel("c").concurrency(1).join().unwrap();
-    let _held = soon(dispatcher.next_job()).await.unwrap().unwrap();
+    let held = soon(dispatcher.next_job()).await.unwrap().unwrap();
     let mut worker = Group::new(rogue, "g").channel("c").join().unwrap();
     wait(3).await;
     honest.channel("c").publish("job").await.unwrap();
-    soon(worker.next_job()).await.flatten().map(Job::ack).is_some()
+    soon(worker.next_job()).await.flatten().into_iter().for_each(Job::ack);
+    wait(3).await;
+    held.ack();
+    soon(dispatcher.next_job()).await.is_none()
 }
 
 async fn check(operations: &[(Operation, &str)]) {

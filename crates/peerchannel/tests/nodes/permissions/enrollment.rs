@@ -61,9 +61,9 @@ async fn inviter_grants_at_most_its_own_rights() {
     for depth in 0..2 {
         inviter = plant.enroll_by(&inviter, invitee(&format!("deputy {depth}"), "read:a/b invite")).await;
     }
-    let last = plant.enroll_by(&inviter, invitee("last", "read:a/b invite")).await;
-    let refused = last.invite_member(invitee("x", "none")).await.unwrap_err();
-    assert!(matches!(refused, InviteMemberError::Issue(IssueError::TooLong)), "{refused}");
+    let refused = inviter.invite_member(invitee("last", "invite")).await.unwrap_err();
+    assert!(matches!(refused, InviteMemberError::Issue(IssueError::TooDeep)), "{refused}");
+    plant.enroll_by(&inviter, invitee("last", "read:a/b")).await;
 }
 
 #[tokio::test]
@@ -101,16 +101,4 @@ async fn member_that_joins_only_briefly_is_renewed() {
     sensor.channel("a").publish("x").await.unwrap().committed().await.unwrap();
     sensor.leave().await;
     assert!(sensor.credential().unwrap().expires() > credential.expires());
-}
-
-#[tokio::test(start_paused = true)]
-async fn right_to_invite_is_not_granted_at_the_end_of_the_longest_chain() {
-    let mut plant = Plant::new().await;
-    let mut inviter = plant.owner.clone();
-    for name in ["first", "second", "third"] {
-        inviter = plant.enroll_by(&inviter, invitee(name, "invite")).await;
-    }
-    let refused = inviter.invite_member(invitee("fourth", "invite")).await.unwrap_err();
-    assert!(refused.to_string().contains("have the owner invite it"), "{refused}");
-    plant.enroll_by(&inviter, invitee("fourth", "none")).await;
 }
