@@ -5,7 +5,12 @@ import { Bridge, type StartThread } from "./bridge.js";
 import type { NodeStorage } from "./context.js";
 import { ClosedError } from "./errors.js";
 import { Mesh, type Joined } from "./mesh.js";
-import { identitySeed, rememberedUrls, storeCredential, storedCredential } from "./storage/records.js";
+import {
+  identitySeed,
+  rememberedUrls,
+  storeCredential,
+  storedCredential,
+} from "./storage/records.js";
 import type { Abortable, LogLevel, Storage } from "./values.js";
 
 export interface JoinOptions extends Abortable {

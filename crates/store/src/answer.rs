@@ -78,6 +78,7 @@ impl Answer {
     }
 
     /// Makes a request for the last N messages count only those that a reader with `rights` may read.
+    /// Default: it counts all.
     #[must_use]
     pub fn for_reader(self, rights: &Rights) -> Self {
         let reads_all = match &self.channels {

@@ -293,6 +293,7 @@ class Invitation:
     def cancel(self) -> None: ...
 
 def create(mesh: str, member_file: Path, owner: str) -> None: ...
+
 @final
 class MqttListener:
     @property
