@@ -8,6 +8,11 @@ import * as h from "./harness/index.js";
 const browser = await h.launchBrowser();
 after(() => browser.close());
 
+function shows(page, selector, text) {
+  const read = (it) => document.querySelector(it)?.textContent;
+  return h.eventually(async () => assert.equal(await page.evaluate(read, selector), text));
+}
+
 h.test("a link enrolls a browser, whose tabs keep its rights until it is expelled", async (t) => {
   const credential = ["--member-file", join(h.temporaryFolder(t), "owner.member")];
   await new h.Command(t, "create", h.MESH, ...credential).succeeded();
@@ -19,10 +24,6 @@ h.test("a link enrolls a browser, whose tabs keep its rights until it is expelle
     ...["--name", "guest", "--read", "#", "--publish", "chat"],
   );
   const profile = await h.newProfile(t, browser);
-  const shows = (page, selector, text) =>
-    page.waitForFunction(
-      `document.querySelector(${JSON.stringify(selector)})?.textContent === ${JSON.stringify(text)}`,
-    );
 
   const first = await h.openTab(profile, web.link);
   await shows(first, "#gate-title", "You need an invitation");
