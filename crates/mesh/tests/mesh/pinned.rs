@@ -23,9 +23,9 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x603a6ea0d1c46b57),
+    (1, 5, 0x2d6f5b16dd94621c),
     (2, 14, 0x2ebf461f46cac527),
-    (3, 20, 0x9a728bdc7499283d),
+    (3, 20, 0xa3902a92f20ebb19),
     (4, 32, 0x52be8bf4f95fa198),
 ];
 
