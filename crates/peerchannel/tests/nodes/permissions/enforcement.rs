@@ -56,7 +56,7 @@ const NEEDS: [(Operation, &str); 21] = [
     (Operation::SendDirect, "publish:$direct"),
     (Operation::ReceiveDirect, "read:$direct"),
     (Operation::SendFile, "publish:c read:c"),
-    (Operation::AcknowledgeJob, "read:c publish:$groups/# read:$groups/#"),
+    (Operation::AcknowledgeJob, "publish:$groups/#"),
     (Operation::ConfirmStored, "archive"),
     (Operation::Diagnose, "diagnostics"),
     (Operation::Invite, "invite"),
@@ -200,7 +200,13 @@ async fn check(operations: &[(Operation, &str)]) {
     let every: Vec<Right> = EVERY_RIGHT.parse::<Rights>().unwrap().limits().unwrap().to_vec();
     for (operation, needs) in operations {
         let needs: Rights = needs.parse().unwrap();
-        let extra = ["read:c".parse().unwrap()].into_iter().filter(|_| *operation == Operation::Invite);
+        // The rights with which the rogue gets something to grant, or a job to acknowledge.
+        let extra: &[&str] = match operation {
+            Operation::Invite => &["read:c"],
+            Operation::AcknowledgeJob => &["read:c", "read:$groups/#"],
+            _ => &[],
+        };
+        let extra = extra.iter().map(|right| right.parse().unwrap());
         let least = Rights::only(needs.limits().unwrap().iter().cloned().chain(extra)).unwrap();
         assert!(is_accepted(*operation, &least).await, "{operation:?} with only {least}");
         for missing in needs.limits().unwrap() {
