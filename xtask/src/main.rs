@@ -57,6 +57,7 @@ usage: cargo xtask COMMAND
                                  durable publish and replay beside NATS JetStream (needs nats-server),
                                  or the message store beside fjall
   bench cursor [--quick]         the size and the cost of a cursor after a million publishers
+  bench rights                   what limited rights cost in throughput
   bench one-shot [publish|request|members]... [--calls N] [--archive] [--password] [--command FILE]
                                  500 calls in a row on the default resolver, in network namespaces
                                  (needs root), and `publish` beside mosquitto_pub (needs mosquitto);
