@@ -103,6 +103,8 @@ pub(crate) struct Filters {
     channels: BTreeMap<ChannelName, Box<dyn Filter>>,
     /// This node's rights, if they have limits. It forwards the channels that it may not read.
     rights: Option<Rights>,
+    /// The last judged channel and whether `rights` allow reading it, so that a run of messages matches no patterns.
+    last: Option<(ChannelName, bool)>,
 }
 
 impl Filters {
@@ -121,6 +123,14 @@ impl Filters {
         self.rights.as_ref().is_none_or(|rights| rights.may_read(channel))
     }
 
+    fn may_read_cached(&mut self, channel: &ChannelName) -> bool {
+        match (&self.rights, &self.last) {
+            (None, _) => true,
+            (_, Some((last, may_read))) if last == channel => *may_read,
+            (Some(rights), _) => self.last.insert((channel.clone(), rights.may_read(channel))).1,
+        }
+    }
+
     /// Returns whether any filter applies to a channel.
     fn applies_to(&self, channel: &ChannelName) -> bool {
         self.mesh.is_some() || self.channels.contains_key(channel)
@@ -135,7 +145,7 @@ impl Filters {
             _ => of_mesh,
         };
         let verdict = bans.restrict_verdict(message, of_both);
-        if self.may_read(message.channel) { verdict } else { verdict.and(Verdict::Remote) }
+        if self.may_read_cached(message.channel) { verdict } else { verdict.and(Verdict::Remote) }
     }
 }
 
@@ -159,7 +169,7 @@ impl Policy {
 
     /// Implements `Node::set_rights`.
     pub(crate) fn set_rights(&mut self, rights: Rights) {
-        self.filters.rights = rights.is_restricted().then_some(rights);
+        (self.filters.rights, self.filters.last) = (rights.is_restricted().then_some(rights), None);
     }
 
     /// Returns the combined verdict of the filters and bans for a message.
