@@ -15,6 +15,9 @@ pub(super) const INDEX_FOLDER: &str = "index";
 pub(super) const FORMAT_1_FILE: &str = "messages.redb";
 const INCOMPLETE_FILE: &str = "incomplete";
 const FORMAT_FILE: &str = "format";
+
+/// The subfolder in which the node keeps its keyring. The store only backs it up.
+pub(super) const KEYS_FOLDER: &str = "keys";
 const FORMAT_PREFIX: &str = "peerchannel message store ";
 const FORMAT: u32 = 2;
 
@@ -90,6 +93,7 @@ impl Folder {
     /// Removes the files of a failed backup, leaving its folder empty.
     pub(super) fn abandon(self) -> io::Result<()> {
         self.discard_incomplete()?;
+        unless_missing(fs::remove_dir_all(self.path.join(KEYS_FOLDER)))?;
         drop(self.format_file);
         fs::remove_file(self.path.join(FORMAT_FILE))
     }

@@ -47,8 +47,11 @@ fn a_running_store_is_described_exported_and_backed_up() {
     assert!(contents.id == Some(store.id()) && contents.health.rules[0].bytes > 0);
     assert_eq!(export(&folder, &Channels::All), ["secret", "second", "other", "later"]);
 
+    std::fs::create_dir(path.path().join("keys")).unwrap();
+    std::fs::write(path.path().join("keys/first"), "entries").unwrap();
     let tally = folder.back_up(&target, |_| ()).unwrap();
     assert_eq!((tally.messages, tally.values, tally.omitted_outbox_messages), (4, 1, 1));
+    assert_eq!(std::fs::read(target.path().join("keys/first")).unwrap(), b"entries");
     assert!(folder.back_up(&target, |_| ()).unwrap_err().to_string().contains("new or empty"));
     let inside = path.path().join("index/backups/1");
     assert!(folder.back_up(&inside, |_| ()).unwrap_err().to_string().contains("inside the store"));

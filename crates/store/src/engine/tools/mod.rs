@@ -3,6 +3,7 @@
 mod client;
 mod copy;
 mod inspect;
+mod keys;
 mod snapshot;
 
 use std::io;
@@ -170,6 +171,7 @@ impl StoreFolder {
                 (Folder::lock(&target.path)?, Records::new(snapshot, &Channels::All)?);
             match medium::import_into(&folder, &rules)
                 .and_then(|import| records.back_up(import, &mut progress))
+                .and_then(|tally| Ok(keys::back_up(&self.path, &target.path).map(|()| tally)?))
             {
                 Ok(tally) => Ok(folder.complete().map(|()| tally)?),
                 Err(fault) => {
