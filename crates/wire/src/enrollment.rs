@@ -21,13 +21,15 @@ pub struct EnrollmentRequest {
     pub secret: [u8; 32],
     /// Its Ed25519 key.
     pub public_key: [u8; 32],
+    /// Whether it supports sealed channels.
+    pub seals: bool,
 }
 
 impl EnrollmentRequest {
     /// Creates a request.
     #[must_use]
     pub const fn new(secret: [u8; 32], public_key: [u8; 32]) -> Self {
-        Self { secret, public_key }
+        Self { secret, public_key, seals: true }
     }
 
     /// Encodes the request.
@@ -35,7 +37,7 @@ impl EnrollmentRequest {
     pub fn encode(&self) -> Vec<u8> {
         let [secret, public_key] =
             [&self.secret, &self.public_key].map(|bytes| Bytes::copy_from_slice(bytes));
-        proto::EnrollmentRequest { secret, public_key }.encode_to_vec()
+        proto::EnrollmentRequest { secret, public_key, seals: self.seals }.encode_to_vec()
     }
 
     /// Decodes a request.
@@ -44,7 +46,9 @@ impl EnrollmentRequest {
     /// [`DecodeError`] if it is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message = proto::EnrollmentRequest::decode(bytes)?;
-        Ok(Self::new(array("secret", &message.secret)?, array("public key", &message.public_key)?))
+        let (secret, public_key) =
+            (array("secret", &message.secret)?, array("public key", &message.public_key)?);
+        Ok(Self { secret, public_key, seals: message.seals })
     }
 }
 
@@ -66,10 +70,16 @@ pub struct IssuedCertificates {
     pub issuer: Bytes,
     /// A ticket that locates the mesh, or empty.
     pub contacts: String,
+    /// At an enrollment in a mesh with sealed channels, encoded [entries](crate::SignedKeyEntry) of its keyring. The
+    /// first is the owner's, which a member file keeps.
+    pub keyring: Vec<Bytes>,
 }
 
 impl IssuedCertificates {
-    /// Maximum size of the encoding in bytes. It fits the largest value of every field.
+    /// Maximum size of [`keyring`](Self::keyring) in bytes, with which the encoding fits the reply to a request.
+    pub const KEYRING_MAX: usize = 896 * 1024;
+
+    /// Maximum size of the encoding in bytes, without the keyring. It fits the largest value of every field.
     pub const ENCODED_MAX: usize =
         (CERTIFICATE_CHAIN_MAX + 2) * (MEMBER_CERTIFICATE_MAX + 8) + TICKET_TEXT_MAX;
 
@@ -84,19 +94,19 @@ impl IssuedCertificates {
     /// # Errors
     /// [`DecodeError`] if they are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        limit("certificates", bytes.len(), Self::ENCODED_MAX)?;
+        limit("certificates", bytes.len(), Self::ENCODED_MAX + Self::KEYRING_MAX)?;
         Self::from_proto(proto::IssuedCertificates::decode(bytes)?)
     }
 
     fn to_proto(&self) -> proto::IssuedCertificates {
-        let Self { authority, chain, issuer, contacts } = self.clone();
-        proto::IssuedCertificates { authority, chain, issuer, contacts }
+        let Self { authority, chain, issuer, contacts, keyring } = self.clone();
+        proto::IssuedCertificates { authority, chain, issuer, contacts, keyring }
     }
 
     fn from_proto(message: proto::IssuedCertificates) -> Result<Self, DecodeError> {
-        let proto::IssuedCertificates { authority, chain, issuer, contacts } = message;
+        let proto::IssuedCertificates { authority, chain, issuer, contacts, keyring } = message;
         limit("certificate chain", chain.len(), CERTIFICATE_CHAIN_MAX)?;
-        Ok(Self { authority, chain, issuer, contacts })
+        Ok(Self { authority, chain, issuer, contacts, keyring })
     }
 }
 

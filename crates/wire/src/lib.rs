@@ -94,6 +94,7 @@ mod resolver;
 mod rights;
 mod roster;
 mod scan;
+mod sealing;
 mod sequence_set;
 mod stream;
 mod ticket;
@@ -158,6 +159,10 @@ pub use resolver::{
 pub use rights::{MissingRight, ParseRightsError, Right, Rights};
 pub use roster::{MemberContent, MemberDigest, MemberMark, MemberRange, MemberSum};
 pub use scan::{Growth, Scan, ScanEnd, Scanned, Watermark};
+pub use sealing::{
+    Audience, Envelope, Exclusion, KeyEntry, KeyFrame, KeyGeneration, KeyId, KeyParcel, Recipient,
+    SealedChannels, SealedMessage, SignedKeyEntry,
+};
 pub use sequence_set::SequenceSet;
 pub use stream::{Position, StreamId, StreamRange};
 pub use ticket::{ParseTicketError, Ticket, TicketError, TicketFacts, UnsignedTicket};

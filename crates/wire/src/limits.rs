@@ -272,3 +272,15 @@ pub const DIAGNOSTICS_REPLY_MAX: usize = 32 * 1024;
 
 /// Longest software version in a diagnostics report, in bytes: a semantic version with a commit fits.
 pub const DIAGNOSTICS_VERSION_MAX: usize = 64;
+
+/// Maximum number of audiences in the envelope of a sealed message. Further ones must request its key.
+pub const RECIPIENTS_MAX: usize = 16;
+
+/// Maximum number of bytes that sealing adds to a payload: the largest envelope and attributes, and the tag.
+pub const SEAL_OVERHEAD_MAX: usize = 32 + RECIPIENTS_MAX * 212 + ATTRIBUTES_ENCODED_MAX;
+
+/// Maximum size of a keyring's entry in bytes. It fits a generation that excludes two full tables of expulsions.
+pub const KEY_ENTRY_MAX: usize = 768 * 1024;
+
+/// Maximum size of a [`KeyFrame`](crate::KeyFrame) in bytes. It fits the ids of a full keyring.
+pub const KEY_FRAME_MAX: usize = 3 * 1024 * 1024;

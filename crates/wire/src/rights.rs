@@ -106,13 +106,13 @@ impl Rights {
     /// Returns whether the member may publish in a channel.
     #[must_use]
     pub fn may_publish(&self, channel: &ChannelName) -> bool {
-        self.any(|right| matches!(right, Right::Publish(pattern) if pattern.matches(channel)))
+        self.any(|right| matches!(right, Right::Publish(pattern) if grants(pattern, channel)))
     }
 
     /// Returns whether the member may read a channel.
     #[must_use]
     pub fn may_read(&self, channel: &ChannelName) -> bool {
-        self.any(|right| matches!(right, Right::Read(pattern) if pattern.matches(channel)))
+        self.any(|right| matches!(right, Right::Read(pattern) if grants(pattern, channel)))
     }
 
     /// Returns whether the member has `wanted`. One of its patterns must cover the whole pattern of `wanted`.
@@ -145,7 +145,7 @@ impl Rights {
     /// # Errors
     /// [`MissingRight`] if not.
     pub fn check_publish(&self, channel: &ChannelName) -> Result<(), MissingRight> {
-        require(self.may_publish(channel), || Right::Publish(ChannelPattern::of_name(channel.clone())))
+        require(self.may_publish(channel), || Right::Publish(pattern_for(channel)))
     }
 
     /// Checks that the member may read at least some of `channels`.
@@ -160,7 +160,7 @@ impl Rights {
         };
         require(may_read, || {
             Right::Read(match channels {
-                Channels::One(channel) => ChannelPattern::of_name(channel.clone()),
+                Channels::One(channel) => pattern_for(channel),
                 Channels::Matching(pattern) => pattern.clone(),
                 Channels::All => everything(),
             })
@@ -173,7 +173,7 @@ impl Rights {
     /// # Errors
     /// [`MissingRight`] if not.
     pub fn check_exchange(&self, channel: &ChannelName) -> Result<(), MissingRight> {
-        require(self.may_read(channel), || Right::Read(ChannelPattern::of_name(channel.clone())))?;
+        require(self.may_read(channel), || Right::Read(pattern_for(channel)))?;
         self.check_publish(channel)
     }
 
@@ -190,9 +190,24 @@ impl Rights {
         recipient.check_read(&Channels::One(channel)).map_err(MissingRight::remote)
     }
 
-    fn any(&self, grants: impl FnMut(&Right) -> bool) -> bool {
-        self.limits().is_none_or(|rights| rights.iter().any(grants))
+    fn any(&self, suffices: impl FnMut(&Right) -> bool) -> bool {
+        self.limits().is_none_or(|rights| rights.iter().any(suffices))
     }
+}
+
+/// Returns whether this is the channel in which MQTT listeners carry the topics that have no channel of their own.
+/// Its messages can be of any topic, so only a right for `#` applies to it.
+pub(crate) fn is_overflow(channel: &ChannelName) -> bool {
+    channel.as_str() == "~"
+}
+
+fn grants(pattern: &ChannelPattern, channel: &ChannelName) -> bool {
+    if is_overflow(channel) { pattern.as_str() == "#" } else { pattern.matches(channel) }
+}
+
+/// Returns the narrowest pattern that grants a right in a channel.
+fn pattern_for(channel: &ChannelName) -> ChannelPattern {
+    if is_overflow(channel) { everything() } else { ChannelPattern::of_name(channel.clone()) }
 }
 
 fn everything() -> ChannelPattern {
@@ -334,6 +349,14 @@ mod tests {
         ] {
             assert_eq!(rights(wide).covers(&rights(narrow)), covers, "{wide} and {narrow}");
         }
+    }
+
+    #[test]
+    fn only_a_right_for_every_channel_applies_to_the_mqtt_overflow_channel() {
+        let (overflow, narrow) =
+            (ChannelName::new("~").unwrap(), rights("publish:+ publish:~ read:+/# read:~"));
+        assert!(!narrow.may_read(&overflow) && rights("read:#").may_read(&overflow));
+        assert!(narrow.check_publish(&overflow).unwrap_err().to_string().contains("`publish:#`"));
     }
 
     #[test]

@@ -1570,6 +1570,9 @@ pub struct EnrollmentRequest {
     /// The newcomer's Ed25519 key.
     #[prost(bytes = "bytes", tag = "2")]
     pub public_key: ::prost::bytes::Bytes,
+    /// Whether the newcomer supports sealed channels. A mesh that has any refuses it otherwise.
+    #[prost(bool, tag = "3")]
+    pub seals: bool,
 }
 /// The result of an enrollment or a renewal.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1586,6 +1589,9 @@ pub struct IssuedCertificates {
     /// A ticket that locates the mesh.
     #[prost(string, tag = "4")]
     pub contacts: ::prost::alloc::string::String,
+    /// At an enrollment in a mesh with sealed channels, entries of its keyring. The first is the owner's.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub keyring: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// The content of a member file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2633,6 +2639,133 @@ impl ResolverErrorKind {
             _ => None,
         }
     }
+}
+/// The content of the X.509 extension in which a mesh's CA lists the sealed channels.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SealedChannels {
+    #[prost(string, repeated, tag = "1")]
+    pub patterns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A member's certificate, followed by those of its inviters.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyMember {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub chain: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// Announces a secret from which the keys of all channels are derived.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyGeneration {
+    /// The id of the member that created it.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub signer: ::prost::bytes::Bytes,
+    /// The value from which its creator derives the secret.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub salt: ::prost::bytes::Bytes,
+    /// The X25519 key of the audience of all channels.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub public_key: ::prost::bytes::Bytes,
+    /// The expelled names, to which none of its secrets may be given.
+    #[prost(message, repeated, tag = "4")]
+    pub exclusions: ::prost::alloc::vec::Vec<KeyExclusion>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyExclusion {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// As in an expulsion.
+    #[prost(uint64, tag = "2")]
+    pub through: u64,
+    /// Whether it also applies to certificates with all rights.
+    #[prost(bool, tag = "3")]
+    pub unrestricted: bool,
+}
+/// Public keys of a generation for publishers, and secrets for readers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyParcel {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub signer: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub generation: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "3")]
+    pub public_keys: ::prost::alloc::vec::Vec<AudienceKey>,
+    #[prost(message, repeated, tag = "4")]
+    pub grants: ::prost::alloc::vec::Vec<KeyGrant>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AudienceKey {
+    #[prost(string, tag = "1")]
+    pub audience: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyGrant {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub member: ::prost::bytes::Bytes,
+    /// The HPKE encapsulation, followed by the encrypted `AudienceKeys`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub sealed: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AudienceKeys {
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<AudienceKey>,
+}
+/// A frame of a byte stream in `$peerchannel/keys`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyFrame {
+    #[prost(oneof = "key_frame::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    pub kind: ::core::option::Option<key_frame::Kind>,
+}
+/// Nested message and enum types in `KeyFrame`.
+pub mod key_frame {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Summary(super::KeySummary),
+        #[prost(message, tag = "2")]
+        Listing(super::KeyListing),
+        /// The concatenated ids of the entries that the sender lacks.
+        #[prost(bytes, tag = "3")]
+        Wanted(::prost::bytes::Bytes),
+        #[prost(bytes, tag = "4")]
+        Entry(::prost::bytes::Bytes),
+        /// Ends the entries. In the reply, whether the sender has stored its keyring.
+        #[prost(bool, tag = "5")]
+        Done(bool),
+        #[prost(message, tag = "6")]
+        Request(super::KeyRequest),
+        /// The concatenated candidates for the requested key.
+        #[prost(bytes, tag = "7")]
+        Keys(::prost::bytes::Bytes),
+        /// Instead of `keys`: the sender knows the generation, but has yet to be granted its secret.
+        #[prost(bool, tag = "8")]
+        Pending(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeySummary {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub salt: ::prost::bytes::Bytes,
+    /// One for each of the 64 buckets.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub digests: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyListing {
+    /// One bit for each bucket whose digest differs.
+    #[prost(fixed64, tag = "1")]
+    pub buckets: u64,
+    /// The concatenated ids of the entries in these buckets.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub ids: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRequest {
+    #[prost(string, tag = "1")]
+    pub channel: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub envelope: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Ticket {
