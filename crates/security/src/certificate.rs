@@ -13,6 +13,7 @@ mod crl;
 mod encrypted;
 mod expelled;
 mod expulsion_folder;
+mod facts;
 mod file;
 #[cfg(test)]
 #[cfg(feature = "aws-lc-rs")]
@@ -37,15 +38,19 @@ use thiserror::Error;
 pub use authorities::Authorities;
 pub use credential::{CredentialError, MemberCredential};
 pub use crl::Revocations;
+pub(crate) use expelled::Expelled;
 pub use expelled::ExpulsionFault;
 pub use expulsion_folder::ExpulsionFolder;
+pub(crate) use facts::Chain;
 pub use file::X509File;
 pub(crate) use file::is_der;
 pub use history::HistoryTrust;
 pub use holder::CertificateHolder;
 pub use inviter::{Invitee, IssueError};
 pub use shared::Certification;
+pub(crate) use shared::DATED_AHEAD_MAX;
 pub use store::{TrustStore, TrustUpdate};
+pub(crate) use terms::Lineage;
 pub use terms::{RESTRICTED_USAGE_OID, RIGHTS_OID, rights_extension};
 
 /// Tolerated clock skew between members. A certificate is accepted for this long before and after its

@@ -89,6 +89,9 @@
 //! issues and renews the certificates of the members that it invites. [`Certification`] verifies and applies
 //! expulsions, and an [`ExpulsionFolder`] keeps them across restarts.
 //!
+//! In a mesh with sealed channels, a [`Keyring`] holds the keys that members replicate, and a [`KeyFolder`] stores it.
+//! It creates the [`Sealer`] that encrypts a channel's messages, and recovers the [`MessageKey`] that decrypts them.
+//!
 //! # Signatures
 //!
 //! [`Identity::sign`] signs and [`verify`] checks the transcripts that the wire crate builds. Strict Ed25519
@@ -99,7 +102,7 @@
 //! Keys, passwords and everything derived from them are wiped from memory on drop, and `Debug` shows none of
 //! them. Proofs are compared in constant time. The cryptography comes from `ed25519-dalek`,
 //! `curve25519-dalek`, `pakery-cpace` (checked here against the vectors of draft-irtf-cfrg-cpace-21),
-//! `argon2` and `blake3`. This crate has no `unsafe`.
+//! `hpke` (checked against those of RFC 9180), `argon2` and `blake3`. This crate has no `unsafe`.
 
 mod admission;
 mod certificate;
@@ -114,6 +117,7 @@ mod network_rates;
 mod pake;
 mod password;
 mod recent;
+mod sealing;
 mod strength;
 mod text;
 mod tls;
@@ -139,6 +143,7 @@ pub use password::{
     PASSWORD_BITS_MIN, PASSWORD_BYTES_MAX, Password, PasswordError, ResolverSecret, StretchError,
     StretchedPassword,
 };
+pub use sealing::{Candidates, KeyEntries, KeyFolder, Keyring, KeyringFault, MessageKey, Sealer};
 pub use text::{Text, TextEncoding, TextError};
 pub use tls::{PresentedNode, Tls, TlsError, node_id_from_spki};
 pub use token_bucket::TokenBucket;

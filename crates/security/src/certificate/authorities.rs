@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use peerchannel_wire::{MemberCertificate, MemberRecord, MeshId, NodeId, Rights};
 use rustls::SignatureScheme;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -10,6 +11,7 @@ use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, VerifiedPath};
 
 use super::crl::Crl;
+use super::facts::Chain;
 use super::hierarchy::{Certificate, Hierarchy};
 use super::revocation::RevocationChecker;
 use super::subject::{self, Subject};
@@ -214,19 +216,34 @@ impl Authorities {
         if constrained && !subject.name_is_dns {
             return Err(CertificateFault::NameNotPermitted);
         }
-        let lineage = self.check_rights(shown, &path)?;
+        let lineage = self.check_rights(shown.own(), shown.rights(), &path)?;
         Ok((Certified { name: subject.name, expires }, lineage))
+    }
+
+    /// Verifies that a member's certificate and its issuers, exactly these and in this order, were valid at some time.
+    pub(crate) fn check_chain(&self, chain: &[Bytes]) -> Result<(), CertificateFault> {
+        let Chain { rights, expires, .. } = Chain::read(chain)?;
+        let chain: Vec<_> = chain.iter().map(|der| CertificateDer::from(der.as_ref())).collect();
+        let (der, issuers) = chain.split_first().ok_or(CertificateFault::Missing)?;
+        let (own, usage) =
+            (EndEntityCert::try_from(der)?, MemberUsage { is_restricted: rights.is_restricted() });
+        let path = self.verify(&own, issuers, usage, expires)?;
+        if !path.intermediate_certificates().map(webpki::Cert::der).eq(issuers.iter().cloned()) {
+            return Err(CertificateFault::UnknownIssuer);
+        }
+        self.check_rights(der, &rights, &path).map(drop)
     }
 
     /// Checks that the member states the rights in its certificate, and that each issuer has the rights that it grants.
     fn check_rights(
         &self,
-        shown: &MemberCertificate,
+        own: &[u8],
+        stated: &Rights,
         path: &VerifiedPath<'_>,
     ) -> Result<Lineage, CertificateFault> {
         let fault = |why: &str| Err(CertificateFault::BadRights(why.to_owned()));
-        let mut granted = Terms::read(shown.own())?;
-        if granted.rights != *shown.rights() {
+        let mut granted = Terms::read(own)?;
+        if granted.rights != *stated {
             return fault("the member states others");
         }
         let issuers: Vec<_> = path.intermediate_certificates().map(webpki::Cert::der).collect();
@@ -241,7 +258,7 @@ impl Authorities {
         if !roots.any(|(root, rights)| std::ptr::eq(root, path.anchor()) && rights.covers(&granted.rights)) {
             return fault("they exceed those of its CA");
         }
-        Lineage::read(shown, issuers.iter().map(AsRef::as_ref))
+        Lineage::read(own, issuers.iter().map(AsRef::as_ref))
     }
 
     /// Verifies the certificate that a directory presented. TLS must already have authenticated the

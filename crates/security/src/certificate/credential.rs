@@ -10,14 +10,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
+use peerchannel_wire::limits::MEMBER_CERTIFICATE_MAX;
 use peerchannel_wire::{
-    Epoch, IssuedCertificates, MemberCertificate, MemberFile, MemberName, MemberRecord, MeshId, MeshName,
-    NodeId, Rights, Ticket,
+    ChannelPattern, Epoch, IssuedCertificates, MemberCertificate, MemberFile, MemberName, MemberRecord,
+    MeshId, MeshName, NodeId, Rights, SealedChannels, SignedKeyEntry, Ticket,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
+use super::facts::sealed_channels;
 use super::inviter::{self, Invitee, Inviter, IssueError};
 use super::subject::Subject;
 use super::terms::{Terms, is_owner};
@@ -26,6 +28,9 @@ use crate::{Identity, Text, durable, exposed_mode};
 
 const KIND: &str = "peerchannel-member";
 const VERSION: &str = "1";
+
+/// The version in a mesh with sealed channels, so that a program that would publish plain text in them refuses it.
+const VERSION_SEALED: &str = "2";
 
 /// Maximum size of a member file, with room for UTF-16.
 const FILE_MAX: usize = 128 << 10;
@@ -40,6 +45,7 @@ pub struct MemberCredential {
     file: MemberFile,
     holder: Arc<CertificateHolder>,
     terms: Terms,
+    sealed: SealedChannels,
 }
 
 /// Why a member file or its text cannot be used.
@@ -53,7 +59,7 @@ pub enum CredentialError {
     #[error("it is no member file, which begins with \"{KIND}\": `peerchannel create` or `enroll` makes one")]
     OtherKind,
     /// The file is from a later release.
-    #[error("it has version {0:?}, this program knows version {VERSION}: update the program")]
+    #[error("it has version {0:?}, this program knows versions up to {VERSION_SEALED}: update the program")]
     Version(String),
     /// The text was changed or truncated.
     #[error("it is damaged: restore it from a backup, or enroll again")]
@@ -72,8 +78,22 @@ impl MemberCredential {
     /// # Errors
     /// [`IssueError`] if the name is empty, or this build cannot issue certificates.
     pub fn create(mesh: &MeshName, owner: &MemberName, now: Duration) -> Result<Self, IssueError> {
+        Self::create_sealed(mesh, owner, [], now)
+    }
+
+    /// Creates a mesh like [`create`](Self::create), which seals the channels that match any of `sealed`.
+    ///
+    /// # Errors
+    /// [`IssueError`], also if the patterns are too long.
+    pub fn create_sealed(
+        mesh: &MeshName,
+        owner: &MemberName,
+        sealed: impl IntoIterator<Item = ChannelPattern>,
+        now: Duration,
+    ) -> Result<Self, IssueError> {
+        let sealed = SealedChannels::new(sealed).map_err(|_| IssueError::TooManySealed)?;
         let (key, authority) = (Identity::generate(), Identity::generate());
-        let certificates = inviter::found(&authority, (&owner.normalized(), &key), now)?;
+        let certificates = inviter::found(&authority, (&owner.normalized(), &key), &sealed, now)?;
         let mut file = MemberFile::new(mesh.normalized(), secret(&*key.seed()), certificates);
         file.authority_seed = secret(&*authority.seed());
         Self::from_file(file).map_err(IssueError::Refused)
@@ -90,6 +110,9 @@ impl MemberCredential {
         now: Duration,
     ) -> Result<Self, CertificateError> {
         let mut file = MemberFile::new(ticket.facts().mesh.clone(), secret(&*key.seed()), certificates);
+        // The first entry has the owner's certificate.
+        file.certificates.keyring.truncate(1);
+        file.certificates.keyring.retain(|entry| entry.len() <= MEMBER_CERTIFICATE_MAX);
         file.ticket = Bytes::copy_from_slice(ticket.signature().as_bytes());
         Self::verified(file, now)
     }
@@ -117,14 +140,18 @@ impl MemberCredential {
         let key = Some(Ok(Zeroizing::new(PrivateKeyDer::Pkcs8(key.to_vec().into()))));
         let holder = CertificateHolder::new(X509File { key, ..x509(&file.certificates.chain) })?;
         let terms = Terms::read(file.certificates.chain.first().ok_or(CertificateError::NoCertificate)?)?;
-        Ok(Self { file, holder: Arc::new(holder), terms })
+        let sealed = sealed_channels(&file.certificates.authority)?;
+        Ok(Self { file, holder: Arc::new(holder), terms, sealed })
     }
 
     #[cfg(test)]
     #[cfg(feature = "aws-lc-rs")]
-    pub(super) fn unverified(key: &Identity, certificates: IssuedCertificates) -> Self {
-        Self::from_file(MemberFile::new(MeshName::new("m").unwrap(), secret(&*key.seed()), certificates))
-            .unwrap()
+    pub(crate) fn unverified(
+        key: &Identity,
+        certificates: IssuedCertificates,
+    ) -> Result<Self, CertificateError> {
+        let mesh = MeshName::new("m").map_err(|error| CertificateError::Key(error.to_string()))?;
+        Self::from_file(MemberFile::new(mesh, secret(&*key.seed()), certificates))
     }
 
     fn verified(file: MemberFile, now: Duration) -> Result<Self, CertificateError> {
@@ -162,7 +189,20 @@ impl MemberCredential {
         expelled_through: Option<u64>,
         now: Duration,
     ) -> Result<IssuedCertificates, IssueError> {
-        self.as_inviter(|inviter| inviter.enroll(invitee, public_key, (expelled_through, now)))
+        let mut issued =
+            self.as_inviter(|inviter| inviter.enroll(invitee, public_key, (expelled_through, now)))?;
+        issued.keyring = self.owner_entry().into_iter().collect();
+        Ok(issued)
+    }
+
+    /// Returns the keyring's entry for the owner, if the mesh has sealed channels. A member that has lost its keyring
+    /// can thus still seal for a reader that can pass the keys on.
+    pub(crate) fn owner_entry(&self) -> Option<Bytes> {
+        if self.file.authority_seed.is_empty() {
+            self.file.certificates.keyring.first().cloned()
+        } else {
+            (!self.sealed.is_empty()).then(|| SignedKeyEntry::member(self.chain().to_vec()).encoded)
+        }
     }
 
     /// Issues successors of a member's certificates, which the caller must have verified.
@@ -199,6 +239,24 @@ impl MemberCredential {
     #[must_use]
     pub const fn rights(&self) -> &Rights {
         &self.terms.rights
+    }
+
+    /// Returns the channels that the mesh seals.
+    #[must_use]
+    pub const fn sealed_channels(&self) -> &SealedChannels {
+        &self.sealed
+    }
+
+    pub(crate) fn key(&self) -> Option<Identity> {
+        identity(&self.file.seed)
+    }
+
+    pub(crate) fn chain(&self) -> &[Bytes] {
+        &self.file.certificates.chain
+    }
+
+    pub(crate) fn authority(&self) -> &[u8] {
+        &self.file.certificates.authority
     }
 
     /// Returns when the certificate expires, as time since 1970.
@@ -249,7 +307,7 @@ impl MemberCredential {
         let bytes = Zeroizing::new([&content[..], &checksum(&content)].concat());
         // Preallocate, because a reallocation would leave copies of the secret in memory.
         let mut text = Zeroizing::new(String::with_capacity(64 + 2 * bytes.len()));
-        text.extend([KIND, " ", VERSION, "\n"]);
+        text.extend([KIND, " ", if self.sealed.is_empty() { VERSION } else { VERSION_SEALED }, "\n"]);
         for line in bytes.chunks(57) {
             BASE64.encode_append(line, &mut text);
             text.push('\n');
@@ -293,7 +351,7 @@ impl FromStr for MemberCredential {
     fn from_str(text: &str) -> Result<Self, CredentialError> {
         let mut words = text.split_whitespace();
         match (words.next(), words.next()) {
-            (Some(KIND), Some(VERSION)) => {}
+            (Some(KIND), Some(VERSION | VERSION_SEALED)) => {}
             (Some(KIND), Some(version)) if version.len() < 8 => {
                 return Err(CredentialError::Version(version.to_owned()));
             }

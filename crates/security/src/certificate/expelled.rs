@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use peerchannel_wire::{Expulsion, MemberName, MissingRight};
+use peerchannel_wire::{Exclusion, Expulsion, MemberName, MissingRight};
 use thiserror::Error;
 
 use super::CertificateFault;
@@ -33,8 +33,8 @@ pub enum ExpulsionFault {
 }
 
 /// For each name, the latest start of validity that is expelled by signers with and without limits.
-#[derive(Debug, Default)]
-pub(super) struct Expelled(BTreeMap<MemberName, Through>);
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Expelled(BTreeMap<MemberName, Through>);
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Through {
@@ -44,13 +44,28 @@ struct Through {
 
 impl Expelled {
     pub(super) fn insert(&mut self, expulsion: &Expulsion) {
-        let through = self.0.entry(expulsion.name.clone()).or_default();
-        let known =
-            if expulsion.is_unrestricted() { &mut through.unrestricted } else { &mut through.restricted };
-        *known = (*known).max(Some(expulsion.through));
+        self.extend([Exclusion::new(expulsion.name.clone(), expulsion.through, expulsion.is_unrestricted())]);
     }
 
-    pub(super) fn applies_to(&self, lineage: &Lineage) -> bool {
+    /// Returns the entries in order, without those that another one implies.
+    pub(crate) fn exclusions(&self) -> impl Iterator<Item = Exclusion> {
+        self.0.iter().flat_map(|(name, Through { restricted, unrestricted })| {
+            let scopes = [(restricted.filter(|_| restricted > unrestricted), false), (*unrestricted, true)];
+            scopes
+                .into_iter()
+                .filter_map(|(through, scope)| Some(Exclusion::new(name.clone(), through?, scope)))
+        })
+    }
+
+    /// Returns whether this applies to every certificate to which `other` does.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        other.0.iter().all(|(name, other)| {
+            let own = self.0.get(name).copied().unwrap_or_default();
+            own.unrestricted >= other.unrestricted && own.restricted.max(own.unrestricted) >= other.restricted
+        })
+    }
+
+    pub(crate) fn applies_to(&self, lineage: &Lineage) -> bool {
         lineage.iter().any(|ancestor| {
             let Through { restricted, unrestricted } =
                 self.0.get(&ancestor.name).copied().unwrap_or_default();
@@ -60,5 +75,15 @@ impl Expelled {
 
     pub(super) fn through(&self, name: &MemberName) -> Option<u64> {
         self.0.get(&name.normalized()).and_then(|through| through.restricted.max(through.unrestricted))
+    }
+}
+
+impl Extend<Exclusion> for Expelled {
+    fn extend<I: IntoIterator<Item = Exclusion>>(&mut self, exclusions: I) {
+        for Exclusion { name, through, is_unrestricted, .. } in exclusions {
+            let known = self.0.entry(name).or_default();
+            let known = if is_unrestricted { &mut known.unrestricted } else { &mut known.restricted };
+            *known = (*known).max(Some(through));
+        }
     }
 }

@@ -34,6 +34,7 @@ fn mesh() -> (MemberCredential, Certification) {
 fn enroll(inviter: &MemberCredential, invitee: &Invitee) -> MemberCredential {
     let key = Identity::generate();
     MemberCredential::unverified(&key, inviter.enroll(invitee, *key.node_id().as_bytes(), None, NOW).unwrap())
+        .unwrap()
 }
 
 #[test]
@@ -45,7 +46,7 @@ fn inviter_cannot_sign_more_rights_than_it_has() {
         let node = Identity::generate();
         let issued =
             hostile.enroll(&invitee("bob", rights), *node.node_id().as_bytes(), (None, NOW)).unwrap();
-        let shown = shown(&MemberCredential::unverified(&node, issued), &node);
+        let shown = shown(&MemberCredential::unverified(&node, issued).unwrap(), &node);
         assert_eq!(certification.check(&MESH, &node.node_id(), &shown, NOW).is_ok(), is_valid, "{rights}");
     }
 }
@@ -57,7 +58,7 @@ fn member_without_the_right_to_invite_cannot_sign_certificates() {
     own.issuer = own.chain[0].clone();
     let hostile = Inviter { own: &own, rights: &Rights::ALL, key: &key, is_owner: false };
     let issued = hostile.enroll(&invitee("bob", "read:a"), *node.node_id().as_bytes(), (None, NOW)).unwrap();
-    let shown = shown(&MemberCredential::unverified(&node, issued), &node);
+    let shown = shown(&MemberCredential::unverified(&node, issued).unwrap(), &node);
     assert!(certification.check(&MESH, &node.node_id(), &shown, NOW).is_err());
 }
 
@@ -97,4 +98,16 @@ fn expulsion_needs_the_right_and_the_signature_of_a_member() {
 
     certification.expel(&expulsion(shown(&owner, &node), "guard"));
     assert_eq!(check(&valid), Err(CertificateFault::Expelled.into()));
+}
+
+#[test]
+fn renewal_may_only_extend_the_validity() {
+    let ((owner, _), key, later) = (mesh(), Identity::generate(), NOW + Duration::from_secs(60));
+    let issue = |invitee: &Invitee, now| owner.enroll(invitee, *key.node_id().as_bytes(), None, now).unwrap();
+    let ann = MemberCredential::unverified(&key, issue(&invitee("ann", "read:a"), NOW)).unwrap();
+    let renew = |now| owner.renew(&shown(&ann, &key), now).unwrap();
+    assert!(ann.renewed(renew(later), later).is_some() && ann.renewed(renew(NOW), later).is_none());
+    for other in [invitee("bob", "read:a"), invitee("ann", "none"), invitee("ann", "read:a")] {
+        assert!(ann.renewed(issue(&other, later), later).is_none(), "{other:?}");
+    }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::limits::{CERTIFICATE_CHAIN_MAX, SPONSORS_MAX};
 use peerchannel_wire::{
-    IssuedCertificates, MemberCertificate, MemberName, MissingRight, RenewalTerms, Right, Rights, Sponsor,
+    IssuedCertificates, MemberCertificate, MemberName, MissingRight, RenewalTerms, Right, Rights,
+    SealedChannels, Sponsor,
 };
 use thiserror::Error;
 
@@ -76,6 +77,9 @@ pub enum IssueError {
     /// Members would refuse the certificate.
     #[error("members would refuse the new certificate: {0}")]
     Refused(CertificateError),
+    /// The patterns of the sealed channels do not fit into a certificate.
+    #[error("the sealed patterns take more than 1,024 bytes: combine them with + or #")]
+    TooManySealed,
     /// The certificate cannot be encoded.
     #[error("the certificate cannot be encoded: {0}")]
     Encoding(String),
@@ -99,12 +103,15 @@ pub(super) struct Template<'a> {
     /// In seconds since 1970.
     pub(super) expires: u64,
     pub(super) is_ca: bool,
+    /// Set only in the certificate of the CA of a mesh with sealed channels.
+    pub(super) sealed: Option<&'a SealedChannels>,
 }
 
 /// Creates a CA with the key `authority`, and the certificate of its owner.
 pub(super) fn found(
     authority: &Identity,
     (name, key): (&MemberName, &Identity),
+    sealed: &SealedChannels,
     now: Duration,
 ) -> Result<IssuedCertificates, IssueError> {
     if name.as_str().trim().is_empty() {
@@ -117,9 +124,11 @@ pub(super) fn found(
         is_owner: true,
     };
     let (public_key, expires) = (*authority.node_id().as_bytes(), (now + LIFETIME_MAX).as_secs());
-    let root = Template { name: "peerchannel", public_key, terms: &terms, expires, is_ca: true };
+    let root =
+        Template { name: "peerchannel", public_key, terms: &terms, expires, is_ca: true, sealed: None };
     let mut issued = IssuedCertificates::default();
-    issued.authority = issue::sign(&root, None, authority)?;
+    issued.authority =
+        issue::sign(&Template { sealed: Some(sealed).filter(|it| !it.is_empty()), ..root }, None, authority)?;
     let own = Template { name: name.as_str(), public_key: *key.node_id().as_bytes(), is_ca: false, ..root };
     issued.chain = vec![issue::sign(&own, Some(&issued.authority), authority)?];
     Ok(issued)
@@ -204,7 +213,8 @@ impl Inviter<'_> {
         if expires <= now.as_secs() {
             return Err(IssueError::Expired);
         }
-        let template = Template { name: name.as_str(), public_key, terms, expires, is_ca: false };
+        let template =
+            Template { name: name.as_str(), public_key, terms, expires, is_ca: false, sealed: None };
         let mut issued = IssuedCertificates::default();
         issued.authority = self.own.authority.clone();
         issued.chain = vec![issue::sign(&template, Some(issuer), self.key)?];

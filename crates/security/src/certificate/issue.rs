@@ -10,7 +10,9 @@ use rcgen::{
 use x509_parser::asn1_rs::Tag;
 
 use super::inviter::{IssueError, Template};
-use super::terms::{OWNER_OID, RENEWAL_OID, RESTRICTED_USAGE_OID, RIGHTS_OID, der, rights_extension};
+use super::terms::{
+    OWNER_OID, RENEWAL_OID, RESTRICTED_USAGE_OID, RIGHTS_OID, SEALED_OID, der, rights_extension,
+};
 use crate::Identity;
 
 /// Signs a certificate with `key`, for which `issuer` is the CA certificate. Without one, it is self-signed.
@@ -28,7 +30,7 @@ pub(super) fn sign(
     Ok(Bytes::copy_from_slice(signed.map_err(|error| IssueError::Encoding(error.to_string()))?.der()))
 }
 
-fn params(Template { name, terms, expires, is_ca, .. }: &Template<'_>) -> CertificateParams {
+fn params(Template { name, terms, expires, is_ca, sealed, .. }: &Template<'_>) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, *name);
@@ -58,6 +60,10 @@ fn params(Template { name, terms, expires, is_ca, .. }: &Template<'_>) -> Certif
     if let Some(renewal) = &terms.renewal {
         let content = der(Tag::OctetString, &renewal.encode());
         params.custom_extensions.push(CustomExtension::from_oid_content(&RENEWAL_OID, content));
+    }
+    if let Some(sealed) = sealed {
+        let content = der(Tag::OctetString, &sealed.encode());
+        params.custom_extensions.push(CustomExtension::from_oid_content(&SEALED_OID, content));
     }
     params
 }

@@ -13,7 +13,7 @@ use super::{Authorities, CLOCK_SKEW, CertificateFault, Certified};
 use crate::verify;
 
 /// How far ahead of this node's clock an expulsion may be dated, in seconds.
-const DATED_AHEAD_MAX: u64 = 24 * 3600;
+pub(crate) const DATED_AHEAD_MAX: u64 = 24 * 3600;
 
 /// A member's own certificate and the CAs by which it verifies peers. Clones share the state, so a
 /// replacement applies to all later admissions.
@@ -169,7 +169,7 @@ impl Certification {
         self.0.refuses_restricted.store(true, Ordering::Relaxed);
     }
 
-    fn expelled(&self) -> RwLockReadGuard<'_, Expelled> {
+    pub(crate) fn expelled(&self) -> RwLockReadGuard<'_, Expelled> {
         self.0.expelled.read().unwrap_or_else(PoisonError::into_inner)
     }
 

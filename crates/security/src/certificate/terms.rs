@@ -29,6 +29,9 @@ pub(super) const RENEWAL_OID: [u64; 15] = oid(3);
 /// The extension that marks the owner of a mesh, with an empty `OCTET STRING`.
 pub(super) const OWNER_OID: [u64; 15] = oid(4);
 
+/// The extension in which a mesh's CA lists the sealed channels, in an `OCTET STRING`.
+pub(super) const SEALED_OID: [u64; 15] = oid(5);
+
 const CLIENT_AUTH_OID: [u64; 9] = [1, 3, 6, 1, 5, 5, 7, 3, 2];
 
 /// Returns the DER value of the extension [`RIGHTS_OID`].
@@ -89,7 +92,7 @@ impl Terms {
     }
 }
 
-fn extension<'a>(
+pub(super) fn extension<'a>(
     certificate: &X509Certificate<'a>,
     oid: &[u64],
     tag: Tag,
@@ -140,22 +143,22 @@ pub(super) fn is_owner(shown: &MemberCertificate) -> bool {
 /// The names by which a verified certificate can be expelled: its own, and those of the members that invited it.
 /// That of a mesh's owner is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Lineage(Vec<Sponsor>);
+pub(crate) struct Lineage(Vec<Sponsor>);
 
 impl Lineage {
     /// Reads the lineage of a chain that was verified earlier.
-    pub(super) fn of(shown: &MemberCertificate) -> Result<Self, CertificateFault> {
-        Self::read(shown, shown.intermediates().iter().map(AsRef::as_ref))
+    pub(crate) fn of(shown: &MemberCertificate) -> Result<Self, CertificateFault> {
+        Self::read(shown.own(), shown.intermediates().iter().map(AsRef::as_ref))
     }
 
     /// Reads the lineage of a member's certificate and its intermediate `issuers`.
     pub(super) fn read<'a>(
-        shown: &MemberCertificate,
+        own: &[u8],
         issuers: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Self, CertificateFault> {
-        let mut lineage = Self::default();
-        if !is_owner(shown) {
-            lineage.push(shown.own(), Terms::read(shown.own())?)?;
+        let (mut lineage, mut issuers, terms) = (Self::default(), issuers.peekable(), Terms::read(own)?);
+        if !terms.is_owner || issuers.peek().is_some() {
+            lineage.push(own, terms)?;
         }
         for issuer in issuers {
             let terms = Terms::read(issuer)?;
@@ -174,6 +177,10 @@ impl Lineage {
         ));
         self.0.extend(terms.renewal.into_iter().flat_map(|renewal| renewal.sponsors));
         Ok(())
+    }
+
+    pub(crate) const fn is_owner(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Sponsor> {
