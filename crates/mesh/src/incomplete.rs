@@ -27,6 +27,8 @@ pub enum IncompleteReason {
     ArchiveReplaced,
     /// This member may not read any of the subscribed channels. The subscription ends.
     Forbidden,
+    /// The subscription waits for the key of a sealed message, and yields nothing else until it has that.
+    KeyMissing,
 }
 
 impl IncompleteReason {
@@ -43,6 +45,7 @@ impl IncompleteReason {
             Self::HistoryInterrupted => "history_interrupted",
             Self::ArchiveReplaced => "archive_replaced",
             Self::Forbidden => "forbidden",
+            Self::KeyMissing => "key_missing",
         }
     }
 }
@@ -61,6 +64,7 @@ impl fmt::Display for IncompleteReason {
             Self::HistoryInterrupted => "the subscription ended before all history was read",
             Self::ArchiveReplaced => "the archive that this reader last used was replaced or restored",
             Self::Forbidden => "this member lacks the right to read the channel",
+            Self::KeyMissing => "this member has yet to get the key of a sealed message",
         })
     }
 }

@@ -189,7 +189,7 @@ pub mod security {
     };
     pub use peerchannel_wire::{Right, Rights, Ticket};
 
-    pub use crate::api::{MemberInvitation, create_mesh};
+    pub use crate::api::{MemberInvitation, create_mesh, create_sealed_mesh};
     pub use crate::driver::CertificateFiles;
     pub use crate::types::{Ban, CertificateRefusal, Refusal, TicketRefusal};
 }
@@ -219,7 +219,7 @@ pub mod diagnostics {
 
     pub use crate::api::Inspector;
     pub use crate::types::{
-        MeshStats, NeighborInfo, NetworkReport, PathReport, RelayInfo, ResolverInfo, Status,
+        MeshStats, NeighborInfo, NetworkReport, PathReport, RelayInfo, ResolverInfo, SealingStats, Status,
         neighbor_loss_text,
     };
 }

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use peerchannel_mesh::Role;
 use peerchannel_resolver::ResolverUri;
 use peerchannel_runtime::time::{Instant, sleep, timeout, timeout_at};
@@ -119,8 +120,14 @@ impl Inviter {
         // Hashes compare in constant time.
         let has_secret =
             |asked: &EnrollmentRequest| blake3::hash(&asked.secret) == blake3::hash(&self.secret);
-        let key =
-            EnrollmentRequest::decode(&request.payload).ok().filter(has_secret).map(|asked| asked.public_key);
+        let asked = EnrollmentRequest::decode(&request.payload).ok().filter(has_secret);
+        if asked.as_ref().is_some_and(|asked| !asked.seals) && !self.mesh.sealed_channels().is_empty() {
+            let _ = request
+                .fail("the mesh has sealed channels, which need a later release: update the program")
+                .await;
+            return Ok(false);
+        }
+        let key = asked.map(|asked| asked.public_key);
         let Some(key) = key.filter(|key| self.issued.as_ref().is_none_or(|(user, _)| user == key)) else {
             let _ = request.fail("the ticket is used up").await;
             return Ok(false);
@@ -145,12 +152,19 @@ impl Inviter {
         let expelled_through = self.mesh.driver().durable().host().expelled_through(&self.invitee.name);
         let mut issued = credential.enroll(&self.invitee, key, expelled_through, unix_time())?;
         issued.contacts = self.mesh.invite(None).await?;
+        if let Some(sealing) = self.mesh.driver().durable().sealing() {
+            issued.keyring.extend(sealing.welcome(&issued.chain).await);
+        }
         Ok(issued)
     }
 }
 
-/// Creates a key, and has the inviter of a verified ticket certify it.
-pub(super) async fn enroll(node: &LocalNode, ticket: &Ticket) -> Result<MemberCredential, JoinError> {
+/// Creates a key, and has the inviter of a verified ticket certify it. Also returns the entries of the keyring that
+/// the inviter has sent.
+pub(super) async fn enroll(
+    node: &LocalNode,
+    ticket: &Ticket,
+) -> Result<(MemberCredential, Vec<Bytes>), JoinError> {
     let (secret, facts) = (ticket.enrollment().ok_or(EnrollError::OtherTicket)?, ticket.facts());
     let (mut plan, inviter) =
         (plan(secret, CheckedChoice::Uri(ResolverUri::Ticket(Box::new(ticket.clone())))), facts.inviter);
@@ -172,7 +186,11 @@ pub(super) async fn enroll(node: &LocalNode, ticket: &Ticket) -> Result<MemberCr
     meeting.leave().await;
     let invalid = |error: &dyn fmt::Display| EnrollError::Invalid(error.to_string());
     let issued = IssuedCertificates::decode(&reply?).map_err(|error| invalid(&error))?;
-    Ok(MemberCredential::enrolled(ticket, &key, issued, unix_time()).map_err(|error| invalid(&error))?)
+    let keyring = issued.keyring.clone();
+    Ok((
+        MemberCredential::enrolled(ticket, &key, issued, unix_time()).map_err(|error| invalid(&error))?,
+        keyring,
+    ))
 }
 
 fn plan(secret: &[u8; 32], resolver: CheckedChoice) -> Plan {
@@ -185,6 +203,7 @@ fn plan(secret: &[u8; 32], resolver: CheckedChoice) -> Plan {
         weak_password: false,
         certificate: None,
         checks_own_rights: true,
+        keyring: Vec::new(),
         rule: None,
         resolvers: vec![resolver],
         filter: None,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use peerchannel_resolver::{ResolverUri, parse_resolver_uri};
 use peerchannel_runtime::HAS_UDP;
 use peerchannel_security::{CredentialError, MemberCredential};
-use peerchannel_wire::{MemberName, MeshName, Ticket};
+use peerchannel_wire::{ChannelPattern, MemberName, MeshName, Ticket};
 
 use super::enrollment;
 use crate::driver::{CertificateSource, CheckedChoice, MemberSource, Plan, ResolverChoice};
@@ -23,6 +23,33 @@ use crate::types::{Error, JoinError, MemberFileError};
 /// [`Error::Name`] or [`Error::Issue`] if a name is invalid or empty.
 pub fn create_mesh(mesh: &str, owner: &str) -> Result<MemberCredential, Error> {
     Ok(MemberCredential::create(&MeshName::new(mesh)?, &MemberName::new(owner)?, unix_time())?)
+}
+
+/// Creates a mesh like [`create_mesh`], in which the channels that match any of `sealed` are encrypted end to end.
+///
+/// Members and archives without the right to read such a channel forward and store only ciphertext, and each expulsion
+/// changes the keys. Publishing and subscribing work as in any other channel. The patterns cannot be changed later.
+///
+/// # Errors
+/// [`Error::Name`] or [`Error::Issue`] if a name is invalid or empty, or the patterns exceed 1,024 bytes.
+///
+/// # Examples
+/// ```
+#[doc = doctest_setup!()]
+/// use peerchannel::Mesh;
+/// use peerchannel::security::create_sealed_mesh;
+///
+/// let credential = create_sealed_mesh("plant", "owner", ["sensors/#".parse()?])?;
+/// let owner = Mesh::join("plant").member(credential).listen(loopback).resolver("none").await?;
+/// assert!(owner.channel("sensors/7").is_sealed() && !owner.channel("news").is_sealed());
+/// # Ok(()) }
+/// ```
+pub fn create_sealed_mesh(
+    mesh: &str,
+    owner: &str,
+    sealed: impl IntoIterator<Item = ChannelPattern>,
+) -> Result<MemberCredential, Error> {
+    Ok(MemberCredential::create_sealed(&MeshName::new(mesh)?, &MemberName::new(owner)?, sealed, unix_time())?)
 }
 
 /// Where the application keeps its credential.
@@ -85,7 +112,8 @@ impl Member {
         let source = match self {
             Self::Enrolled(source) => source,
             Self::Newcomer(ticket, path) => {
-                let credential = enrollment::enroll(node, &ticket).await?;
+                let credential;
+                (credential, plan.keyring) = enrollment::enroll(node, &ticket).await?;
                 // The ticket is spent, so neither the inviter's choice of name nor its contacts may fail the join.
                 plan.name = MemberName::default();
                 let contacts = credential.contacts().map(|ticket| ResolverChoice::Ticket(ticket.to_owned()));

@@ -69,6 +69,7 @@ fn lookup_of(plan: &Plan) -> Plan {
         weak_password: plan.weak_password,
         certificate: plan.certificate.clone(),
         checks_own_rights: true,
+        keyring: Vec::new(),
         rule: None,
         resolvers: plan.resolvers.clone(),
         filter: None,

@@ -2,17 +2,18 @@
 
 use std::fmt;
 use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime};
 
 use futures_core::Stream;
-use peerchannel_mesh::{History, IncompleteReason, Reader};
+use peerchannel_mesh::History;
 use peerchannel_wire::{Channels, Cursor, NameError};
 
-use crate::dispatch::{Next, Prelude, QueueReceiver, Queued, RecentIds, Registers, Screening, Yielded};
-use crate::driver::{Command, DriverHandle, Started, report};
+use super::progress::{Mode, Progress};
+use crate::dispatch::{QueueReceiver, Queued, RecentIds, Screening};
+use crate::driver::{Command, DriverHandle, Started, Unsealer};
 use crate::types::{HistoryError, Incoming, IncomingDirect, Incomplete, MeshEvent, Message};
 
 /// Extra history that is requested for a start time, and then skipped. The driver takes an age, and measures
@@ -30,6 +31,10 @@ const SINCE_MARGIN: Duration = Duration::from_secs(1);
 /// that it did not receive live, and yields them in order.
 ///
 /// Of several messages with the same [id](crate::channel::Publish::id), it yields only the first.
+///
+/// If the key of a [sealed](crate::Channel::is_sealed) message is missing, the subscription asks other members for it,
+/// and yields [`Incoming::Incomplete`] after 3 s. After 10 s it reports the message as a gap, unless it is
+/// [`lossless`](Subscription::lossless) or has [history](Subscription::history): then it keeps waiting.
 #[must_use = "a subscription that is dropped receives nothing"]
 pub struct Subscribed<T> {
     receiver: QueueReceiver<T>,
@@ -42,7 +47,12 @@ pub struct Subscribed<T> {
     recent_ids: RecentIds,
     // `Queued::as_message`, as a pointer because the public type cannot have that bound.
     as_message: fn(&T) -> Option<&Message>,
+    // Set only for messages, in a mesh with sealed channels. It runs no code of the caller, so it is unwind safe.
+    unsealer: Option<(Box<AssertUnwindSafe<Unsealer>>, PollUnsealed<T>)>,
 }
+
+/// [`Subscription::poll_unsealed`], as a pointer because only subscriptions to messages have it.
+type PollUnsealed<T> = fn(&mut Subscribed<T>, &mut Unsealer, Option<&mut Context<'_>>) -> Poll<Option<T>>;
 
 /// A subscription to messages.
 pub type Subscription = Subscribed<Incoming>;
@@ -52,43 +62,6 @@ pub type Events = Subscribed<MeshEvent>;
 
 /// A subscription to direct messages.
 pub type Directs = Subscribed<IncomingDirect>;
-
-/// The read state of a subscription that began with history.
-struct Progress<T> {
-    // The replayed history; `None` once reading has switched to the live queue.
-    prelude: Option<Prelude<T>>,
-    // The report to yield if the cursor reaches its limit of streams.
-    overflow: Option<T>,
-    start: Arc<OnceLock<Reader>>,
-    // Tracks the read position, from the first item on.
-    reader: Option<Reader>,
-    // The cursor that the subscription resumed from.
-    from: Option<Cursor>,
-    // The publish time before which history is skipped.
-    since: Option<SystemTime>,
-    // Whether the subscription begins with latest values. Its cursor then already counts all these values,
-    // and the messages between them, as read.
-    latest: bool,
-    registers: Option<(Registers, ToItem<T>)>,
-    // A pending report, yielded before the next item.
-    report: Option<T>,
-}
-
-/// Converts a loss report into an item. It is stored as a function pointer because only subscriptions to
-/// messages have such items.
-type ToItem<T> = fn(Incomplete) -> T;
-
-/// The variants of a subscription with history.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
-    Plain,
-    /// Also yields this node's own messages.
-    Echo,
-    /// Resumes from a cursor in latest values.
-    ResumeLatest,
-    /// Skips the history that was published before this time.
-    Since(SystemTime),
-}
 
 impl<T> Subscribed<T> {
     pub(crate) fn new(
@@ -100,7 +73,15 @@ impl<T> Subscribed<T> {
         T: Queued,
     {
         let recent_ids = RecentIds::default();
-        Self { receiver, driver, channels, progress: None, recent_ids, as_message: T::as_message }
+        Self {
+            receiver,
+            driver,
+            channels,
+            progress: None,
+            recent_ids,
+            as_message: T::as_message,
+            unsealer: None,
+        }
     }
 
     /// Waits for the next item; `None` once this node has left the mesh and everything was read.
@@ -144,22 +125,17 @@ impl<T> Subscribed<T> {
     /// Polls for the next item. Without a context, no waker is registered.
     fn poll(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Option<T>> {
         loop {
-            if let Some(report) = self.progress.as_mut().and_then(|progress| progress.report.take()) {
+            if let Some(report) = self.progress.as_mut().and_then(|progress| progress.take_report()) {
                 return Poll::Ready(Some(report));
             }
-            let next = match ready!(self.poll_prelude(context.as_deref_mut())) {
-                Some(item) => Some(item),
-                None => match &mut context {
-                    Some(context) => match self.receiver.poll_next(context) {
-                        Poll::Ready(next) => next,
-                        Poll::Pending => {
-                            self.apply_checkpoints();
-                            return Poll::Pending;
-                        }
-                    },
-                    None => self.receiver.try_next(),
-                },
-            };
+            let next = ready!(match self.unsealer.take() {
+                None => self.poll_queued(context.as_deref_mut()),
+                Some((mut unsealer, poll)) => {
+                    let next = poll(self, &mut unsealer, context.as_deref_mut());
+                    self.unsealer = Some((unsealer, poll));
+                    next
+                }
+            });
             let is_next = next.as_ref().is_none_or(|item| self.mark_read(item) && self.is_current(item));
             self.apply_checkpoints();
             if is_next {
@@ -168,35 +144,28 @@ impl<T> Subscribed<T> {
         }
     }
 
-    /// Polls for the next item of the subscription's history. Returns `None` once the history is finished and
-    /// the subscription reads live messages.
-    fn poll_prelude(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Option<T>> {
-        while let Some(progress) = &mut self.progress
-            && let Some(prelude) = &mut progress.prelude
+    fn poll_queued(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Option<T>> {
+        if let Some(progress) = &mut self.progress
+            && let Some(item) = ready!(progress.poll_prelude(&mut self.receiver, context.as_deref_mut()))
         {
-            match ready!(prelude.poll_next(context.as_deref_mut())) {
-                Next::Item(item) => return Poll::Ready(Some(item)),
-                Next::Start(reader) => (progress.reader, progress.latest) = (Some(*reader), false),
-                Next::Checkpoint(checkpoint) => {
-                    progress.reader.iter_mut().for_each(|reader| checkpoint.apply(reader));
-                }
-                Next::Live(receiver) => {
-                    receiver.inherit(&self.receiver);
-                    (self.receiver, progress.prelude) = (receiver, None);
-                }
-                Next::Abandoned => progress.prelude = None,
-            }
+            return Poll::Ready(Some(item));
         }
-        Poll::Ready(None)
+        let Some(context) = context else { return Poll::Ready(self.receiver.try_next()) };
+        let next = self.receiver.poll_next(context);
+        if next.is_pending() {
+            self.apply_checkpoints();
+        }
+        next
+    }
+
+    /// Returns the message that has left the queue, but waits for its key. No checkpoint may pass it.
+    fn held(&self) -> Option<&Message> {
+        self.unsealer.as_ref()?.0.held()
     }
 
     fn apply_checkpoints(&mut self) {
-        let Some(Progress { reader, start, prelude: None, .. }) = self.progress.as_deref_mut() else {
-            return;
-        };
-        while let Some(checkpoint) = self.receiver.take_checkpoint() {
-            *reader = reader.take().or_else(|| start.get().cloned());
-            reader.iter_mut().for_each(|reader| checkpoint.apply(reader));
+        if self.held().is_none() {
+            self.progress.iter_mut().for_each(|progress| progress.apply_checkpoints(&self.receiver));
         }
     }
 
@@ -204,20 +173,10 @@ impl<T> Subscribed<T> {
     /// publish, and for a superseded value in a subscription to latest values.
     fn is_current(&mut self, item: &T) -> bool {
         let Some(message) = (self.as_message)(item) else { return true };
-        let screening = match self.progress.as_deref_mut() {
-            // The id of such a message is not recorded, so that a retry after the start time is yielded.
-            Some(Progress { since: Some(since), .. }) if message.history && message.published < *since => {
-                return false;
-            }
-            Some(Progress { registers: Some((registers, to_item)), report, .. })
-                if Registers::is_value(message) =>
-            {
-                let (screening, overflow) = registers.screen(message);
-                *report = overflow.map(*to_item).or_else(|| report.take());
-                screening
-            }
-            _ if self.recent_ids.admit(message) => Screening::Yield,
-            _ => Screening::Duplicate,
+        let screening = match self.progress.as_mut().and_then(|progress| progress.screen(message)) {
+            Some(screening) => screening,
+            None if self.recent_ids.admit(message) => Screening::Yield,
+            None => Screening::Duplicate,
         };
         if screening == Screening::Duplicate {
             self.driver.registry().note_deduplicated();
@@ -227,20 +186,31 @@ impl<T> Subscribed<T> {
 
     /// Advances the cursor past an item, and returns whether the item was unread.
     fn mark_read(&mut self, item: &T) -> bool {
-        let Some(progress) = &mut self.progress else { return true };
-        if progress.reader.is_none() {
-            progress.reader = progress.start.get().cloned();
-        }
-        let Some(reader) = &mut progress.reader else { return true };
-        let (since_ms, is_new) = (reader.cursor().since_ms, self.receiver.read(item, reader));
-        if reader.cursor().since_ms != since_ms {
-            progress.report = progress.overflow.take();
-        }
-        is_new
+        self.progress.as_mut().is_none_or(|progress| progress.mark_read(item, &self.receiver))
     }
 }
 
 impl Subscribed<Incoming> {
+    /// Subscribes to the messages of `channels` that have at most `largest` bytes.
+    pub(crate) fn open(driver: &DriverHandle, channels: Result<Channels, NameError>, largest: usize) -> Self {
+        let receiver = match &channels {
+            Ok(channels) => driver.messages(channels, largest),
+            Err(error) => driver.registry().failed(Incomplete::invalid_channel(error.clone())),
+        };
+        let unsealer =
+            driver.durable().sealing().map(|it| AssertUnwindSafe(Unsealer::new(it.clone(), largest)));
+        let unsealer = unsealer.map(|it| (Box::new(it), Self::poll_unsealed as PollUnsealed<_>));
+        Self { unsealer, ..Self::new(receiver, driver.clone(), channels) }
+    }
+
+    fn poll_unsealed(
+        &mut self,
+        unsealer: &mut Unsealer,
+        mut context: Option<&mut Context<'_>>,
+    ) -> Poll<Option<Incoming>> {
+        unsealer.poll_next(context.as_ref().map(|it| it.waker()), || self.poll_queued(context.as_deref_mut()))
+    }
+
     /// Applies backpressure instead of dropping messages when the reader is slow.
     ///
     /// Messages that do not fit into the queue stay in this node's retention, and the subscription reads them
@@ -267,7 +237,8 @@ impl Subscribed<Incoming> {
     /// }
     /// # Ok(()) }
     /// ```
-    pub fn lossless(self) -> Self {
+    pub fn lossless(mut self) -> Self {
+        self.unsealer.iter_mut().for_each(|(unsealer, _)| unsealer.wait_for_keys());
         self.driver.registry().make_lossless(&self.receiver);
         self
     }
@@ -289,9 +260,8 @@ impl Subscribed<Incoming> {
     /// ```
     pub fn close(&mut self) {
         self.receiver.drain();
-        if let Some(prelude) = self.progress.as_mut().and_then(|progress| progress.prelude.as_mut()) {
-            prelude.close();
-        }
+        self.unsealer.iter_mut().for_each(|(unsealer, _)| unsealer.close());
+        self.progress.iter_mut().for_each(|progress| progress.close());
     }
 
     /// Makes a subscription to a channel or a pattern start with past messages. It can start with the most
@@ -407,7 +377,8 @@ impl Subscribed<Incoming> {
     }
 
     async fn begin(self, mut history: History, mode: Mode) -> Result<Self, HistoryError> {
-        let Self { receiver: before, driver, channels, as_message, .. } = self;
+        let Self { receiver: before, driver, channels, as_message, mut unsealer, .. } = self;
+        unsealer.iter_mut().for_each(|(unsealer, _)| unsealer.restart());
         let resumes_latest = mode == Mode::ResumeLatest;
         let (largest, lossless) = (before.largest(), before.is_lossless());
         let channels = channels?;
@@ -417,19 +388,15 @@ impl Subscribed<Incoming> {
             Channels::Matching(pattern) => pattern.as_name(),
             Channels::One(name) => name,
         };
-        let (recent_ids, from) = match &mut history {
+        let recent_ids = match &mut history {
             History::From(cursor) if cursor.channel != *name => {
                 let (cursor, channel) = (cursor.channel.to_string(), name.to_string());
                 return Err(HistoryError::OtherChannel { cursor, channel });
             }
-            History::From(cursor) => (RecentIds::take_from(cursor), Some(cursor.clone())),
-            _ => (RecentIds::default(), None),
+            History::From(cursor) => RecentIds::take_from(cursor),
+            _ => RecentIds::default(),
         };
-        let latest = history == History::Latest;
-        let now_ms = driver.registry().clock().now_ms();
-        let earlier_runs = || from.clone().map(|mut cursor| Yielded::new(cursor.take_value_dates(), now_ms));
-        let registers = (latest || resumes_latest)
-            .then(|| (Registers::new(earlier_runs()), Incoming::Incomplete as ToItem<_>));
+        let progress = Progress::new(&channels, &history, mode, driver.registry().clock().now_ms());
         let begin = |reply| Command::History {
             channels: channels.clone(),
             largest,
@@ -440,24 +407,14 @@ impl Subscribed<Incoming> {
             reply,
         };
         let Started { prelude, receiver, start } = driver.ask(begin).await?;
-        let progress = Progress {
-            prelude: Some(prelude),
-            overflow: Some(report(&channels, IncompleteReason::HistoryTruncated)),
-            start,
-            reader: None,
-            from,
-            since: if let Mode::Since(time) = mode { Some(time) } else { None },
-            latest,
-            registers,
-            report: None,
-        };
         Ok(Self {
             receiver,
             driver,
             channels: Ok(channels),
-            progress: Some(Box::new(progress)),
+            progress: Some(Box::new(progress.started(prelude, start))),
             recent_ids,
             as_message,
+            unsealer,
         })
     }
 
@@ -491,9 +448,7 @@ impl Subscribed<Incoming> {
     }
 
     fn is_in_history(&self) -> bool {
-        self.progress.as_ref().is_some_and(|progress| {
-            progress.prelude.is_some() || progress.report.is_some() || self.receiver.has_initial_items()
-        })
+        self.progress.as_ref().is_some_and(|progress| progress.is_in_history(&self.receiver, self.held()))
     }
 
     /// Returns the read position, which can be stored to resume from it with [`History::From`].
@@ -528,17 +483,7 @@ impl Subscribed<Incoming> {
     /// ```
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
-        let progress = self.progress.as_ref()?;
-        if progress.latest && self.receiver.has_initial_items() {
-            return None;
-        }
-        let reader = progress.reader.as_ref().or_else(|| progress.start.get());
-        let mut cursor = reader.map(|reader| reader.cursor().clone()).or_else(|| progress.from.clone())?;
-        match progress.registers.as_ref().filter(|_| cursor.relies_on_archive()) {
-            Some((registers, _)) => cursor.set_value_dates(registers.yielded().dates()),
-            // Drop the value timestamps of an earlier run: they do not cover the values read in this one.
-            None => _ = cursor.take_value_dates(),
-        }
+        let mut cursor = self.progress.as_ref()?.cursor(&self.receiver, self.held())?;
         self.recent_ids.save_in(&mut cursor);
         Some(cursor)
     }

@@ -32,6 +32,10 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// resolution of one second.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
+/// How long an expelled node waits for its neighbors to close their links. If it left first, they would report a
+/// departure instead of the expulsion.
+const DEPARTURE_DELAY: Duration = Duration::from_secs(1);
+
 /// Number of extra entries allowed in the table of certificate expiry times before it is rebuilt. The slack
 /// absorbs member churn, so that rebuilds are rare (a guess).
 const EXPIRIES_SPARE: usize = 1024;
@@ -83,6 +87,8 @@ pub(super) struct Certificates {
     /// The certificate in this node's member record.
     own: Arc<MemberCertificate>,
     expulsions: Expulsions,
+    /// When this node leaves at the latest, once it has verified its own expulsion.
+    departure: Option<Instant>,
     expiries: Expiries,
     /// Size above which `expiries` is rebuilt by revalidating all members.
     expiries_max: usize,
@@ -101,6 +107,7 @@ impl Certificates {
             reloader,
             rechecks: VecDeque::new(),
             budget: 0,
+            departure: None,
             expiries: Expiries::default(),
             expiries_max: EXPIRIES_SPARE,
             _watcher: watcher,
@@ -133,6 +140,8 @@ impl Certificates {
         self.budget = RECHECKS_PER_WAKE;
         let expelled = self.expulsions.verify_some(cx);
         if !expelled.is_empty() {
+            let departure = self.expulsions.applies_to_self().then(|| Instant::now() + DEPARTURE_DELAY);
+            self.departure = self.departure.or(departure);
             return self.queue_expelled(cx, &expelled);
         }
         if self.expiries.len() > self.expiries_max {
@@ -164,6 +173,12 @@ impl Certificates {
             }
             return Some(node);
         }
+    }
+
+    /// Returns `true` once, when this node must leave because of its own expulsion.
+    pub(super) fn take_departure(&mut self, cx: &Context) -> bool {
+        let is_alone = || cx.core.with(|core, _| core.neighbors().next().is_none());
+        self.departure.take_if(|due| *due <= Instant::now() || is_alone()).is_some()
     }
 
     pub(super) fn receive_expulsion(&mut self, expulsion: Expulsion) {
@@ -225,7 +240,8 @@ impl Certificates {
         let now = Instant::now();
         if self.rechecks.is_empty() && !self.expulsions.has_pending() {
             let expiry = self.expiries.first().unwrap_or(Duration::MAX);
-            now + expiry.saturating_sub(unix_time()).min(CHECK_INTERVAL_MAX)
+            let check = now + expiry.saturating_sub(unix_time()).min(CHECK_INTERVAL_MAX);
+            self.departure.map_or(check, |departure| departure.min(check))
         } else {
             now
         }

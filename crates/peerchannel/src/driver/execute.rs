@@ -9,7 +9,7 @@ use super::certificates::Certificates;
 use super::command::Command;
 use super::history::Request;
 use super::{Driver, access};
-use crate::types::{DirectError, ExpelError};
+use crate::types::{CertificateRefusal, DirectError, ExpelError, MeshEvent};
 
 impl Driver {
     /// Executes a command. Errors in sending a reply are ignored: they only mean that the caller stopped waiting.
@@ -105,6 +105,16 @@ impl Driver {
             Command::Invite { invitation, reply } => _ = reply.send(self.view().ticket(invitation)),
         }
         self.drain();
+    }
+
+    /// No member accepts anything from this node any more, so its application must not believe otherwise.
+    pub(super) fn leave_as_expelled(&mut self) {
+        let info = &self.cx.info;
+        if info.checks_own_rights && !self.shutdown.is_leaving() {
+            let (node, name, reason) = (info.node, info.name.clone(), CertificateRefusal::Revoked);
+            self.cx.registry.event(MeshEvent::Expelled { node, name, reason });
+            self.leave(Some(Duration::ZERO));
+        }
     }
 
     fn leave(&mut self, timeout: Option<Duration>) {

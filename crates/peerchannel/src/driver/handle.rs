@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use peerchannel_mesh::{Filter, PublishError as Rejection, Unsent};
 use peerchannel_store::{OutboxEntry, OutboxMessage};
+use peerchannel_wire::limits::SEAL_OVERHEAD_MAX;
 use peerchannel_wire::{ChannelName, Channels, MemberName, NodeId};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -75,6 +76,8 @@ impl DriverHandle {
 
     /// Opens the queue of a subscription. If this member may read none of `channels`, it yields only a report.
     pub(crate) fn messages(&self, channels: &Channels, largest: usize) -> QueueReceiver<Incoming> {
+        // The subscription applies the exact limit once it has the plaintext.
+        let largest = largest.saturating_add(self.durable().sealing().map_or(0, |_| SEAL_OVERHEAD_MAX));
         match self.info().rights.check_read(channels) {
             Ok(()) => self.registry().messages(channels, largest),
             Err(missing) => self.registry().failed(Incomplete::forbidden(channels.name().cloned(), missing)),

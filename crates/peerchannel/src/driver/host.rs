@@ -7,7 +7,7 @@ use peerchannel_mesh::{Node, Time};
 use peerchannel_security::{AdmissionRule, Certification, HistoryTrust};
 use peerchannel_store::Store;
 use peerchannel_wire::{
-    ChannelName, Channels, MemberName, MemberStatus, NodeId, Sequence, StreamId, Watermark,
+    ChannelName, Channels, MemberName, MemberStatus, NodeId, Rights, Sequence, StreamId, Watermark,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -73,6 +73,18 @@ impl Host {
         self.certification.as_ref().is_some_and(Certification::has_restricted)
     }
 
+    /// Returns the rights of a member or a former publisher. Before any limits are known, everybody has all.
+    pub(crate) fn rights_of(&self, node: NodeId) -> Option<Rights> {
+        if node == self.info.node {
+            return Some(self.info.rights.clone());
+        }
+        if !self.has_restricted() {
+            return Some(Rights::ALL);
+        }
+        let current = self.with(|core, _| Some(core.record_of(node)?.rights().clone())).ok().flatten();
+        current.or_else(|| Some(self.former_records.get(node)?.record.rights().clone()))
+    }
+
     pub(crate) fn expelled_through(&self, name: &MemberName) -> Option<u64> {
         self.certification.as_ref()?.expelled_through(name)
     }
@@ -88,10 +100,6 @@ impl Host {
     /// Returns the other live archives that may store a channel.
     pub(super) fn archives_of(&self, channel: &ChannelName) -> Vec<NodeId> {
         self.archives().live(&Channels::One(channel.clone())).map(Archive::node).collect()
-    }
-
-    pub(crate) const fn max_message(&self) -> usize {
-        self.config.max_message
     }
 
     pub(crate) const fn is_standalone(&self) -> bool {

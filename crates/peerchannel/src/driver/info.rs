@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use peerchannel_mesh::Node;
 use peerchannel_wire::{
-    Channels, CredentialKind, Epoch, MemberName, MeshId, MeshName, NodeId, Rights, Sequence, StreamId,
+    Channels, CredentialKind, Epoch, MemberName, MeshId, MeshName, NodeId, Rights, SealedChannels, Sequence,
+    StreamId,
 };
 use tokio::sync::watch;
 
@@ -29,8 +30,13 @@ pub(crate) struct MeshInfo {
     pub(crate) local_address: SocketAddr,
     /// The rights to which this node holds itself.
     pub(crate) rights: Rights,
+    /// False only in tests of what other members enforce.
+    pub(crate) checks_own_rights: bool,
     /// The credential, if the node joined as an enrolled member.
     pub(crate) member: Option<MemberSource>,
+    pub(crate) sealed: SealedChannels,
+    /// The size of the largest payload that the application may publish, before it is sealed.
+    pub(crate) max_message: usize,
 }
 
 impl MeshInfo {

@@ -156,6 +156,11 @@ const METRICS: &[Metric] = &[
     optional_gauge("peerchannel_outbox_bytes", Unit::Bytes, |s| Some(s.store?.outbox_bytes), "Bytes that count against the outbox's limit"),
     optional_gauge("peerchannel_outbox_limit_bytes", Unit::Bytes, |s| Some(s.store?.outbox_bytes_max), "The outbox's limit"),
     optional_gauge("peerchannel_certificate_expiry_timestamp_seconds", Unit::Seconds, |s| Some(s.certificate_expiry?.duration_since(UNIX_EPOCH).ok()?.as_secs()), "Unix time at which this node's certificate expires"),
+    optional_counter("peerchannel_sealed_total", Unit::Count, |s| Some(s.sealing?.sealed), "Messages that this node encrypted"),
+    optional_counter("peerchannel_undecryptable_total", Unit::Count, |s| Some(s.sealing?.undecryptable), "Sealed messages that subscriptions skipped as invalid or without a key"),
+    optional_counter("peerchannel_key_requests_total", Unit::Count, |s| Some(s.sealing?.key_requests), "Requests to other members for the key of a message"),
+    optional_gauge("peerchannel_keyring_bytes", Unit::Bytes, |s| Some(s.sealing?.keyring_bytes), "Size of the keyring"),
+    optional_counter("peerchannel_keys_evicted_total", Unit::Count, |s| Some(s.sealing?.keys_evicted), "Entries evicted from a full keyring"),
 ];
 
 enum Handle {

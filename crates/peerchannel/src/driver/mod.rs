@@ -65,6 +65,7 @@ mod rejoin;
 mod replay;
 mod replies;
 mod requester;
+mod sealing;
 mod shared;
 mod signals;
 mod start;
@@ -121,6 +122,7 @@ pub(crate) use self::invite::Invitation;
 pub(crate) use self::member_link::connect_to_member;
 pub(crate) use self::replay::report;
 pub(crate) use self::requester::Workers;
+pub(crate) use self::sealing::{Sealers, Unsealer};
 pub(crate) use self::start::{Plan, Secret, start, stretch};
 pub(crate) use self::writes::KeyedWrite;
 
@@ -264,6 +266,9 @@ impl Driver {
         }
         if let Some(certificates) = self.credentials.certificates_mut() {
             certificates.start_rechecks(&self.cx);
+            if certificates.take_departure(&self.cx) {
+                self.leave_as_expelled();
+            }
             self.expel_rejected();
         }
         self.credentials.password().poll(&self.cx, &self.links, &mut self.tasks);
@@ -465,6 +470,9 @@ impl Driver {
         if let Some(certificates) = self.credentials.certificates() {
             // A failure was reported when the expulsion arrived.
             let _ = certificates.expulsion_store().flush().await;
+        }
+        if let Some(sealing) = self.cx.durable.sealing() {
+            let _ = sealing.keys().save().await;
         }
         self.tasks.await_writes().await;
         self.recording.end(&self.view().stats());

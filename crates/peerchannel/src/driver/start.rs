@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use peerchannel_mesh::{Filter, Me, Role};
 use peerchannel_security::{
     Admission, AdmissionRule, CertificateFault, ExpulsionFault, Password, StretchError, StretchedPassword,
@@ -37,6 +38,7 @@ use super::queues::Queues;
 use super::reachability::Reachability;
 use super::replay;
 use super::replies::PendingReplies;
+use super::sealing::{self, Keys};
 use super::shared::SharedCore;
 use super::subscriptions::Subscriptions;
 use super::tasks::Tasks;
@@ -59,6 +61,8 @@ pub(crate) struct Plan {
     pub(crate) certificate: Option<CertificateSource>,
     /// False only in tests of what other members enforce.
     pub(crate) checks_own_rights: bool,
+    /// The entries of the keyring that a newcomer has received from its inviter.
+    pub(crate) keyring: Vec<Bytes>,
     /// The application's rule for admitting peers that have a valid credential.
     pub(crate) rule: Option<AdmissionRule>,
     pub(crate) resolvers: Vec<CheckedChoice>,
@@ -135,6 +139,16 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
             return Err(JoinError::NameOfCertificate { certified, asked });
         }
     }
+    let sealed = member.as_ref().map(|it| it.credential().sealed_channels().clone()).unwrap_or_default();
+    let max_message = plan.config.mesh.max_message;
+    if !sealed.is_empty() {
+        sealing::allow_for_overhead(&mut plan.config.mesh);
+    }
+    // Stored messages are kept together with their keys, also if the member file is read-only.
+    let key_folders = [
+        member.as_ref().and_then(|member| Some(member.path()?.with_added_extension("keys"))),
+        plan.store.as_ref().and_then(|store| Some(store.folder()?.join("keys"))),
+    ];
     let (store, revocations) = match plan.store {
         Some(options) if plan.role == Role::Transient => {
             Some(durable::Local::open(options.outbox_only(), mesh).await?)
@@ -165,11 +179,21 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         }
         // Stored expulsions must apply before any peer can be admitted.
         expulsions.iter().for_each(|expulsion| certification.expel(expulsion));
+        if plan.checks_own_rights && certification.is_expelled(&certification.own()) {
+            return Err(JoinError::Expelled { name: plan.name.to_string() });
+        }
         if member.is_some() {
             certification.expect_restricted();
         } else if !plan.config.mesh.origin_auth {
             certification.refuse_restricted();
         }
+    }
+    let mut keys = None;
+    if let Some((member, certification)) =
+        member.as_ref().zip(certification.clone()).filter(|_| !sealed.is_empty())
+    {
+        let folders = key_folders.into_iter().flatten().collect();
+        keys = Some(Keys::open((mesh, &member.credential()), certification, folders, plan.keyring).await?);
     }
     let local = Local { node: node.state(), certification: certification.as_ref() };
     let (mut discovery, rendezvous) =
@@ -257,7 +281,10 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         epoch: watch::Sender::new(epoch),
         local_address: state.local_address,
         rights,
+        checks_own_rights: plan.checks_own_rights,
         member,
+        sealed,
+        max_message,
     });
     let (inbox, commands, arrivals) = Inbox::new();
     let (relays, suggested) =
@@ -270,6 +297,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         relays,
     });
     let sessions = listeners.accept_builtin(Builtin::Replay);
+    let key_sessions = keys.as_ref().map(|_| listeners.accept_builtin(Builtin::Keys));
     let report = plan.config.diagnostics.then(|| commands.downgrade()).map(|driver| {
         move || {
             let driver = driver.clone();
@@ -300,7 +328,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         archive,
         copied: watch::Sender::default(),
     };
-    let durable = Arc::new(Durable::new(host, store));
+    let durable = Arc::new(Durable::new(host, store, keys));
     let handle = DriverHandle::new(Shared {
         info: info.clone(),
         commands,
@@ -342,6 +370,8 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
                 ));
             }
         }
+        let sealing = durable.sealing().zip(key_sessions).map(|(sealing, sessions)| sealing.tasks(sessions));
+        sealing.into_iter().flatten().for_each(|task| driver.tasks.spawn_background(task));
         driver.tasks.spawn_background(replay::serve(durable, sessions));
         driver.tasks.spawn_background(diagnostics);
         // A custodian is in no hurry, and picks its neighbors from all answers.

@@ -163,6 +163,7 @@ impl View<'_> {
             admissions_refused: self.cx.registry.admissions_refused(),
             certificate_expiry: self.credentials.certificates().and_then(Certificates::expiry),
             store: store.map(|(status, outbox)| store_report::stats(&status, outbox.limit())),
+            sealing: self.cx.durable.sealing().map(|sealing| sealing.stats()),
         }
     }
 

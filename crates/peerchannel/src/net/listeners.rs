@@ -25,6 +25,7 @@ pub(crate) enum Builtin {
     Replay,
     Diagnostics,
     Renewal,
+    Keys,
 }
 
 impl Builtin {
@@ -34,6 +35,7 @@ impl Builtin {
             Self::Replay => "$peerchannel/replay",
             Self::Diagnostics => "$peerchannel/diagnostics",
             Self::Renewal => "$peerchannel/renewal",
+            Self::Keys => "$peerchannel/keys",
         }
     }
 
@@ -42,13 +44,13 @@ impl Builtin {
     pub(super) fn check_opener(channel: &ChannelName, opener: &Rights) -> Result<(), MissingRight> {
         match Self::of(channel) {
             Some(Self::Diagnostics) => opener.check(Right::Diagnostics),
-            Some(Self::Replay | Self::Renewal) => Ok(()),
+            Some(Self::Replay | Self::Renewal | Self::Keys) => Ok(()),
             None => opener.check_exchange(channel),
         }
     }
 
     pub(super) fn of(channel: &ChannelName) -> Option<Self> {
-        [Self::Replay, Self::Diagnostics, Self::Renewal]
+        [Self::Replay, Self::Diagnostics, Self::Renewal, Self::Keys]
             .into_iter()
             .find(|kind| kind.channel() == channel.as_str())
     }

@@ -257,6 +257,16 @@ pub enum JoinError {
     /// Rights apply, but `origin_auth` is off.
     #[error("rights need signed messages: leave origin_auth on")]
     RightsWithoutSignatures,
+    /// An earlier run has learned that this member is expelled.
+    #[error(
+        "the certificate of {name:?} was revoked by an expulsion: with a member file, delete it and ask for a new \
+         invitation; otherwise ask for a new certificate"
+    )]
+    #[non_exhaustive]
+    Expelled {
+        /// The member's name.
+        name: String,
+    },
     /// A ticket that enrolls was given to a member that has enrolled with another one.
     #[error(
         "{} already holds the member {name:?}: delete it if that member was expelled or has expired, or name a new member file",
@@ -342,6 +352,11 @@ pub enum PublishError {
     /// This member may not publish in the channel.
     #[error(transparent)]
     Forbidden(#[from] MissingRight),
+    /// The channel is sealed, and this member can neither use shared keys nor make its own.
+    #[error(
+        "there is no key for the sealed channel: this member is expelled, or its keyring is full; start the owner"
+    )]
+    NoKey,
 }
 
 /// Why a message is not known to be committed.

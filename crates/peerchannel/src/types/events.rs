@@ -170,6 +170,8 @@ pub enum MeshEvent {
     /// A member's certificate was revoked, was expelled or has expired, so it is no longer a member, regardless of its
     /// links and messages. [`MemberDown`](Self::MemberDown) follows, and [`NeighborDown`](Self::NeighborDown)
     /// if there was a link.
+    ///
+    /// If `node` is this node, it has verified its own [expulsion](crate::Mesh::expel), and leaves the mesh.
     Expelled {
         /// The node.
         node: NodeId,

@@ -172,6 +172,8 @@ pub struct Gap {
     pub untrusted: bool,
     /// Whether an archive's copy is damaged and no other source has the messages; `reason` is then `Gone`.
     pub damaged: bool,
+    /// Whether the message is in a sealed channel, and is invalid or its key was not found; `reason` is then `Filtered`.
+    pub undecryptable: bool,
     // Whether the only evidence of the messages is a neighbor's listing. The gap then moves no cursor.
     pub(crate) hearsay: bool,
 }
@@ -196,6 +198,7 @@ impl Gap {
             history: false,
             untrusted: false,
             damaged: false,
+            undecryptable: false,
             hearsay: false,
         }
     }
@@ -214,6 +217,7 @@ impl Gap {
             history,
             untrusted: false,
             damaged: false,
+            undecryptable: false,
             hearsay: false,
         }
     }
@@ -233,6 +237,9 @@ impl fmt::Display for Gap {
             GapReason::Gone => "no longer retained",
             GapReason::Filtered if self.untrusted => {
                 "its certificate is revoked, missing or from an untrusted CA: see trust-history"
+            }
+            GapReason::Filtered if self.undecryptable => {
+                "sealed, and no key that this member could get opens it"
             }
             GapReason::Filtered => "blocked by a propagation filter",
             GapReason::TimedOut => "not recovered in time",

@@ -38,7 +38,9 @@ pub use self::permission_error::{EnrollError, ExpelError, InviteMemberError, Mem
 pub use self::quantity::{ParseQuantityError, parse_duration, parse_size};
 pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
 pub use self::request_error::{ReplyError, RequestError};
-pub use self::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, Status};
+pub use self::status::{
+    Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, SealingStats, Status,
+};
 pub use self::store::{StoreId, StoreOptions, StoreStats, StoreStatus, StoredError};
 
 pub(crate) use self::message::Author;

@@ -174,6 +174,24 @@ pub struct MeshStats {
     pub certificate_expiry: Option<SystemTime>,
     /// The metrics of this node's store, if it has one.
     pub store: Option<StoreStats>,
+    /// The metrics of sealed channels, if the mesh has any.
+    pub sealing: Option<SealingStats>,
+}
+
+/// The metrics of a node in a mesh with [sealed channels](crate::security::create_sealed_mesh).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SealingStats {
+    /// Messages that this node has encrypted.
+    pub sealed: u64,
+    /// Messages that subscriptions skipped because they could not be decrypted, counted per subscription.
+    pub undecryptable: u64,
+    /// Times that this node asked another member for the key of a message.
+    pub key_requests: u64,
+    /// Size of the keyring in bytes.
+    pub keyring_bytes: u64,
+    /// Entries that were evicted because the keyring was full.
+    pub keys_evicted: u64,
 }
 
 /// A node that this one has banned: see [`Mesh::ban`](crate::Mesh::ban).

@@ -103,6 +103,13 @@ impl StoreOptions {
         self
     }
 
+    pub(crate) fn folder(&self) -> Option<&Path> {
+        match &self.location {
+            Location::Folder(folder) => Some(folder),
+            Location::Disk(_) => None,
+        }
+    }
+
     pub(crate) fn may_block(&self) -> bool {
         match &self.location {
             Location::Folder(_) => true,

@@ -9,7 +9,7 @@ use peerchannel_wire::{Attributes, ChannelName, Channels};
 use super::Channel;
 use crate::api::{Published, Sent, Subscription};
 use crate::driver::{Accepted, PublishLane, WhenBusy, cooperate};
-use crate::types::{Incomplete, PublishError};
+use crate::types::PublishError;
 
 /// Publishing and subscribing.
 impl Channel {
@@ -45,8 +45,8 @@ impl Channel {
         let channel = self.check_publish(&payload)?;
         if self.driver.durable().publish_outbox().is_none() {
             cooperate().await;
-            if let Some(result) = self.driver.publish_now(channel, Unsent::new(Bytes::new(), payload.clone()))
-            {
+            let message = self.seal_now(channel, Unsent::new(Bytes::new(), payload.clone()))?;
+            if let Some(result) = message.and_then(|message| self.driver.publish_now(channel, message)) {
                 return Ok(Published::new((result?, None), &self.driver));
             }
         }
@@ -77,12 +77,7 @@ impl Channel {
     /// ```
     pub fn subscribe(&self) -> Subscription {
         self.warn_of_pattern();
-        let registry = self.driver.registry();
-        let receiver = match &self.name {
-            Ok(name) => self.driver.messages(&Channels::named(name.clone()), self.largest),
-            Err(error) => registry.failed(Incomplete::invalid_channel(error.clone())),
-        };
-        Subscription::new(receiver, self.driver.clone(), self.name.clone().map(Channels::named))
+        Subscription::open(&self.driver, self.name.clone().map(Channels::named), self.largest)
     }
 
     /// Publishes like [`publish`](Self::publish), but fails immediately under backpressure.
@@ -90,7 +85,7 @@ impl Channel {
     /// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
     ///
     /// # Errors
-    /// [`PublishError::Rejected`] with `Busy` where `publish` would wait.
+    /// [`PublishError::Rejected`] with `Busy` where `publish` would wait, also for the keys of a sealed channel.
     ///
     /// # Examples
     /// ```
@@ -170,7 +165,10 @@ impl Channel {
                 self.submit(payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait).await?;
             return Ok(Published::new((accepted, None), &self.driver));
         }
-        let key = (self.check_publish(&payload)?.clone(), key);
+        let channel = self.check_publish(&payload)?;
+        let message = Unsent::new(key, payload).with_attributes(attributes);
+        let Unsent { key, payload, attributes, .. } = self.seal(channel, message, WhenBusy::Wait).await?;
+        let key = (channel.clone(), key);
         let written = self.driver.durable().writes().publish(&self.driver, key, attributes, payload).await?;
         Ok(Published::new(written, &self.driver))
     }
@@ -181,7 +179,7 @@ impl Channel {
     /// filters of several meshes publish in a cycle at the same time, the call that closes the cycle fails.
     ///
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
-    /// while other publishers wait, and with an outbox unless the node is
+    /// while other publishers wait, while a sealed channel waits for its key, and with an outbox unless the node is
     /// [standalone](crate::Join::standalone). Fall back to `publish_keyed` in that case.
     ///
     /// Of two values of a key, the one with the later timestamp wins. This call does not wait to learn the
@@ -199,6 +197,7 @@ impl Channel {
         if self.driver.durable().publish_outbox().is_some() {
             return Ok(None);
         }
+        let Some(message) = self.seal_now(channel, message)? else { return Ok(None) };
         let written = if message.key.is_empty() {
             self.driver.publish_now(channel, message).transpose()?.map(|accepted| (accepted, None))
         } else {
@@ -307,11 +306,47 @@ impl Channel {
     async fn submit(
         &self,
         payload: Bytes,
-        lane: PublishLane,
+        mut lane: PublishLane,
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
-        let channel = self.check_publish(&payload)?.clone();
-        self.driver.publish(channel, payload, lane, when_busy).await
+        let (channel, mut message) = (self.check_publish(&payload)?, Unsent::new(Bytes::new(), payload));
+        if self.is_sealed {
+            match &mut lane {
+                PublishLane::Reliable { attributes, .. } => message.attributes = std::mem::take(attributes),
+                PublishLane::Volatile { key, .. } => message.key = key.clone(),
+                PublishLane::Local { .. } => {}
+            }
+            message = self.seal(channel, message, when_busy).await?;
+        }
+        self.driver.publish(channel.clone(), message.payload, lane, when_busy).await
+    }
+
+    /// Encrypts a message if the channel is sealed. Cancel safe.
+    async fn seal(
+        &self,
+        channel: &ChannelName,
+        message: Unsent,
+        when_busy: WhenBusy,
+    ) -> Result<Unsent, PublishError> {
+        let Some(sealers) = self.sealers() else { return Ok(message) };
+        let sealed = match (sealers.seal_now(channel, &message), when_busy) {
+            (Some(sealed), _) => sealed?,
+            (None, WhenBusy::Fail) => return Err(Rejection::Busy.into()),
+            // Boxed, so that the usual case does not pay for the size of this future.
+            (None, WhenBusy::Wait) => Box::pin(sealers.seal(channel, &message)).await?,
+        };
+        if self.driver.durable().publish_outbox().is_some() {
+            Box::pin(sealers.persist()).await?;
+        }
+        Ok(sealed)
+    }
+
+    /// Encrypts a message if the channel is sealed, or returns `None` if that would have to wait for keys.
+    fn seal_now(&self, channel: &ChannelName, message: Unsent) -> Result<Option<Unsent>, PublishError> {
+        match self.sealers() {
+            None => Ok(Some(message)),
+            Some(sealers) => sealers.seal_now(channel, &message).transpose(),
+        }
     }
 
     /// Returns the channel's name, if it is valid, `payload` is within the handle's size limit, and the
@@ -321,8 +356,11 @@ impl Channel {
         if !self.may_publish {
             self.driver.info().rights.check_publish(channel)?;
         }
-        if payload.len() > self.largest {
-            return Err(Rejection::TooLarge { size: payload.len(), limit: self.largest }.into());
+        // In a mesh with sealed channels, the core's limit leaves room for the overhead.
+        let info = self.driver.info();
+        let limit = if info.sealed.is_empty() { self.largest } else { self.largest.min(info.max_message) };
+        if payload.len() > limit {
+            return Err(Rejection::TooLarge { size: payload.len(), limit }.into());
         }
         if self.driver.is_reentered() {
             return Err(PublishError::Reentrant);

@@ -14,7 +14,7 @@ use std::fmt;
 use peerchannel_wire::{ChannelName, Channels, NameError, Rights};
 
 pub use self::message::Publish;
-use crate::driver::DriverHandle;
+use crate::driver::{DriverHandle, Sealers};
 
 /// A named topic inside a mesh. Cheap to clone; counts as a handle of the mesh.
 ///
@@ -33,12 +33,25 @@ pub struct Channel {
     largest: usize,
     // Whether this member's rights allow it, so that a publish need not match patterns.
     may_publish: bool,
+    is_sealed: bool,
 }
 
 impl Channel {
     pub(crate) fn new(driver: DriverHandle, name: Result<ChannelName, NameError>) -> Self {
         let may_publish = name.as_ref().is_ok_and(|name| driver.info().rights.may_publish(name));
-        Self { driver, name, largest: usize::MAX, may_publish }
+        let is_sealed = name.as_ref().is_ok_and(|name| driver.info().sealed.contains(name));
+        Self { driver, name, largest: usize::MAX, may_publish, is_sealed }
+    }
+
+    /// Returns whether only the channel's readers can decrypt its messages; see
+    /// [`create_sealed_mesh`](crate::security::create_sealed_mesh).
+    #[must_use]
+    pub const fn is_sealed(&self) -> bool {
+        self.is_sealed
+    }
+
+    fn sealers(&self) -> Option<&Sealers> {
+        self.is_sealed.then(|| self.driver.durable().sealing()).flatten().map(|sealing| sealing.sealers())
     }
 
     /// Returns this member's rights, like [`Mesh::rights`](crate::Mesh::rights).

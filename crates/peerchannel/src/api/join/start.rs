@@ -47,6 +47,7 @@ pub(super) async fn start(mut join: Join) -> Result<Mesh, JoinError> {
         weak_password,
         certificate: join.credential.certificate.map(CertificateSource::Files),
         checks_own_rights: !join.credential.ignores_own_rights,
+        keyring: Vec::new(),
         rule: join.rule,
         resolvers,
         filter: join.filter,

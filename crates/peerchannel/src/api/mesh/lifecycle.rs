@@ -87,6 +87,9 @@ impl Mesh {
     /// member that takes over its messages. These are its own messages and those that it holds as a custodian
     /// for other publishers. [`events`](Self::events) reports the messages that no custodian took.
     ///
+    /// An enrolled member may take up to 2 s longer to renew an overdue certificate, and as long to pass on the keys
+    /// of sealed channels.
+    ///
     /// Leaving ends every handle, channel and subscription. Leaving twice is harmless. Dropping the future
     /// does not cancel leaving.
     ///
@@ -103,19 +106,26 @@ impl Mesh {
         self.leave_after_renewal(None).await;
     }
 
-    /// A member that only ever joins briefly would otherwise never renew its certificate.
+    /// A member that only ever joins briefly would otherwise never renew its certificate, or pass on its keys.
     async fn leave_after_renewal(&self, limit: Option<Duration>) {
         let member = self.driver.info().member.as_ref().filter(|_| self.is_online());
-        // The command fails only if the driver has already stopped.
-        match member.and_then(MemberSource::overdue_renewal) {
-            Some(renewal) => {
-                let driver = self.driver.clone();
-                tokio::spawn(async move {
-                    let _ = timeout(RENEWAL_WAIT, renewal).await;
-                    let _ = driver.command(Command::Leave(limit)).await;
-                });
+        let renewal = member.and_then(MemberSource::overdue_renewal);
+        let (driver, sealing) = (self.driver.clone(), member.and(self.driver.durable().sealing()).cloned());
+        let is_immediate = renewal.is_none() && sealing.is_none();
+        let leave = async move {
+            if let Some(renewal) = renewal {
+                let _ = timeout(RENEWAL_WAIT, renewal).await;
             }
-            None => _ = self.driver.command(Command::Leave(limit)).await,
+            if let Some(sealing) = sealing {
+                sealing.hand_over().await;
+            }
+            // The command fails only if the driver has already stopped.
+            let _ = driver.command(Command::Leave(limit)).await;
+        };
+        if is_immediate {
+            leave.await;
+        } else {
+            tokio::spawn(leave);
         }
         self.driver.stopped().await;
     }

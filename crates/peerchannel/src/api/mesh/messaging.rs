@@ -87,11 +87,7 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub fn subscribe_all(&self) -> Subscription {
-        Subscription::new(
-            self.driver.messages(&Channels::All, usize::MAX),
-            self.driver.clone(),
-            Ok(Channels::All),
-        )
+        Subscription::open(&self.driver, Ok(Channels::All), usize::MAX)
     }
 
     /// Subscribes to the channels that match a pattern with MQTT's wildcards; see [`ChannelPattern`].
@@ -115,8 +111,7 @@ impl Mesh {
     pub fn subscribe_matching(&self, pattern: impl AsRef<str>) -> Result<Subscription, PatternError> {
         let channels = Channels::Matching(ChannelPattern::new(pattern.as_ref())?);
         self.driver.hints().check(&channels);
-        let receiver = self.driver.messages(&channels, usize::MAX);
-        Ok(Subscription::new(receiver, self.driver.clone(), Ok(channels)))
+        Ok(Subscription::open(&self.driver, Ok(channels), usize::MAX))
     }
 
     /// Sends a message of at most 32 KiB to one member, and waits until that member's node has acknowledged

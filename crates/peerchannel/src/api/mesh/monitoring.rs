@@ -73,7 +73,7 @@ impl Mesh {
     /// [`max_message`](crate::MeshConfig::max_message).
     #[must_use]
     pub fn max_message(&self) -> usize {
-        self.driver.durable().host().max_message()
+        self.driver.info().max_message
     }
 
     /// Returns how much this node's [store](crate::Join::store) holds, or `None` without a store.

@@ -1,7 +1,7 @@
 //! The methods of [`Mesh`] for rights, enrollment and expulsion.
 
 use peerchannel_security::{Invitee, MemberCredential};
-use peerchannel_wire::{MemberName, NodeId, Rights};
+use peerchannel_wire::{ChannelPattern, MemberName, NodeId, Rights};
 
 use super::Mesh;
 use crate::api::MemberInvitation;
@@ -14,6 +14,21 @@ impl Mesh {
     #[must_use]
     pub fn rights(&self) -> &Rights {
         &self.driver.info().rights
+    }
+
+    /// Returns the rights of a member, or of the publisher of a message that this node has recently received, even if
+    /// it has left. A program that acts on behalf of a message's publisher should check them.
+    ///
+    /// Returns `None` for any other node of a mesh with rights, and inside a [`Filter`](crate::Filter).
+    #[must_use]
+    pub fn rights_of(&self, node: NodeId) -> Option<Rights> {
+        (!self.driver.is_reentered()).then(|| self.driver.durable().host().rights_of(node)).flatten()
+    }
+
+    /// Returns the patterns of the channels that the mesh [seals](crate::security::create_sealed_mesh).
+    #[must_use]
+    pub fn sealed_channels(&self) -> &[ChannelPattern] {
+        self.driver.info().sealed.patterns()
     }
 
     /// Returns this member's credential with its latest certificate, if it joined with one or with a ticket that
@@ -67,6 +82,9 @@ impl Mesh {
             return Err(ExpelError::Nameless);
         }
         let (nodes, store) = self.driver.ask(|reply| Command::Expel { name, reply }).await??;
+        if let Some(sealing) = self.driver.durable().sealing() {
+            sealing.update_keys().await;
+        }
         store.flush().await.map_err(|(path, error)| ExpelError::NotStored { path, error })?;
         Ok(nodes)
     }

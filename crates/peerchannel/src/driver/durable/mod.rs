@@ -31,7 +31,7 @@ use std::time::Duration;
 use peerchannel_mesh::{Node, Time};
 use peerchannel_runtime::HAS_FILES;
 use peerchannel_store::{Store, StoreError, Usage};
-use peerchannel_wire::{Channels, MeshId, Revocation, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Channels, MeshId, Revocation, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
 use self::committer::Committer;
@@ -44,6 +44,7 @@ pub(crate) use self::writer::Receipt;
 use self::writer::{Recency, Writer};
 use super::host::Host;
 use super::replay::{FrameReader, SessionError, record_of};
+use super::sealing::{Keys, Sealing};
 use super::writes::KeyedWrites;
 use crate::net::MemberStream;
 use crate::platform::blocking_if;
@@ -121,10 +122,12 @@ pub(crate) struct Durable {
     settler: Option<Arc<Settler>>,
     replay_turns: Arc<Semaphore>,
     writes: Arc<KeyedWrites>,
+    /// `None` unless the mesh has sealed channels.
+    sealing: Option<Arc<Sealing>>,
 }
 
 impl Durable {
-    pub(super) fn new(host: Host, local: Option<Local>) -> Self {
+    pub(super) fn new(host: Host, local: Option<Local>, keys: Option<Arc<Keys>>) -> Self {
         let replay_turns = Arc::new(Semaphore::new(REPLAYS_MAX));
         let (host, receipts) = (Arc::new(host), Arc::<Receipts>::default());
         let settler =
@@ -132,6 +135,7 @@ impl Durable {
         Self {
             settler: local.as_ref().map(settler),
             writes: Arc::new(KeyedWrites::new(host.clone())),
+            sealing: keys.map(|keys| Arc::new(Sealing::new(host.clone(), keys))),
             host,
             local,
             receipts,
@@ -252,6 +256,15 @@ impl Durable {
 
     pub(crate) fn writes(&self) -> &KeyedWrites {
         &self.writes
+    }
+
+    pub(crate) const fn sealing(&self) -> Option<&Arc<Sealing>> {
+        self.sealing.as_ref()
+    }
+
+    /// Returns the state of sealing if `channel` is sealed.
+    pub(crate) fn sealing_of(&self, channel: &ChannelName) -> Option<&Arc<Sealing>> {
+        self.sealing().filter(|_| self.host.info.sealed.contains(channel))
     }
 
     /// Returns the store's usage, or `None` without a store.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use peerchannel_runtime::HAS_FILES;
 use peerchannel_runtime::time::sleep;
 use peerchannel_security::{CLOCK_SKEW, CertificateFault, Certification, ExpulsionFault, ExpulsionFolder};
@@ -20,7 +21,7 @@ use crate::types::{CertificateFileError, ExpelError, MeshEvent, log_target};
 /// Maximum number of received expulsions that await verification. A neighbor sends dropped ones again on a new link.
 const PENDING_MAX: usize = 4 * peerchannel_mesh::EXPULSIONS_MAX;
 
-/// Maximum number of expulsions that the driver verifies per wakeup, which takes about 5 ms.
+/// Maximum number of expulsions that the driver verifies or signs again per wakeup, which takes about 5 ms.
 const CHECKS_PER_WAKE: usize = 16;
 
 /// How far ahead this node dates an expulsion at most. Others accept a day, which leaves room for slow clocks.
@@ -34,13 +35,19 @@ pub(crate) struct Expulsions {
     certification: Certification,
     store: Arc<ExpulsionStore>,
     pending: VecDeque<Expulsion>,
-    /// Whether an expulsion has been accepted since `pending` was last empty.
+    /// Whether the table has changed since the last search for orphans began.
     has_new: bool,
+    /// The expulsions that the search for orphans has yet to visit.
+    unvisited: Vec<Expulsion>,
+    /// Whether each certificate chain that the search has met is expelled or revoked.
+    signers: BTreeMap<(Bytes, Vec<Bytes>), bool>,
 }
 
 impl Expulsions {
-    pub(crate) const fn new(certification: Certification, store: Arc<ExpulsionStore>) -> Self {
-        Self { certification, store, pending: VecDeque::new(), has_new: false }
+    pub(crate) fn new(certification: Certification, store: Arc<ExpulsionStore>) -> Self {
+        // An earlier run may have stopped in the middle of a search.
+        let (pending, unvisited, signers) = Default::default();
+        Self { certification, store, pending, has_new: true, unvisited, signers }
     }
 
     pub(crate) const fn store(&self) -> &Arc<ExpulsionStore> {
@@ -56,7 +63,12 @@ impl Expulsions {
     }
 
     pub(crate) fn has_pending(&self) -> bool {
-        !self.pending.is_empty()
+        !self.pending.is_empty() || !self.unvisited.is_empty()
+    }
+
+    /// Returns whether an accepted expulsion applies to this node's own certificate.
+    pub(crate) fn applies_to_self(&self) -> bool {
+        self.certification.is_expelled(&self.certification.own())
     }
 
     /// Verifies and applies some received expulsions, and returns the names of the new ones.
@@ -74,7 +86,7 @@ impl Expulsions {
         };
         let names: Vec<_> = batch.into_iter().filter(is_new).map(|expulsion| expulsion.name).collect();
         self.has_new |= !names.is_empty();
-        if self.pending.is_empty() && std::mem::take(&mut self.has_new) {
+        if self.pending.is_empty() {
             self.repeat_orphans(cx);
         }
         names
@@ -82,7 +94,7 @@ impl Expulsions {
 
     /// Expels a name, and returns the nodes that have it.
     pub(in crate::driver) fn expel(
-        &self,
+        &mut self,
         cx: &Context,
         name: &MemberName,
     ) -> Result<Vec<NodeId>, ExpelError> {
@@ -110,21 +122,29 @@ impl Expulsions {
         if named.iter().any(|record| self.certification.check_record(mesh, record, now).is_ok()) {
             expel_through((now + CLOCK_SKEW).as_secs())?;
         }
+        self.has_new = true;
         self.repeat_orphans(cx);
         Ok(named.iter().map(|record| record.facts().node).collect())
     }
 
-    /// Signs the expulsions of expelled and revoked members again, because a node that lacks them would refuse them.
-    fn repeat_orphans(&self, cx: &Context) {
-        let (own, now, mesh) = (self.certification.own(), unix_time(), &cx.info.mesh);
-        if !own.rights().holds(&Right::Expel) {
+    /// Signs some of the expulsions of expelled and revoked members again, because a node that lacks them would refuse
+    /// them. Later calls continue the search.
+    fn repeat_orphans(&mut self, cx: &Context) {
+        if !self.has_new && self.unvisited.is_empty() {
             return;
         }
-        let (all, mut signers) =
-            (cx.core.with(|core, _| Vec::from_iter(core.expulsions().cloned())), BTreeMap::new());
-        for expulsion in all {
+        let (own, now, mesh) = (self.certification.own(), unix_time(), &cx.info.mesh);
+        if std::mem::take(&mut self.has_new) && own.rights().holds(&Right::Expel) && !self.applies_to_self() {
+            self.unvisited = cx.core.with(|core, _| core.expulsions().cloned().collect());
+            self.signers.clear();
+        }
+        let mut checks = 0;
+        while checks < CHECKS_PER_WAKE
+            && let Some(expulsion) = self.unvisited.pop()
+        {
             let chain = (expulsion.certificate.own().clone(), expulsion.certificate.intermediates().to_vec());
-            let is_orphaned = *signers.entry(chain).or_insert_with(|| {
+            let is_orphaned = *self.signers.entry(chain).or_insert_with(|| {
+                checks += 1;
                 let checked = self.certification.check_expulsion(mesh, &expulsion, now);
                 matches!(
                     checked,
@@ -134,6 +154,7 @@ impl Expulsions {
             if !is_orphaned {
                 continue;
             }
+            checks += 1;
             let signer = (cx.info.node, own.clone(), now.as_secs());
             if let Err(error) = self.apply(cx, &expulsion.repeated(mesh, signer, |bytes| sign(cx, bytes))) {
                 tracing::warn!(name = expulsion.name.as_str(), %error, "an earlier expulsion cannot be repeated");
@@ -147,6 +168,7 @@ impl Expulsions {
         if is_new {
             tracing::info!(event = "expulsion", name = expulsion.name.as_str(), "a name is expelled");
             self.certification.expel(expulsion);
+            cx.durable.sealing().inspect(|sealing| sealing.keys().note_revision());
             cx.core.with(|core, _| core.require_publisher_records());
             // The request sessions of members that are not in the table must pass admission again.
             cx.listeners.expire_sessions();

@@ -40,6 +40,11 @@ impl MemberSource {
         self.credential.borrow().clone()
     }
 
+    /// Returns a receiver that is notified of each renewal.
+    pub(crate) fn changes(&self) -> watch::Receiver<MemberCredential> {
+        self.credential.subscribe()
+    }
+
     pub(crate) fn path(&self) -> Option<&Path> {
         self.path.as_deref()
     }

@@ -98,7 +98,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     pub(crate) fn of_requests(stream: R) -> Self {
-        Self { stream, decoder: FrameDecoder::new(REPLAY_REQUEST_MAX), buffer: vec![0; REQUEST_BUFFER] }
+        Self::with_limit(stream, REPLAY_REQUEST_MAX)
+    }
+
+    /// Creates a reader of mostly small frames of at most `limit` bytes.
+    pub(crate) fn with_limit(stream: R, limit: usize) -> Self {
+        Self { stream, decoder: FrameDecoder::new(limit), buffer: vec![0; REQUEST_BUFFER] }
     }
 
     /// Reads the next reply, failing if the stream is idle for `idle_timeout`. Keepalive frames, which a source
@@ -128,7 +133,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         &mut self.stream
     }
 
-    async fn frame(&mut self, idle_timeout: Duration) -> Result<Bytes, SessionError> {
+    /// Reads the body of the next frame, failing if the stream is idle for `idle_timeout`. Cancel safe.
+    pub(crate) async fn frame(&mut self, idle_timeout: Duration) -> Result<Bytes, SessionError> {
         let began = Instant::now();
         loop {
             if let Some(frame) = self.decoder.next_frame()? {

@@ -129,9 +129,8 @@ impl Verifier {
         let verdicts = host.with(|core, _| {
             if is_expelled { core.judge_stored(stream, batch) } else { core.judge_replayed(stream, batch) }
         })?;
-        if let Some(publisher) = publisher.as_ref().filter(|_| source.is_neighbor() && host.has_restricted())
-        {
-            // This node may retain the batch, and must then be able to serve the record.
+        if let Some(publisher) = publisher.as_ref().filter(|_| host.has_restricted()) {
+            // This node may retain the batch, and must then be able to serve the record. Its reader may ask for the rights.
             host.former_records.insert(publisher.clone());
         }
         Ok(Checked { publisher, verdicts, uncertified, needs_archive })

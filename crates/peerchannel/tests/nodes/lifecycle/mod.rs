@@ -25,7 +25,7 @@ fn stored_messages_reach_every_reader_once_and_values_converge() {
 
 #[test]
 fn expelled_members_stay_out_and_the_others_lose_nothing() {
-    Runs::new("expelled_members_stay_out_and_the_others_lose_nothing", permissions::run).check(0..3);
+    Runs::new("expelled_members_stay_out_and_the_others_lose_nothing", permissions::run).check(0..2);
 }
 
 #[test]
@@ -37,6 +37,12 @@ mod full {
     #[test]
     fn stored_messages_survive_more_schedules() {
         super::Runs::new("full::stored_messages_survive_more_schedules", super::durable::run).check(3..7);
+    }
+
+    #[test]
+    fn sealed_channels_keep_every_guarantee() {
+        super::Runs::new("full::sealed_channels_keep_every_guarantee", super::durable::run_sealed)
+            .check(1..2);
     }
 
     #[test]

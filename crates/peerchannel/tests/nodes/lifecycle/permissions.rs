@@ -1,24 +1,27 @@
-//! A randomized scenario in a mesh with rights, whose members are expelled during partitions and restarts.
+//! A randomized scenario in a mesh with rights and sealed channels, whose members are expelled during partitions and restarts.
 //!
 //! Sensors publish, two archives without the right to read store, and a reader resumes its cursor after each crash.
 //! A rogue ignores its rights. The oracle requires that the reader gets every stored message once and nothing of the
 //! rogue, and that the expelled members are out in the end, after everybody has restarted and the owner is gone.
+//! With every message and keyring of the archives, the expelled guest must decrypt nothing that was published after its
+//! publisher knew of the expulsion, and the archives nothing at all.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use peerchannel::security::create_mesh;
-use peerchannel::{Cursor, History, Incoming, Join, Mesh, SimulatedDisk, StoreOptions};
+use peerchannel::security::{MemberCredential, create_sealed_mesh};
+use peerchannel::{Cursor, History, Incoming, Join, Mesh, PublishError, SimulatedDisk, StoreOptions};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::oracle::Verdict;
 use super::world::{World, address, ms};
+use crate::permissions::eavesdropper::Wiretap;
 use crate::permissions::invitee;
 
-const MEMBERS: [(&str, &str); 7] = [
+const MEMBERS: [(&str, &str); 8] = [
     ("archive 0", "archive"),
     ("archive 1", "archive"),
     ("reader", "read:sensors/#"),
@@ -26,7 +29,11 @@ const MEMBERS: [(&str, &str); 7] = [
     ("expelled sensor", "publish:sensors/2"),
     ("expelled guest", "read:#"),
     ("rogue", "read:# publish:other"),
+    ("admin", "expel"),
 ];
+
+/// The end of a message that the expelled guest must not read.
+const SECRET: &str = " secret";
 
 /// Each member has a machine, and the owner has the last one.
 const MACHINES: u16 = MEMBERS.len() as u16 + 1;
@@ -39,6 +46,7 @@ struct Site {
     end: Instant,
     stored: RefCell<BTreeSet<String>>,
     read: RefCell<Vec<Incoming>>,
+    wiretap: Wiretap,
 }
 
 impl Site {
@@ -66,7 +74,12 @@ impl Site {
     async fn archive(&self, name: &str) -> SimulatedDisk {
         let mut disk = SimulatedDisk::default();
         loop {
-            let mesh = self.join(name).store_with(StoreOptions::on_disk(disk.clone())).await.unwrap();
+            let mesh = self
+                .wiretap
+                .on(self.join(name))
+                .store_with(StoreOptions::on_disk(disk.clone()))
+                .await
+                .unwrap();
             sleep(ms(5000 + self.below(20_000))).await;
             if Instant::now() >= self.end {
                 // The network has healed, and the owner is still there.
@@ -85,8 +98,13 @@ impl Site {
         while self.pause(2000).await {
             let mesh = self.join(name).ignore_own_rights().await.unwrap();
             for number in numbers.by_ref().take(self.below(8) as usize) {
-                let text = format!("{name} {number}");
-                let published = mesh.channel(channel).publish(text.clone()).await.unwrap();
+                let knows = mesh.expelled().await.unwrap().iter().any(|it| it.as_str() == "expelled guest");
+                let text = format!("{name} {number}{}", if knows { SECRET } else { "" });
+                let published = match mesh.channel(channel).publish(text.clone()).await {
+                    // A member cannot make keys once it is expelled, or for a channel in which it may not publish.
+                    Err(PublishError::NoKey) if name != "sensor" => continue,
+                    published => published.unwrap(),
+                };
                 if published.stored_within(1, ms(2000)).await.is_ok() {
                     self.stored.borrow_mut().insert(text);
                 }
@@ -131,14 +149,23 @@ pub(super) async fn run(seed: u64) -> Verdict {
         end: Instant::now() + ms(60_000),
         stored: RefCell::default(),
         read: RefCell::default(),
+        wiretap: Wiretap::default(),
     };
-    create_mesh("lifecycle", "owner").unwrap().save_new(&site.file("owner")).unwrap();
+    let credential = create_sealed_mesh("lifecycle", "owner", ["sensors/#".parse().unwrap()]).unwrap();
+    credential.save_new(&site.file("owner")).unwrap();
     let owner = site.join("owner").await.unwrap();
     for (name, rights) in MEMBERS {
         let invitation = owner.invite_member(invitee(name, rights)).await.unwrap();
         site.world.kill(site.join(name).ticket(invitation.ticket()).await.unwrap());
     }
-    let guest = site.join("expelled guest").await.unwrap();
+    // Without a member that has all rights, each publisher must change its own keys.
+    let owner = if seed % 2 == 1 {
+        site.world.kill(owner);
+        site.join("admin").await.unwrap()
+    } else {
+        owner
+    };
+    let guest = site.join("expelled guest").ignore_own_rights().await.unwrap();
     let expulsions = async {
         for name in ["expelled sensor", "expelled guest"] {
             site.pause(25_000).await;
@@ -168,7 +195,8 @@ pub(super) async fn run(seed: u64) -> Verdict {
     for (name, disk) in [("archive 0", first), ("archive 1", second)] {
         archives.push(site.join(name).store_with(StoreOptions::on_disk(disk)).await.unwrap());
     }
-    let expelled = [site.join("expelled sensor").await.unwrap(), site.join("expelled guest").await.unwrap()];
+    let returns = async |name| site.join(name).ignore_own_rights().await.unwrap();
+    let expelled = [returns("expelled sensor").await, returns("expelled guest").await];
     site.read_for(cursor, 40_000).await;
     verdict(&site, &expelled, &archives).await
 }
@@ -182,6 +210,16 @@ async fn verdict(site: &Site, expelled: &[Mesh], archives: &[Mesh]) -> Verdict {
         violations
             .extend(members.iter().filter(is_expelled).map(|member| format!("{} is back", member.name)));
     }
+    let files = ["expelled guest", "archive 0", "archive 1"].map(|name| site.file(name));
+    for (file, forbidden) in files.iter().zip([SECRET, "", ""]) {
+        let (credential, keyrings) =
+            (MemberCredential::load(file).unwrap(), files.each_ref().map(AsRef::as_ref));
+        let texts = site.wiretap.decrypt(archives[0].mesh_id(), &credential, &keyrings).into_iter();
+        let leaked = texts.filter(|text| text.ends_with(forbidden));
+        violations.extend(leaked.map(|text| format!("{} can decrypt {text:?}", credential.name())));
+    }
+    violations
+        .extend(site.wiretap.contains("sensor").then(|| "the archives have seen plain text".to_owned()));
     let (read, stored) = (site.read.take(), site.stored.take());
     let gaps = read.iter().filter(|item| matches!(item, Incoming::Gap(_))).count();
     let texts: Vec<_> =

@@ -56,7 +56,7 @@ const NEEDS: [(Operation, &str); 21] = [
     (Operation::SendDirect, "publish:$direct"),
     (Operation::ReceiveDirect, "read:$direct"),
     (Operation::SendFile, "publish:c read:c"),
-    (Operation::AcknowledgeJob, "publish:$groups/#"),
+    (Operation::AcknowledgeJob, "read:c publish:$groups/# read:$groups/#"),
     (Operation::ConfirmStored, "archive"),
     (Operation::Diagnose, "diagnostics"),
     (Operation::Invite, "invite"),
@@ -200,13 +200,8 @@ async fn check(operations: &[(Operation, &str)]) {
     let every: Vec<Right> = EVERY_RIGHT.parse::<Rights>().unwrap().limits().unwrap().to_vec();
     for (operation, needs) in operations {
         let needs: Rights = needs.parse().unwrap();
-        // The rights with which the rogue gets something to grant, or a job to acknowledge.
-        let extra: &[&str] = match operation {
-            Operation::Invite => &["read:c"],
-            Operation::AcknowledgeJob => &["read:c", "read:$groups/#"],
-            _ => &[],
-        };
-        let extra = extra.iter().map(|right| right.parse().unwrap());
+        // An inviter needs something to grant.
+        let extra = (*operation == Operation::Invite).then(|| "read:c".parse().unwrap());
         let least = Rights::only(needs.limits().unwrap().iter().cloned().chain(extra)).unwrap();
         assert!(is_accepted(*operation, &least).await, "{operation:?} with only {least}");
         for missing in needs.limits().unwrap() {
@@ -300,4 +295,20 @@ async fn retained_messages_outlive_the_memory_of_their_publisher() {
     let reader = plant.member("reader", "read:a").await;
     let mut values = reader.channel("a").subscribe().history(History::Latest).await.unwrap();
     assert_eq!(items(&mut values).await, ["value"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_counts_only_from_a_member_that_may_read_the_jobs() {
+    for (rights, counts) in [("read:c", true), ("read:other", false)] {
+        let mut plant = Plant::new().await;
+        let rogue = plant.rogue("rogue", &format!("{rights} publish:$groups/# read:$groups/#")).await;
+        let _custody = plant.owner.subscribe_all();
+        let mut worker = Group::new(&rogue, "g").channel("c").join().unwrap();
+        wait(3).await;
+        plant.owner.channel("c").publish("job").await.unwrap();
+        soon(worker.next_job()).await.unwrap().unwrap().ack();
+        worker.close().await.unwrap();
+        let mut honest = Group::new(&plant.owner, "g").channel("c").join().unwrap();
+        assert_eq!(soon(honest.next_job()).await.is_none(), counts, "{rights}");
+    }
 }

@@ -2,7 +2,7 @@
 
 use peerchannel::error::{ExpelError, ExpulsionFault};
 use peerchannel::security::create_mesh;
-use peerchannel::{History, JoinError, SimulatedDisk, StoreOptions};
+use peerchannel::{History, JoinError, MeshEvent, SimulatedDisk, StoreOptions};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{Plant, invitee, items, names, wait};
@@ -13,8 +13,7 @@ async fn expulsion_reaches_a_partitioned_member_and_survives_its_restart() {
     let (mut plant, folder) = (Plant::new().await, tempfile::tempdir().unwrap());
     let path = folder.path().join("ann.member");
     plant.credential("ann", "read:#").await.save_new(&path).unwrap();
-    let (ann, guest) =
-        (plant.join().member_file(&path).await.unwrap(), plant.member("guest", "read:#").await);
+    let (ann, guest) = (plant.join().member_file(&path).await.unwrap(), plant.rogue("guest", "read:#").await);
     wait(2).await;
     plant.world.network.partition([ann.local_address(), guest.local_address()]);
     assert_eq!(plant.owner.expel("guest").await.unwrap(), [guest.node_id()]);
@@ -37,6 +36,37 @@ async fn expulsion_reaches_a_partitioned_member_and_survives_its_restart() {
     std::fs::write(stored.path(), "peerchannel-expulsion 1\n").unwrap();
     let damaged = plant.join().member_file(&path).await;
     assert!(matches!(damaged, Err(JoinError::Certificate(_))), "{damaged:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_learns_of_its_own_expulsion_leaves_and_cannot_join_again() {
+    let (mut plant, folder) = (Plant::new().await, tempfile::tempdir().unwrap());
+    let path = folder.path().join("sensor.member");
+    plant.credential("sensor", "publish:a").await.save_new(&path).unwrap();
+    let sensor = plant.join().member_file(&path).standalone().await.unwrap();
+    wait(2).await;
+    let mut events = sensor.events();
+    plant.owner.expel("sensor").await.unwrap();
+    let mut is_reported = false;
+    while let Some(event) = crate::world::within(events.next()).await {
+        is_reported |= matches!(event, MeshEvent::Expelled { node, .. } if node == sensor.node_id());
+    }
+    assert!(is_reported && sensor.channel("a").publish("x").await.is_err());
+    assert!(matches!(plant.join().member_file(&path).await, Err(JoinError::Expelled { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_expulsions_of_an_expelled_member_are_all_signed_again() {
+    let mut plant = Plant::new().await;
+    let admin = plant.member("admin", "expel").await;
+    for guest in 0..40 {
+        admin.expel(&guest.to_string()).await.unwrap();
+    }
+    wait(5).await;
+    plant.owner.expel("admin").await.unwrap();
+    let late = plant.member("late", "none").await;
+    wait(5).await;
+    assert_eq!(late.expelled().await.unwrap().len(), 41);
 }
 
 #[tokio::test(start_paused = true)]
@@ -96,7 +126,7 @@ async fn nobody_can_expel_the_owner() {
 #[tokio::test(start_paused = true)]
 async fn open_stream_of_an_expelled_member_carries_nothing_more() {
     let mut plant = Plant::new().await;
-    let guest = plant.member("guest", "read:c publish:c").await;
+    let guest = plant.rogue("guest", "read:c publish:c").await;
     // A second mesh on the node keeps the connection open.
     let _invitation = plant.owner.invite_member(invitee("ann", "none")).await.unwrap();
     let mut streams = plant.owner.channel("c").streams();
@@ -142,7 +172,7 @@ async fn stored_messages_of_an_expelled_member_stay_readable() {
         .store_with(StoreOptions::on_disk(SimulatedDisk::default()))
         .await
         .unwrap();
-    let sensor = plant.member("sensor", "publish:a").await;
+    let sensor = plant.rogue("sensor", "publish:a").await;
     wait(2).await;
     sensor.channel("a").publish_keyed("k", "before").await.unwrap().stored(1).await.unwrap();
     plant.owner.expel("sensor").await.unwrap();

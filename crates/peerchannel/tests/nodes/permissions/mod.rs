@@ -1,8 +1,10 @@
 //! Tests of rights, enrollment, renewal and expulsion, on a simulated network.
 
+pub(crate) mod eavesdropper;
 mod enforcement;
 mod enrollment;
 mod expulsion;
+mod sealing;
 
 use std::time::Duration;
 
@@ -45,6 +47,14 @@ impl Plant {
 
     async fn member(&mut self, name: &str, rights: &str) -> Mesh {
         self.enroll_by(&self.owner.clone(), invitee(name, rights)).await
+    }
+
+    /// Starts a member that ignores its own rights, and its own expulsion.
+    async fn rogue(&mut self, name: &str, rights: &str) -> Mesh {
+        let invitation = self.owner.invite_member(invitee(name, rights)).await.unwrap();
+        let mesh = self.join().ticket(invitation.ticket()).ignore_own_rights().await.unwrap();
+        within(mesh.wait_members()).await.unwrap();
+        mesh
     }
 
     /// Enrolls a member that then leaves.

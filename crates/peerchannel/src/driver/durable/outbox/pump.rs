@@ -11,7 +11,7 @@ use std::time::Duration;
 use peerchannel_mesh::PublishError as Rejection;
 use peerchannel_runtime::time::{sleep, timeout};
 use peerchannel_store::{OutboxMessage, SealedBatch, Store, StoreError};
-use peerchannel_wire::{ChannelName, StreamId, StreamRange};
+use peerchannel_wire::{ChannelName, SealedMessage, StreamId, StreamRange};
 
 use super::Outbox;
 use super::backlog::Kind;
@@ -19,7 +19,7 @@ use super::in_flight::EntryRef;
 use super::settlement::{Disposition, Proof, Sent};
 use crate::driver::host::Host;
 use crate::driver::writes::learn_own_values;
-use crate::types::Left;
+use crate::types::{Left, MeshEvent};
 
 /// Retry interval when the core is busy or the store cannot be read.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
@@ -85,6 +85,20 @@ pub(in crate::driver::durable) async fn run(host: &Arc<Host>, outbox: &Outbox) -
 /// Publishes an entry through the core, retrying while the core is busy.
 pub(super) async fn send(host: &Host, outbox: &Outbox, id: u64, message: &OutboxMessage) -> Result<(), Left> {
     tokio::task::coop::consume_budget().await;
+    let entry = &message.entry;
+    // An earlier run may have had other rights, or belonged to an earlier mesh of this name.
+    let is_plain = || {
+        host.info.sealed.contains(&entry.channel)
+            && !entry.payload.is_empty()
+            && SealedMessage::split(&entry.payload).is_none()
+    };
+    let obstacle = host.info.rights.check_publish(&entry.channel).err().map(|missing| missing.to_string());
+    if let Some(error) = obstacle.or_else(|| is_plain().then(|| "it is not sealed".to_owned())) {
+        tracing::warn!(channel = %entry.channel, error, "a message may not be published, and stays in the outbox");
+        host.registry.event(MeshEvent::Overloaded("rights for the outbox"));
+        outbox.finish(&[EntryRef { id, cost: message.cost() }], Disposition::Postponed);
+        return Ok(());
+    }
     loop {
         let ready = outbox.publish_ready.notified();
         let result = host.core()?.publish_entry(id, message);

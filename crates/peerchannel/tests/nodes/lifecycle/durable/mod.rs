@@ -4,6 +4,7 @@
 mod clients;
 mod faults;
 mod groups;
+mod members;
 mod mqtt;
 mod oracle;
 mod requests;
@@ -20,6 +21,7 @@ use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep};
 
 use self::faults::Archives;
+use self::members::Members;
 use self::oracle::{Oracle, Reader};
 use super::oracle::Verdict;
 use super::world::{World, address, ms};
@@ -48,6 +50,8 @@ const QUIET_FOR: u64 = 5;
 /// State shared by the actors of one run.
 struct Site {
     world: World,
+    /// `None` in an open mesh.
+    members: Option<Members>,
     oracle: Arc<Oracle>,
     rng: Mutex<ChaCha8Rng>,
     processes: AtomicU16,
@@ -61,6 +65,15 @@ struct Site {
 }
 
 pub(crate) async fn run(seed: u64) -> Verdict {
+    run_with(seed, None).await
+}
+
+/// Runs the scenario in a mesh with rights, in which every channel is sealed.
+pub(crate) async fn run_sealed(seed: u64) -> Verdict {
+    run_with(seed, Some(Members::new())).await
+}
+
+async fn run_with(seed: u64, members: Option<Members>) -> Verdict {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let conditions = Conditions {
         loss: if rng.random_bool(0.25) { 0.02 } else { 0.0 },
@@ -68,8 +81,9 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         jitter: 0.2,
         ..Conditions::default()
     };
-    let site = Site {
+    let mut site = Site {
         world: World::with(seed, conditions, ms(0)),
+        members,
         oracle: Arc::default(),
         rng: Mutex::new(rng),
         processes: AtomicU16::new(0),
@@ -79,6 +93,10 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         partitions: Mutex::default(),
         end: Instant::now() + FAULTS_FOR,
     };
+    if let Some(members) = &site.members {
+        members.enroll(&site).await;
+        site.end = Instant::now() + FAULTS_FOR;
+    }
     let mut archives = Archives::start(&site, if seed % 32 == 7 { 17 } else { 0 }).await;
     let mqtt = mqtt::Clients::start(&site, seed).await;
     let burst = match seed % 64 {
@@ -107,6 +125,11 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         workers.run(&site),
         archives.inject_faults(),
         faults::step_clocks(&site, seed % 2 == 1),
+        async {
+            if let Some(members) = &site.members {
+                members.expel_guests(&site).await;
+            }
+        },
     );
     let _flushing = clients::with_outbox(&site, &outbox).await;
     let _flushing_values = clients::with_outbox(&site, &value_outbox).await;
@@ -136,6 +159,14 @@ pub(crate) async fn run(seed: u64) -> Verdict {
 impl Site {
     /// Prepares a new process on a machine.
     fn join(&self, machine: u16) -> Join {
+        match &self.members {
+            Some(members) => members.credential(self.process(machine), machine),
+            None => self.process(machine).open(),
+        }
+    }
+
+    /// Prepares a new process without a credential.
+    fn process(&self, machine: u16) -> Join {
         let process = self.processes.fetch_add(1, Ordering::Relaxed);
         assert!(process < PROCESSES_MAX);
         let (now, clocks) = (self.world.clock(), self.clocks.clone());
@@ -143,7 +174,7 @@ impl Site {
             let ahead = clocks[usize::from(machine)].load(Ordering::Relaxed);
             now() + Duration::from_secs(ahead) - Duration::from_secs(SKEW_MAX_S)
         };
-        self.world.join(process * MACHINES + machine).wall_clock(clock)
+        self.world.join_without_credential(process * MACHINES + machine).wall_clock(clock)
     }
 
     fn partition(&self, machines: &[u16]) {

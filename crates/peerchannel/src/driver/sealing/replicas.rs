@@ -1,0 +1,146 @@
+//! [`Replicas`]: which other members have this node's keyring, and the reconciliations that bring them up to date.
+//!
+//! A node reconciles with each new neighbor, and with all of them after each change. Changes thus flood the mesh, and
+//! an idle mesh sends nothing.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use peerchannel_runtime::time::sleep;
+use peerchannel_wire::{Channels, NodeId};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tracing::Instrument as _;
+
+use super::keys::{Keys, lock};
+use super::session::{Reconciled, reconcile};
+use crate::driver::archives::Archive;
+use crate::driver::host::Host;
+use crate::types::Left;
+
+/// The bounds of the delay after a failed reconciliation, which doubles.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+/// Delay between a change and the reconciliations, in which related entries usually follow.
+const GATHER: Duration = Duration::from_millis(10);
+
+/// Maximum number of archives whose confirmations are remembered.
+const ARCHIVES_MAX: usize = 64;
+
+pub(super) struct Replicas {
+    host: Arc<Host>,
+    keys: Arc<Keys>,
+    /// The latest version of the keyring that another member has. `None` before the first reconciliation.
+    reached: watch::Sender<Option<u64>>,
+    /// The version that each archive has stored, including this node if it is one.
+    deposits: Mutex<BTreeMap<NodeId, u64>>,
+    /// Held by the one caller that contacts archives.
+    depositing: tokio::sync::Mutex<()>,
+}
+
+impl Replicas {
+    pub(super) fn new(host: Arc<Host>, keys: Arc<Keys>) -> Self {
+        let (reached, deposits, depositing) = Default::default();
+        Self { host, keys, reached, deposits, depositing }
+    }
+
+    pub(super) fn has_reconciled(&self) -> bool {
+        self.reached.borrow().is_some()
+    }
+
+    /// Waits until another member has `version` of the keyring, and this node has had that member's. Cancel safe.
+    pub(super) async fn reached(&self, version: u64) {
+        let _ = self.reached.subscribe().wait_for(|reached| *reached >= Some(version)).await;
+    }
+
+    /// Keeps one task for each neighbor, until the node leaves the mesh.
+    pub(super) async fn follow_neighbors(self: Arc<Self>) {
+        let (mut peers, mut tasks, mut followed) = (self.host.peers.clone(), JoinSet::new(), HashMap::new());
+        loop {
+            peers.mark_unchanged();
+            let neighbors = self.host.neighbors();
+            for (_, task) in followed.extract_if(|node, _| !neighbors.contains(node)) {
+                tokio::task::AbortHandle::abort(&task);
+            }
+            for node in neighbors {
+                followed
+                    .entry(node)
+                    .or_insert_with(|| tasks.spawn(self.clone().follow(node).in_current_span()));
+            }
+            tokio::select! {
+                changed = peers.changed() => if changed.is_err() { return },
+                Some(_) = tasks.join_next() => followed.retain(|_, task| !task.is_finished()),
+            }
+        }
+    }
+
+    /// Reconciles with a node after each change, for as long as it is a neighbor.
+    async fn follow(self: Arc<Self>, node: NodeId) {
+        let (mut versions, mut backoff) = (self.keys.versions(), BACKOFF_MIN);
+        while self.host.neighbors().contains(&node) {
+            match self.reconcile(node).await {
+                Some(version) => {
+                    let _ = versions.wait_for(|current| *current > version).await;
+                    backoff = BACKOFF_MIN;
+                    sleep(GATHER).await;
+                }
+                None => {
+                    sleep(backoff).await;
+                    backoff = BACKOFF_MAX.min(2 * backoff);
+                }
+            }
+        }
+    }
+
+    async fn reconcile(&self, node: NodeId) -> Option<u64> {
+        let result = reconcile(&self.host, &self.keys, node).await;
+        let log = |error| tracing::debug!(node = %node.short(), %error, "the keyrings are not reconciled");
+        let Reconciled { version, is_stored } = result.map_err(log).ok()?;
+        if is_stored && self.archives().contains(&node) {
+            self.note_deposit(node, version);
+        }
+        self.reached.send_modify(|reached| *reached = Some(version).max(*reached));
+        Some(version)
+    }
+
+    /// Waits until `copies` archives have stored `version` of the keyring. Cancel safe.
+    pub(super) async fn deposit(&self, version: u64, copies: usize) -> Result<(), Left> {
+        let is_done = || lock(&self.deposits).values().filter(|it| **it >= version).count() >= copies;
+        let mut backoff = BACKOFF_MIN;
+        while !is_done() {
+            self.host.core()?;
+            let turn = self.depositing.lock().await;
+            let current = *self.keys.versions().borrow();
+            if self.host.archive.is_some() && self.keys.save().await.is_ok() {
+                self.note_deposit(self.host.info.node, current);
+            }
+            for node in self.archives() {
+                if !is_done() && lock(&self.deposits).get(&node) < Some(&version) {
+                    self.reconcile(node).await;
+                }
+            }
+            if !is_done() {
+                // Other callers would only repeat the attempt.
+                sleep(backoff).await;
+                backoff = (2 * backoff).min(BACKOFF_MAX / 10);
+            }
+            drop(turn);
+        }
+        Ok(())
+    }
+
+    fn archives(&self) -> Vec<NodeId> {
+        self.host.archives().live(&Channels::All).map(Archive::node).collect()
+    }
+
+    fn note_deposit(&self, archive: NodeId, version: u64) {
+        let mut deposits = lock(&self.deposits);
+        deposits.entry(archive).and_modify(|known| *known = version.max(*known)).or_insert(version);
+        if deposits.len() > ARCHIVES_MAX {
+            let oldest = deposits.iter().min_by_key(|(_, version)| **version).map(|(node, _)| *node);
+            oldest.map(|node| deposits.remove(&node));
+        }
+    }
+}
