@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Settings;
+use super::names::Names;
 use crate::frames::{News, Notice, RestFrame};
 use crate::ledger::{Action, Ledger, STEP};
 use crate::task::TaskId;
@@ -32,7 +33,7 @@ pub(super) struct Roster {
 pub(super) struct Election {
     mesh: Mesh,
     channel: Channel,
-    id: TaskId,
+    names: Names,
     notices: Subscription,
     events: Events,
     ledger: Ledger,
@@ -46,7 +47,16 @@ impl Election {
         let channel = mesh.channel(settings.names.workers());
         let (notices, events) = (channel.subscribe(), mesh.events());
         let ledger = Ledger::with_standing_task(mesh.node_id(), id);
-        Self { mesh, channel, id, notices, events, ledger, began: Instant::now(), roster }
+        Self {
+            mesh,
+            channel,
+            names: settings.names.clone(),
+            notices,
+            events,
+            ledger,
+            began: Instant::now(),
+            roster,
+        }
     }
 
     /// Runs until this node leaves the mesh. `absent` names members that turned out to have no worker.
@@ -103,9 +113,10 @@ impl Election {
     }
 
     async fn on_notice(&mut self, message: Message) {
+        let is_from_worker = self.names.is_from_worker(&self.mesh, &message);
         let Ok(Notice { news: Some(news) }) = Notice::decode(message.payload) else { return };
         let is_relevant = match &news {
-            News::Claim(claim) => TaskId::from_slice(&claim.id) == Some(self.id),
+            News::Claim(claim) => TaskId::from_slice(&claim.id) == Some(self.names.id()),
             other => matches!(other, News::Ready(_) | News::Rest(_)),
         };
         // Repair and archives can deliver a reliable notice long after its publisher has stopped.
@@ -113,7 +124,7 @@ impl Election {
             message.lane == Lane::Reliable
                 && has_departed(&self.mesh, message.from, Some(message.epoch)).await
         };
-        if is_relevant && !message.own && !is_stale().await {
+        if is_relevant && !message.own && is_from_worker && !is_stale().await {
             self.ledger.on_notice(self.began.elapsed(), message.from, message.epoch, news);
         }
     }

@@ -147,6 +147,11 @@ pub enum GroupError {
     /// The group would read its own dead letters or progress, in this channel. No worker was started.
     #[error("the group would consume \"{0}\", to which it publishes: choose another channel or group name")]
     Feedback(String),
+    /// The group's messages may be sealed, but this dead-letter channel is not. No worker was started.
+    #[error(
+        "\"{0}\" is not sealed, so dead letters would reveal sealed messages: choose a sealed channel, or the default"
+    )]
+    UnsealedDeadLetters(String),
     /// An option is out of range. No worker was started.
     #[error("{option} must be between 1 and {max}")]
     #[non_exhaustive]
@@ -246,6 +251,7 @@ impl Group {
     ///
     /// A dead letter has the original payload and headers, and further headers that begin with `dead-letter-`.
     /// If the group has an archive, the message counts as finished only once an archive has the dead letter.
+    /// If any of the group's channels is sealed, this one must be too.
     pub fn dead_letters(mut self, channel: impl Into<String>) -> Self {
         self.dead_letters = Some(channel.into());
         self
@@ -293,6 +299,7 @@ impl Group {
         let names = Names::new(&name, &selection.ok_or(GroupError::NoChannel)?)?;
         let dead_letters = ChannelName::new(&dead_letters.unwrap_or_else(|| names.default_dead_letters()))?;
         names.check_feedback(&dead_letters)?;
+        names.check_sealing(&mesh, &dead_letters)?;
         names.check_worker(mesh.rights())?;
         mesh.rights().check_publish(&dead_letters)?;
         Ok(Consumer::start(

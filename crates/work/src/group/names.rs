@@ -2,7 +2,7 @@
 
 use peerchannel::channel::{ChannelName, ChannelPattern, Channels};
 use peerchannel::security::{Right, Rights};
-use peerchannel::{Mesh, Subscription};
+use peerchannel::{Mesh, Message, Subscription};
 
 use super::{GroupError, Selection};
 use crate::task::TaskId;
@@ -67,7 +67,25 @@ impl Names {
         }
     }
 
-    /// Subscribes to the messages that the group consumes.
+    /// Fails if a dead letter could be the plaintext of a sealed message.
+    pub(super) fn check_sealing(&self, mesh: &Mesh, dead_letters: &ChannelName) -> Result<(), GroupError> {
+        let overlaps =
+            |sealed: &ChannelPattern| self.channels.may_overlap(&Channels::Matching(sealed.clone()));
+        // Channels that begin with `$`, or whose last level begins with `~`, are sealed without a pattern.
+        let example =
+            if self.is_pattern { self.selection.replace(['+', '#'], "~") } else { self.selection.clone() };
+        let reads_sealed = mesh.channel(example).is_sealed() || mesh.sealed_channels().iter().any(overlaps);
+        if reads_sealed && !mesh.channel(dead_letters.as_str()).is_sealed() {
+            return Err(GroupError::UnsealedDeadLetters(dead_letters.as_str().to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a message's publisher may work for the group, so that its notices and checkpoints count.
+    pub(super) fn is_from_worker(&self, mesh: &Mesh, message: &Message) -> bool {
+        mesh.rights_of(message.from).is_some_and(|rights| self.check_worker(&rights).is_ok())
+    }
+
     /// Checks that a member may work for the group: read all of its channels, and take part in its coordination.
     pub(super) fn check_worker(&self, rights: &Rights) -> Result<(), GroupError> {
         match &self.channels {
@@ -78,6 +96,7 @@ impl Names {
         Ok(rights.check_exchange(&ChannelName::new(&self.workers())?)?)
     }
 
+    /// Subscribes to the messages that the group consumes.
     pub(super) fn subscribe(&self, mesh: &Mesh) -> Subscription {
         if self.is_pattern {
             mesh.subscribe_matching(&self.selection).expect("the pattern was validated")

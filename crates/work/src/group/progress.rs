@@ -13,6 +13,7 @@ use prost::Message as _;
 use tokio::time::{sleep, timeout};
 
 use super::checkpoint::Checkpoint;
+use super::names::Names;
 use super::worker::Worker;
 use super::{ConsumerEvent, GroupError, Settings};
 
@@ -28,7 +29,7 @@ const OBSOLETE_MAX: usize = 64;
 
 pub(super) struct Progress {
     mesh: Mesh,
-    channel: String,
+    names: Names,
     subscription: Subscription,
     key: Bytes,
     obsolete: BTreeSet<Bytes>,
@@ -50,6 +51,7 @@ impl Progress {
             while let Some(item) = subscription.next_in_history().await {
                 match item {
                     Incoming::Message(message) if message.key.is_empty() || message.payload.is_empty() => {}
+                    Incoming::Message(message) if !settings.names.is_from_worker(&mesh, &message) => {}
                     Incoming::Message(message) => match Checkpoint::parse(message.payload) {
                         Ok(checkpoint) if checkpoints.len() <= OBSOLETE_MAX => {
                             keys.insert(message.key);
@@ -69,7 +71,10 @@ impl Progress {
             let Some(problem) = unreadable.or(unanswered.filter(|_| checkpoints.is_empty())) else {
                 let new_key = || Bytes::from(format!("{:016x}", rand::random::<u64>()));
                 let key = keys.pop_first().unwrap_or_else(new_key);
-                return Ok((Self { mesh, channel, subscription, key, obsolete: keys }, checkpoints));
+                return Ok((
+                    Self { mesh, names: settings.names.clone(), subscription, key, obsolete: keys },
+                    checkpoints,
+                ));
             };
             worker.emit(ConsumerEvent::Warning(problem));
             sleep(CONFIRM_TIMEOUT).await;
@@ -81,6 +86,7 @@ impl Progress {
         loop {
             if let Incoming::Message(message) = self.subscription.next().await?
                 && (message.from, message.epoch) != (self.mesh.node_id(), self.mesh.epoch())
+                && self.names.is_from_worker(&self.mesh, &message)
                 && let Ok(checkpoint) = Checkpoint::parse(message.payload)
             {
                 // The lowest key survives, so two dispatchers never delete each other's.
@@ -104,7 +110,8 @@ impl Progress {
         needs_archive: bool,
     ) -> impl Future<Output = Result<(), String>> + use<> {
         let (key, payload) = (self.key.clone(), checkpoint.encode_to_vec());
-        let (channel, obsolete) = (self.mesh.channel(&self.channel), std::mem::take(&mut self.obsolete));
+        let (channel, obsolete) =
+            (self.mesh.channel(self.names.progress()), std::mem::take(&mut self.obsolete));
         async move {
             let published = channel.publish_keyed(key, payload).await.map_err(|error| error.to_string())?;
             confirm(&published, needs_archive).await?;

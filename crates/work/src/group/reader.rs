@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::SystemTime;
 
-use peerchannel::channel::Lane;
+use peerchannel::channel::{IncompleteReason, Lane};
 use peerchannel::{Cursor, Gap, History, Incoming, Message, Subscription};
 
 use super::checkpoint::Place;
@@ -182,7 +182,10 @@ impl Reader {
             Incoming::Message(_) => None,
             Incoming::Lagged(_) if !self.marks.is_empty() => Some(Read::Overflow),
             loss => {
-                self.is_incomplete |= !matches!(loss, Incoming::Gap(_));
+                // A subscription that waits for a key skips nothing.
+                let awaits_key =
+                    matches!(&loss, Incoming::Incomplete(it) if it.reason == IncompleteReason::KeyMissing);
+                self.is_incomplete |= !matches!(loss, Incoming::Gap(_)) && !awaits_key;
                 Some(Read::Loss(loss))
             }
         }
