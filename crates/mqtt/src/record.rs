@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
+use mqtt_proto::v5::{Packet, Publish};
+
+use crate::codec::{Frame, Version};
 
 /// The channel of the listeners' own records, which dashboards read too.
 pub(crate) const LISTENERS_CHANNEL: &str = "$mqtt/listeners";
@@ -211,6 +214,14 @@ pub(crate) struct WillRecord {
     /// A PUBLISH packet of MQTT 5. It is empty once another listener has published the will.
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) packet: Bytes,
+}
+
+/// Decodes the packet of a [`WillRecord`].
+pub(crate) fn decode_will(packet: &[u8]) -> Option<Publish> {
+    match Frame::parse(packet).ok()??.decode(packet, Version::V5) {
+        Ok(Packet::Publish(will)) if !will.topic_name.is_empty() => Some(will),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel::channel::Channels;
+use peerchannel::channel::{Channels, IncompleteReason};
 use peerchannel::error::{HistoryError, Left};
 use peerchannel::membership::Epoch;
 use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
@@ -64,6 +64,9 @@ pub(super) fn report(engine: &mut Engine<MeshUplink>, loss: &Incoming) {
     let count = match loss {
         Incoming::Gap(gap) => gap.count(),
         Incoming::Lagged(count) => *count,
+        Incoming::Incomplete(report) if report.reason == IncompleteReason::KeyMissing => {
+            return tracing::warn!("MQTT clients get no messages from the mesh: {report}");
+        }
         _ => 1,
     };
     engine.on_loss(count, loss);

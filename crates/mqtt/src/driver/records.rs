@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use peerchannel::error::{HistoryError, Left};
 use peerchannel::membership::MemberStatus;
-use peerchannel::{History, Incoming, Mesh, Subscription};
+use peerchannel::{History, Incoming, Mesh, Message, Subscription};
 use prost::Message as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::shared::Shared;
+use super::uplink::check_publish;
 use crate::engine::{Liveness, Written};
 use crate::message::unix_ms;
-use crate::record::{ALL_RECORDS, Claim, Key};
+use crate::record::{ALL_RECORDS, Claim, Key, WillRecord, decode_will};
 
 /// Interval at which the other listeners' nodes are checked.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -139,6 +140,14 @@ impl Records {
     }
 }
 
+/// Returns whether a listener asks others to publish a will that it may not publish itself.
+fn is_forbidden_will(mesh: &Mesh, record: &Message) -> bool {
+    let will = WillRecord::decode(record.payload.clone()).ok().and_then(|record| decode_will(&record.packet));
+    will.is_some_and(|will| {
+        mesh.rights_of(record.from).is_none_or(|it| check_publish(&it, &will.topic_name).is_err())
+    })
+}
+
 fn apply(shared: &Shared, item: Incoming) {
     match item {
         Incoming::Message(message) if message.own && !message.history => {}
@@ -150,6 +159,12 @@ fn apply(shared: &Shared, item: Incoming) {
         Incoming::Message(message) => {
             // An unknown key is a record of a later release.
             let Some(key) = Key::parse(&message.key) else { return };
+            if matches!(key, Key::Will(_)) && is_forbidden_will(shared.mesh(), &message) {
+                return tracing::warn!(
+                    listener = message.name.as_str(),
+                    "ignoring a will in a forbidden topic"
+                );
+            }
             let written = Written { key, value: message.payload, wall_ms: unix_ms(message.published) };
             shared.with(|engine| engine.on_record(written));
         }

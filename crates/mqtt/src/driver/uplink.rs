@@ -11,7 +11,7 @@ use peerchannel::channel::{ChannelName, Channels, Headers};
 use peerchannel::error::MissingRight;
 use peerchannel::error::{PublishError, PublishRejectReason};
 use peerchannel::membership::Epoch;
-use peerchannel::security::Right;
+use peerchannel::security::{Right, Rights};
 use peerchannel::{Channel, Mesh, Published};
 
 use crate::engine::{Accepted, Placement, Rejection, Uplink};
@@ -99,7 +99,7 @@ impl Uplink for MeshUplink {
         let target = match (self.targets.get_mut(&packet.topic_name), placement) {
             (Some(target), _) => target,
             // The overflow channel must not bypass the rights in the topic's own.
-            (None, _) if let Err(missing) = check_publish(&self.mesh, &packet.topic_name) => {
+            (None, _) if let Err(missing) = check_publish(self.mesh.rights(), &packet.topic_name) => {
                 return Err(refusal(&missing.into()));
             }
             (None, Placement::Usual) if used >= USUAL_CHANNELS_MAX => return Err(Rejection::Crowded),
@@ -210,9 +210,8 @@ impl Uplink for MeshUplink {
     }
 }
 
-fn check_publish(mesh: &Mesh, topic: &str) -> Result<(), MissingRight> {
-    ChannelName::new(&topic::channel_of(topic))
-        .map_or(Ok(()), |channel| mesh.rights().check_publish(&channel))
+pub(super) fn check_publish(rights: &Rights, topic: &str) -> Result<(), MissingRight> {
+    ChannelName::new(&topic::channel_of(topic)).map_or(Ok(()), |channel| rights.check_publish(&channel))
 }
 
 fn refusal(error: &PublishError) -> Rejection {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mqtt_proto::TopicFilter;
-use mqtt_proto::v5::{Connect, DisconnectReasonCode, Packet, Publish};
+use mqtt_proto::v5::{Connect, DisconnectReasonCode, Publish};
 use prost::Message as _;
 
 use super::checkpoints::{Checkpoint, Checkpoints};
@@ -19,9 +19,11 @@ use super::hub::{Hub, Origin, SessionId};
 use super::progress::ReplayId;
 use super::session::{Options, Session, Will};
 use crate::auth::{Access, Login};
-use crate::codec::{Fault, Frame, Version};
+use crate::codec::Fault;
 use crate::message::Message;
-use crate::record::{CheckpointRecord, Claim, ClientKey, Key, Owner, Run, SessionRecord, WillRecord};
+use crate::record::{
+    CheckpointRecord, Claim, ClientKey, Key, Owner, Run, SessionRecord, WillRecord, decode_will,
+};
 use crate::topic;
 
 /// Maximum number of claims that wait for the mesh. Without its claim, a client id can stay connected twice.
@@ -465,13 +467,7 @@ impl Sessions {
 
     /// Does what is left of stopped listeners.
     pub(super) fn clean_up(&mut self, cx: &mut Context) {
-        for packet in self.directory.clean_up(cx) {
-            let decoded =
-                Frame::parse(&packet).ok().flatten().map(|frame| frame.decode(&packet, Version::V5));
-            if let Some(Ok(Packet::Publish(will))) = decoded {
-                self.due_wills.extend(Some(will).filter(|will| !will.topic_name.is_empty()));
-            }
-        }
+        self.due_wills.extend(self.directory.clean_up(cx).iter().filter_map(|packet| decode_will(packet)));
     }
 
     pub(super) fn next_will(&mut self) -> Option<Publish> {

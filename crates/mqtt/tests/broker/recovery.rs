@@ -2,6 +2,7 @@
 
 use mqtt_proto::QoS::{Level0, Level1, Level2};
 use mqtt_proto::v5::{self, Packet, Publish};
+use peerchannel::security::{Invitee, create_sealed_mesh};
 use peerchannel::store::{Limits, SimulatedDisk, StoreOptions};
 use peerchannel_mqtt::{Broker, BrokerOptions};
 
@@ -163,6 +164,31 @@ async fn will_is_published_once_when_its_listener_fails() {
     let _moved = Client::connect(&third, clean("moving")).await;
     wait(60).await;
     assert_eq!(watcher.rest().await, ["gone"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn will_of_a_failed_listener_is_published_only_if_that_listener_had_the_right() {
+    for (topic, expected) in [("status", &["gone"][..]), ("other", &[])] {
+        let mut site = Site::new();
+        let credential = create_sealed_mesh("mqtt", "owner", ["#".parse().unwrap()]).unwrap();
+        let owner = site.join_without_credential().member(credential).standalone().await.unwrap();
+        let rights = format!("read:# read:$mqtt/# publish:$mqtt/# publish:{topic}").parse().unwrap();
+        let invitee = Invitee::new(peerchannel::MemberName::new("rogue").unwrap(), rights);
+        let invitation = owner.invite_member(invitee).await.unwrap();
+        let rogue = site.join_without_credential().ticket(invitation.ticket()).ignore_own_rights();
+        let start = async |mesh| Listener {
+            broker: Broker::start(&mesh, BrokerOptions::default()).await.unwrap(),
+            mesh,
+            disk: None,
+        };
+        let (rogue, honest) = (start(rogue.standalone().await.unwrap()).await, start(owner).await);
+        let _device = Client::connect(&rogue, with_will(clean("device"), 0)).await;
+        let mut watcher = Client::subscriber(&honest, clean("watcher"), "status", Level1).await;
+        wait(2).await;
+        site.kill(rogue);
+        wait(60).await;
+        assert_eq!(watcher.rest().await, expected, "{topic}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

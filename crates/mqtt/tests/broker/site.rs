@@ -53,13 +53,17 @@ impl Site {
 
     /// Prepares a node that knows the addresses of all earlier ones.
     pub(crate) fn join(&mut self) -> Join {
+        self.join_without_credential().open()
+    }
+
+    pub(crate) fn join_without_credential(&mut self) -> Join {
         let known: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
         let resolver =
             if known.is_empty() { "none".to_owned() } else { format!("static:{}", known.join(",")) };
         let (address, began) = (([10, 0, 0, self.addresses.len() as u8 + 1], 1).into(), self.began);
         self.addresses.push(address);
         let clock = move || UNIX_EPOCH + Duration::from_secs(1_800_000_000) + began.elapsed();
-        Mesh::join("mqtt").open().socket(self.network.socket(address)).resolver(resolver).wall_clock(clock)
+        Mesh::join("mqtt").socket(self.network.socket(address)).resolver(resolver).wall_clock(clock)
     }
 
     pub(crate) async fn listener(&mut self, disk: Option<SimulatedDisk>) -> Listener {
