@@ -200,7 +200,7 @@ impl Command {
             | Self::Dashboard(DashboardArgs { mesh, options, .. })
             | Self::Web(WebArgs { mesh, options, .. })
             | Self::Mqtt(MqttArgs { mesh, options, .. })
-            | Self::Create(CreateArgs { mesh, options })
+            | Self::Create(CreateArgs { mesh, options, .. })
             | Self::Invite(InviteArgs { mesh, options, .. })
             | Self::Enroll(EnrollArgs { mesh, options })
             | Self::Expel(ExpelArgs { mesh, options, .. })

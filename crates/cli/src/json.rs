@@ -175,6 +175,8 @@ pub(crate) enum Line {
         untrusted: bool,
         #[serde(skip_serializing_if = "is_false")]
         damaged: bool,
+        #[serde(skip_serializing_if = "is_false")]
+        undecryptable: bool,
     },
     /// A range of this node's messages that may be lost, because no neighbor acknowledged them before the
     /// node left.
@@ -513,6 +515,7 @@ impl Line {
             reason: gap_word(gap.reason),
             untrusted: gap.untrusted,
             damaged: gap.damaged,
+            undecryptable: gap.undecryptable,
         }
     }
 

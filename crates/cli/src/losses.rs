@@ -19,6 +19,8 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) struct Losses {
     lost: u64,
     incomplete: Option<IncompleteReason>,
+    /// Whether the subscription waits for a key. Its next message shows that nothing was lost.
+    awaits_key: bool,
     unprinted: bool,
     warned: Option<Instant>,
     is_unthrottled: bool,
@@ -32,7 +34,11 @@ impl Losses {
     }
 
     pub(crate) fn note(&mut self, incoming: &Incoming) {
+        self.awaits_key = false;
         match incoming {
+            Incoming::Incomplete(report) if report.reason == IncompleteReason::KeyMissing => {
+                self.awaits_key = true;
+            }
             Incoming::Gap(gap) => self.lost = self.lost.saturating_add(gap.count()),
             Incoming::Lagged(missed) => self.lost = self.lost.saturating_add(*missed),
             Incoming::Incomplete(report) => self.incomplete = Some(report.reason),
@@ -55,7 +61,11 @@ impl Losses {
             1 => Some("1 message was lost".to_owned()),
             lost => Some(format!("{lost} messages were lost")),
         };
-        let incomplete = self.incomplete.map(|reason| format!("messages may be missing: {reason}"));
+        let incomplete = self
+            .awaits_key
+            .then_some(IncompleteReason::KeyMissing)
+            .or(self.incomplete)
+            .map(|reason| format!("messages may be missing: {reason}"));
         let unprinted =
             self.unprinted.then(|| "stopped before all received messages were written to stdout".to_owned());
         let causes: Vec<String> = [lost, incomplete, unprinted].into_iter().flatten().collect();

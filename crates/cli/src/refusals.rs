@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use peerchannel::{CertificateRefusal, MeshEvent, Refusal, TicketRefusal};
+use peerchannel::{CertificateRefusal, Mesh, MeshEvent, Refusal, TicketRefusal};
 use tokio::time::{Instant, sleep_until};
+
+use crate::failure::Failure;
 
 /// Grace period after a refusal, in which another peer may still admit this node. The refusal may have come
 /// from a node of another mesh that has the same name but a different credential.
@@ -61,6 +63,13 @@ pub(crate) fn explained(event: &MeshEvent) -> String {
         }
         _ => event.to_string(),
     }
+}
+
+/// Returns the failure of a command, if `event` reports the expulsion of its own node.
+pub(crate) fn own_expulsion(mesh: &Mesh, event: &MeshEvent) -> Option<Failure> {
+    matches!(event, MeshEvent::Expelled { node, .. } if *node == mesh.node_id()).then(|| {
+        Failure::runtime("this member was expelled: it needs a new invitation, or a new certificate")
+    })
 }
 
 /// Tracks why this node has not been admitted.

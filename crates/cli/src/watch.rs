@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::held_notes::HeldNotes;
 use crate::notes::Notes;
 use crate::output::tell;
-use crate::refusals::RefusalTracker;
+use crate::refusals::{RefusalTracker, own_expulsion};
 use crate::session::hint;
 
 /// Prints connection problems to stderr. Returns only if this node's credential is refused, or if no member
@@ -49,6 +49,9 @@ async fn watch_with(
             event = events.next() => match event {
                 None => std::future::pending().await,
                 Some(event) => {
+                    if let Some(failure) = own_expulsion(mesh, &event) {
+                        return failure;
+                    }
                     if !refusals.note(&event) {
                         printer.print(&event, notes.of(&event));
                     }

@@ -16,11 +16,15 @@ Writes the owner's member file and prints its path. Later commands find it by th
 of the mesh's CA, so keep it secret and back it up. --name is the owner's name; default: owner.
 
 Example:
-  peerchannel create plant
+  peerchannel create plant --seal '#'
   peerchannel invite plant --name sensor-7 --publish 'sensors/7/#' --read 'cmd/7/#'")]
 pub(crate) struct CreateArgs {
     /// Mesh name; default: the configured mesh
     pub(crate) mesh: Option<String>,
+    /// Encrypt these channels, so that members and archives without the right to read them see only ciphertext
+    /// (repeatable). This cannot be changed later
+    #[arg(long, value_name = "PATTERN", value_parser = parse_pattern)]
+    pub(crate) seal: Vec<ChannelPattern>,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
 }

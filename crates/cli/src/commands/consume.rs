@@ -114,6 +114,7 @@ fn invalid_option(error: &GroupError, group: &GroupOptions) -> Failure {
         (GroupError::GroupName, _) => format!("--group {:?}: {error}", group.name),
         // The consumed channel was validated before the join.
         (GroupError::Channel(_), Some(channel)) => format!("--dead-letters {channel:?}: {error}"),
+        (GroupError::UnsealedDeadLetters(_), _) => format!("--dead-letters: {error}"),
         (GroupError::Feedback(_), _) => format!("{error}, or another --dead-letters"),
         _ => error.to_string(),
     })

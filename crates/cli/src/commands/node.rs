@@ -92,6 +92,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         leave_ref: None,
         losses: Losses::default(),
         unwritten: None,
+        expulsion: None,
         lines: lines.clone(),
         broker: None,
         mesh,
@@ -113,6 +114,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         node.losses.note_unprinted();
     }
     let complete = if args.lossless { node.losses.verdict() } else { Ok(()) };
+    let complete = node.expulsion.take().map_or(complete, Err);
     if let Some(broker) = node.broker.take() {
         broker.stop().await;
     }
@@ -144,6 +146,7 @@ struct Node {
     losses: Losses,
     // A line taken from the inbox but not yet queued for stdout.
     unwritten: Option<String>,
+    expulsion: Option<Failure>,
     broker: Option<Broker>,
     lines: Lines,
 }
@@ -169,8 +172,12 @@ impl Node {
         loop {
             tokio::select! {
                 Some(event) = self.events.next() => {
+                    self.expulsion = crate::refusals::own_expulsion(&self.mesh, &event);
                     if let Some(line) = Line::from_event(event, self.mesh.epoch()) {
                         self.say(line).await?;
+                    }
+                    if self.expulsion.is_some() {
+                        return Ok(());
                     }
                 }
                 () = &mut alone, if !reported_alone => {
@@ -258,13 +265,16 @@ impl Node {
         if let Some(detail) = self.hints.check(&command) {
             self.say(Line::Warning { detail }).await?;
         }
+        if let Some((cmd, missing)) = permissions::missing_right(&self.mesh, &command) {
+            let line = Line::error_because(reference, cmd, "forbidden", &missing);
+            return self.say(line).await.map(|()| false);
+        }
         match command {
             Command::Publish(message) => self.pending = Some(PublishRequest { message, reference }),
             Command::Subscribe(channels, history) => {
-                let subscribed = match (self.mesh.rights().check_read(&channels), history) {
-                    (Err(missing), _) => Err(missing.to_string()),
-                    (Ok(()), None) => self.inbox.subscribe(&channels),
-                    (Ok(()), Some(history)) => self.inbox.begin(&self.mesh, &channels, history).await,
+                let subscribed = match history {
+                    None => self.inbox.subscribe(&channels),
+                    Some(history) => self.inbox.begin(&self.mesh, &channels, history).await,
                 };
                 self.conclude(reference, "subscribe", subscribed).await?;
             }
@@ -286,8 +296,8 @@ impl Node {
             }
             Command::Answer { request, result } => self.responder.answer(request, result, reference).await?,
             Command::Consume(group) => {
-                if let Err(why) = self.workers.start(&self.mesh, group, reference.clone()) {
-                    self.fail(reference, "consume", &why).await?;
+                if let Err(line) = self.workers.start(&self.mesh, group, reference) {
+                    self.say(*line).await?;
                 }
             }
             Command::StopConsuming(group) => {

@@ -2,8 +2,10 @@
 
 use std::io::{ErrorKind, IsTerminal as _};
 
-use peerchannel::security::{Right, create_mesh};
-use peerchannel::{Mesh, MeshName, Ticket};
+use peerchannel::channel::{Channels, PatternHint};
+use peerchannel::error::IssueError;
+use peerchannel::security::{Right, create_sealed_mesh};
+use peerchannel::{ChannelPattern, Error, Mesh, MeshName, Ticket};
 
 use super::status;
 use crate::args::{CreateArgs, EnrollArgs, ExpelArgs, Settings};
@@ -34,8 +36,15 @@ pub(super) fn create(args: CreateArgs, settings: &Settings) -> Result<(), Failur
     let name =
         MeshName::new(&mesh).map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
     let owner = options.name.as_deref().unwrap_or(OWNER);
-    let credential = create_mesh(&mesh, owner)
-        .map_err(|error| Failure::usage(format!("--name {owner:?}: {}", with_causes(&error))))?;
+    // A pattern in another tool's syntax would leave its channels in plain text for good.
+    if let Some(hint) = args.seal.iter().find_map(|it| PatternHint::of(&Channels::Matching(it.clone()))) {
+        return Err(Failure::usage(format!("--seal: {hint}")));
+    }
+    let sealed = args.seal.iter().cloned();
+    let credential = create_sealed_mesh(&mesh, owner, sealed).map_err(|error| match error {
+        Error::Issue(error @ IssueError::TooManySealed) => Failure::usage(format!("--seal: {error}")),
+        error => Failure::usage(format!("--name {owner:?}: {}", with_causes(&error))),
+    })?;
     let path = options.member_file.map_or_else(|| default_member_file(&name), Ok)?;
     credential.save_new(&path).map_err(|error| {
         Failure::runtime(match error.kind() {
@@ -46,11 +55,22 @@ pub(super) fn create(args: CreateArgs, settings: &Settings) -> Result<(), Failur
         })
     })?;
     say(&path.display().to_string())?;
+    tell(&sealed_note(credential.sealed_channels().patterns()));
     let file = if is_named { format!(" --member-file {}", shell_word(&path)) } else { String::new() };
     let next =
         hint::for_others("invite", &name, &format!("{file} --name NAME --publish PATTERN --read PATTERN"));
     tell(&format!("this file controls the mesh: keep it secret, and back it up\nadd a member with: {next}"));
     Ok(())
+}
+
+fn sealed_note(patterns: &[ChannelPattern]) -> String {
+    let patterns: Vec<_> = patterns.iter().map(|pattern| format!("{:?}", pattern.as_str())).collect();
+    if patterns.is_empty() {
+        "no channel is sealed, so archives store plain text: only `create --seal PATTERN` changes that"
+            .to_owned()
+    } else {
+        printable(&format!("sealed channels: {}", patterns.join(", ")))
+    }
 }
 
 /// Exchanges a ticket for a member file.
@@ -84,6 +104,9 @@ pub(super) async fn enroll(args: EnrollArgs, settings: &Settings, mut stop: Stop
         mesh.name().as_str(),
         mesh.rights()
     )));
+    if !mesh.sealed_channels().is_empty() {
+        tell(&sealed_note(mesh.sealed_channels()));
+    }
     Ok(())
 }
 
@@ -115,6 +138,7 @@ pub(super) async fn expel(args: ExpelArgs, settings: &Settings, mut stop: Stop) 
 async fn expel_from(mesh: &Mesh, name: &str, timeout: std::time::Duration) -> Result<(), Failure> {
     mesh.rights().check(Right::Expel)?;
     let found = status::found(mesh, timeout).await;
+    let was_expelled = mesh.expelled().await?.iter().any(|known| known.matches(name));
     let nodes = mesh.expel(name).await.map_err(|error| Failure::runtime(with_causes(&error)))?;
     // The expelled member may have been the only neighbor.
     let passed = if found.is_ok() { status::found(mesh, timeout).await } else { found };
@@ -125,7 +149,7 @@ async fn expel_from(mesh: &Mesh, name: &str, timeout: std::time::Duration) -> Re
         ))
     })?;
     tell(&format!("{name:?} is expelled, with any members that it has invited"));
-    if nodes.is_empty() {
+    if nodes.is_empty() && !was_expelled {
         let exempt = if mesh.rights().is_restricted() { "a member with all rights" } else { "the owner" };
         tell(&format!(
             "warning: no member of that name is online: check the spelling; this has no effect on {exempt}"

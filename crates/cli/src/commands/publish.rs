@@ -92,7 +92,9 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     if has_store && lane == Lane::Reliable && stored.is_none() && !args.delivered {
         return outbox::run(&mesh, &channel, (source, &template), args.timeout, flag, stop).await;
     }
-    let mut ledger = Ledger { delivered: args.delivered, stored, ..Ledger::default() };
+    let outbox_messages = async || mesh.store_usage().await.ok().flatten().map_or(0, |it| it.outbox_messages);
+    let inherited = outbox_messages().await;
+    let mut ledger = Ledger { delivered: args.delivered, stored, has_outbox: has_store, ..Ledger::default() };
     let why = {
         let work = publish_all(&mesh, &channel, source, (lane, &template), args.timeout, &mut ledger);
         tokio::select! {
@@ -108,10 +110,16 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         // Best effort: the next run retries whatever remains in the outbox.
         let _ = timeout(args.timeout, mesh.flush_outbox()).await;
     }
-    let kept = mesh.store_usage().await.ok().flatten().map_or(0, |usage| usage.outbox_messages);
+    let kept = outbox_messages().await;
     let awaited = outbox::awaited(&mesh);
     session::leave(&mesh).await;
     ledger.settle();
+    if why.is_none() && ledger.read == 0 && inherited > 0 {
+        return say(&format!(
+            "the input was empty; the outbox held {}, and now holds {kept}",
+            count(inherited)
+        ));
+    }
     ledger.report(why, lane).map_err(|failure| match failure {
         Failure::Runtime(text) if kept > 0 => Failure::Runtime(format!(
             "{text}\n  the outbox holds {}, for the next run with this {flag}{awaited}",
@@ -175,7 +183,9 @@ async fn publish_all(
     time_limit: Duration,
     ledger: &mut Ledger,
 ) -> Option<String> {
-    if lane != Lane::Reliable && mesh.wait_online().await.is_err() {
+    // A neighbor may know of new readers and of expulsions, which determine the key.
+    let needs_neighbor = lane != Lane::Reliable || (channel.is_sealed() && !ledger.has_outbox);
+    if needs_neighbor && mesh.wait_online().await.is_err() {
         return Some("left the mesh".into());
     }
     while let Some(line) = source.next().await {
@@ -286,6 +296,7 @@ async fn publish(
 /// Tracks which of the input messages have been acknowledged, are outstanding or were rejected.
 #[derive(Default)]
 struct Ledger {
+    has_outbox: bool,
     /// Number of lines read. A message is identified by its line number.
     read: u64,
     /// Whether the command has read its input to the end.

@@ -59,6 +59,7 @@ fn names(object: &Value, skip: &str) -> BTreeSet<String> {
 fn full_stats() -> peerchannel::MeshStats {
     let mut stats = peerchannel::MeshStats::default();
     stats.certificate_expiry = Some(std::time::UNIX_EPOCH);
+    stats.sealing.get_or_insert_default();
     let store = stats.store.get_or_insert_default();
     (store.archived_bytes, store.archived_bytes_max, store.free_bytes) = (Some(1), Some(1), Some(1));
     store.lag = Some(Duration::ZERO);
@@ -160,6 +161,7 @@ fn lines() -> Vec<Line> {
             reason: "x",
             untrusted: true,
             damaged: true,
+            undecryptable: true,
         },
         Line::Uncommitted { channel: text(), epoch: 1, first: 1, last: 1 },
         Line::Lagged { missed: 1, what: "x" },

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use peerchannel::MeshStats;
+use peerchannel::diagnostics::SealingStats;
 use peerchannel::store::StoreStats;
 use serde::Serialize;
 use serde_json::Value;
@@ -47,6 +48,18 @@ pub(crate) struct StatsLine {
     certificate_expiry_ms: Option<u64>,
     #[serde(flatten)]
     store: Option<StoreFields>,
+    #[serde(flatten)]
+    sealing: Option<SealingFields>,
+}
+
+/// The fields that only a member of a mesh with sealed channels has.
+#[derive(Debug, Serialize)]
+struct SealingFields {
+    sealed: u64,
+    undecryptable: u64,
+    key_requests: u64,
+    keyring_bytes: u64,
+    keys_evicted: u64,
 }
 
 /// The fields that only a node with a store has.
@@ -114,7 +127,15 @@ impl Line {
                 .and_then(|expiry| expiry.duration_since(UNIX_EPOCH).ok())
                 .map(millis),
             store: stats.store.as_ref().map(StoreFields::new),
+            sealing: stats.sealing.map(SealingFields::new),
         }))
+    }
+}
+
+impl SealingFields {
+    const fn new(stats: SealingStats) -> Self {
+        let SealingStats { sealed, undecryptable, key_requests, keyring_bytes, keys_evicted, .. } = stats;
+        Self { sealed, undecryptable, key_requests, keyring_bytes, keys_evicted }
     }
 }
 

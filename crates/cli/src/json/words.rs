@@ -132,6 +132,7 @@ pub(crate) const fn publish_reason_word(error: &PublishError) -> &'static str {
         PublishError::OutboxFull { .. } => "outbox_full",
         PublishError::Store(_) => "store",
         PublishError::Forbidden(_) => "forbidden",
+        PublishError::NoKey => "no_key",
         PublishError::Header(_) => "invalid_id",
         error => publish_error_word(error),
     }

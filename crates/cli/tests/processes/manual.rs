@@ -1,4 +1,4 @@
-//! Tests that run the shell examples of the README and of two guides as written.
+//! Tests that run the shell examples of the README and of the guides as written.
 //!
 //! All examples of one document run in one shell, in an empty folder and a network namespace, with the built
 //! binary as `peerchannel`. [`page`] describes how examples are extracted.
@@ -28,6 +28,11 @@ fn getting_started_examples_work() {
 #[test]
 fn permissions_examples_work() {
     check("permissions_examples_work", include_str!("../../../../docs/permissions.md"));
+}
+
+#[test]
+fn sealed_channels_examples_work() {
+    check("sealed_channels_examples_work", include_str!("../../../../docs/sealed-channels.md"));
 }
 
 #[test]

@@ -18,7 +18,7 @@ const DOCUMENT: &str = include_str!("../../../../docs/observability.md");
 const OPTIONAL: &str = "\n### Store, outbox and certificate\n";
 
 /// Returns the backticked names in the first column of the table under `heading` in docs/observability.md.
-fn documented(heading: &str) -> BTreeSet<&'static str> {
+pub(crate) fn documented(heading: &str) -> BTreeSet<&'static str> {
     let (_, section) = DOCUMENT.split_once(heading).unwrap();
     let section = section.split("\n##").next().unwrap();
     let cells = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('|').next());

@@ -6,14 +6,19 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::common::{ONLINE, Place, Proc, Ran, eventually, peerchannel, run};
+use crate::observability::{documented, metrics_address, wait_metric};
 
 /// The members of the mesh `plant`, each with its own configuration folder.
 struct Plant(Place);
 
 impl Plant {
     fn create() -> Self {
+        Self::create_with("")
+    }
+
+    fn create_with(options: &str) -> Self {
         let plant = Self(Place::open());
-        plant.run("owner", "create plant").expect(0, &["back it up"]);
+        plant.run("owner", format!("create plant {options}").trim()).expect(0, &["back it up"]);
         plant
     }
 
@@ -58,7 +63,7 @@ fn expelled_guest_stays_out_after_everything_is_killed() {
     plant.enroll("sensor", "--publish sensors/7/#");
     plant.enroll("guest", "--read sensors/#");
     let hub = plant.node("hub", "none");
-    let guest = plant.node("guest", &hub.addr());
+    let mut guest = plant.node("guest", &hub.addr());
     guest.wait("online", ONLINE);
     let publish = |hub: &Proc, channel: &str| {
         plant.run("sensor", &format!("publish plant -c {channel} 21 -r {}", hub.addr()))
@@ -78,12 +83,94 @@ fn expelled_guest_stays_out_after_everything_is_killed() {
         })
     });
     hub.crash();
-    guest.crash();
+    assert_eq!(guest.wait_end(ONLINE).0.code(), Some(1));
 
     let hub = plant.node("hub", "none");
     let subscribe = format!("subscribe plant --match sensors/# -r {}", hub.addr());
+    plant.run("guest", &subscribe).expect(1, &["revoked by an expulsion"]);
+    fs::remove_dir_all(plant.0.path("guest/peerchannel/members/plant.member.expulsions")).unwrap();
     plant.run("guest", &subscribe).expect(1, &["revoked"]);
     publish(&hub, "sensors/7/t").expect(0, &[]);
+}
+
+/// Returns whether a file, or any file below a folder, contains `text`.
+fn holds(path: &std::path::Path, text: &str) -> bool {
+    match path.read_dir() {
+        Ok(mut entries) => entries.any(|entry| holds(&entry.unwrap().path(), text)),
+        Err(_) => {
+            fs::read(path).unwrap_or_default().windows(text.len()).any(|bytes| bytes == text.as_bytes())
+        }
+    }
+}
+
+#[test]
+fn archive_without_the_right_to_read_holds_no_plaintext_and_serves_readers_after_a_crash() {
+    let plant = Plant::create_with("--seal sensors/#");
+    plant.enroll("archive", "--archive");
+    plant.enroll("sensor", "--publish sensors/7/# --publish news");
+    plant.enroll("guest", "--read sensors/#");
+    plant.enroll("ann", "--read #");
+    let start = || Proc::start("archive", plant.command("archive", "node plant --store archive/store"));
+    let run =
+        |member, args: &str, archive: &Proc| plant.run(member, &format!("{args} -r {}", archive.addr()));
+    let read = "subscribe plant -c sensors/7/t --history 9 --count";
+
+    let archive = start();
+    run("sensor", "publish plant -c sensors/7/t secret-1 --header h=secret --stored 1", &archive)
+        .expect(0, &[]);
+    run("sensor", "publish plant -c news public-news --stored 1", &archive).expect(0, &[]);
+    assert_eq!(run("guest", &format!("{read} 1"), &archive).stdout, "sensor: secret-1\n");
+    run("owner", "expel plant guest", &archive).expect(0, &["is expelled"]);
+    run("sensor", "publish plant -c sensors/7/t secret-2 --stored 1", &archive).expect(0, &[]);
+    archive.crash();
+
+    // The store's folder has all that the archive needs.
+    fs::remove_dir_all(plant.0.path("archive/peerchannel/members/plant.member.keys")).unwrap();
+    let archive = start();
+    run("guest", &format!("{read} 1"), &archive).expect(1, &["revoked"]);
+    assert_eq!(run("ann", &format!("{read} 2"), &archive).stdout, "sensor: secret-1\nsensor: secret-2\n");
+    let folder = plant.0.path("archive");
+    assert!(holds(&folder, "public-news") && !holds(&folder, "secret"));
+}
+
+#[test]
+fn sealed_mesh_exports_its_metrics_and_survives_a_damaged_key_file() {
+    let plant = Plant::create_with("--seal #");
+    plant.enroll("ann", "--read #");
+    for file in plant.0.path("owner/peerchannel/members/plant.member.keys").read_dir().unwrap() {
+        fs::write(file.unwrap().path(), "peerchannel-keys 1\ndamaged").unwrap();
+    }
+    let mut owner = Proc::start("owner", plant.command("owner", "node plant --metrics 0"));
+    owner.wait_stderr("is damaged", ONLINE);
+    let ann = plant.node("ann", &owner.addr());
+    ann.wait("online", ONLINE);
+    owner.send(&json!({ "cmd": "publish", "channel": "c", "payload": "secret" }));
+    assert_eq!(ann.wait("message", ONLINE).event["payload"], "secret");
+    let sealed = format!("peerchannel_sealed_total{{mesh=\"plant\",node=\"{}\"}} 1\n", &owner.id()[..10]);
+    let answer = wait_metric(&metrics_address(&owner), &sealed);
+    for name in documented("\n### Sealed channels\n") {
+        assert!(answer.contains(name), "{name} is missing in {answer}");
+    }
+}
+
+#[test]
+fn commands_that_cannot_have_their_effect_fail() {
+    let plant = Plant::create();
+    plant.enroll("ann", "--read #");
+    plant.enroll("sensor", "--publish c");
+    let ann = plant.node("ann", "none");
+    let near = format!("-r {}", ann.addr());
+    run(plant.command("ann", &format!("chat plant {near}")), "hello\n", ONLINE)
+        .expect(1, &["`publish:chat`"]);
+    plant
+        .run("owner", &format!("send-file plant ann.ticket --to ann {near}"))
+        .expect(1, &["`publish:files`"]);
+    plant.run("owner", "publish plant -c other x --outbox outbox --timeout 10ms").expect(0, &[]);
+    let flush = format!("publish plant -c c x --outbox outbox {near}");
+    plant.run("sensor", &flush).expect(1, &["may not publish some messages"]);
+    plant.run("other", "create plant --seal sensors/*").expect(2, &["--seal", "*"]);
+    let flushed = plant.run("owner", &flush);
+    assert!(flushed.stdout.contains("from the outbox: all acknowledged"), "{flushed:?}");
 }
 
 #[test]
@@ -123,6 +210,13 @@ fn node_invites_and_expels_by_json() {
     assert!(owner.members().iter().any(|member| member["rights"] == "read:news"));
     let refused = ask(&mut ann, &json!({ "cmd": "publish", "channel": "news", "payload": "x" }), "error");
     assert_eq!(refused["reason"], "forbidden");
+    for command in [
+        json!({ "cmd": "subscribe", "channel": "other" }),
+        json!({ "cmd": "serve", "channel": "news" }),
+        json!({ "cmd": "consume", "channel": "news", "group": "g" }),
+    ] {
+        assert_eq!(ask(&mut ann, &command, "error")["reason"], "forbidden", "{command}");
+    }
 
     assert_eq!(
         ask(&mut owner, &json!({ "cmd": "expel", "name": "ann" }), "expulsion")["nodes"],
@@ -130,5 +224,5 @@ fn node_invites_and_expels_by_json() {
     );
     assert_eq!(ask(&mut owner, &json!({ "cmd": "expulsions" }), "expulsions")["names"], json!(["ann"]));
     assert_eq!(owner.stats()["expulsions"], 1);
-    ann.wait("offline", ONLINE);
+    assert_eq!(ann.wait("expelled", ONLINE).event["name"], "ann");
 }

@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::input::{self, InputLine};
 use crate::notes::Notes;
 use crate::output::{Closed, Lines, tell};
-use crate::refusals::RefusalTracker;
+use crate::refusals::{RefusalTracker, own_expulsion};
 use crate::session;
 use crate::signals::Stop;
 use crate::watch::{ALONE_TIME, no_member_text, still_alone};
@@ -60,7 +60,7 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
 }
 
 /// Runs the chat loop until the input ends. Returns a failure if the mesh refused this node and the node
-/// published nothing.
+/// published nothing, if the node was expelled, or if piped input may not be published.
 async fn talk(
     mesh: &Mesh,
     channel: &Channel,
@@ -87,7 +87,7 @@ async fn talk(
     let (mut ending, mut quit): (Option<Instant>, bool) = (None, false);
     let (mut reported_alone, mut reported_refusal) = (false, false);
     let mut alone = pin!(still_alone(mesh));
-    let mut refusals = RefusalTracker::default();
+    let (mut refusals, mut unsent) = (RefusalTracker::default(), None);
     loop {
         let since = ending.unwrap_or_else(Instant::now);
         let committed = async {
@@ -102,6 +102,9 @@ async fn talk(
         tokio::select! {
             biased;
             Some(event) = events.next() => {
+                if let Some(failure) = own_expulsion(mesh, &event) {
+                    return Ok(Some(failure));
+                }
                 if changes_names(&event) {
                     names = None;
                 }
@@ -138,7 +141,8 @@ async fn talk(
                 }
             },
             () = committed, if ending.is_some() => {
-                return Ok(refusals.why().filter(|_| last.is_none() && !mesh.is_online()).map(Failure::runtime));
+                let refusal = refusals.why().filter(|_| last.is_none() && !mesh.is_online());
+                return Ok(refusal.or(unsent.as_deref()).map(Failure::runtime));
             }
             line = input.recv(), if ending.is_none() => match line {
                 None => ending = Some(Instant::now()),
@@ -160,6 +164,11 @@ async fn talk(
                     match talk::act(mesh, channel, &offers, &line).await {
                         Outcome::Nothing => {}
                         Outcome::Show(text) | Outcome::Invite(text) => lines.line(text).await?,
+                        Outcome::Forbidden(text) => {
+                            lines.line(text.clone()).await?;
+                            // A person has seen it, but a script has not.
+                            unsent = (!std::io::stdin().is_terminal()).then_some(text);
+                        }
                         Outcome::Accepted(published) => *last = Some(published),
                         Outcome::Quit => (ending, quit) = (Some(Instant::now()), true),
                     }

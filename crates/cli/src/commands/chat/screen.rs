@@ -25,6 +25,7 @@ use crate::failure::Failure;
 use crate::notes::Notes;
 use crate::output::tell;
 use crate::printable::printable;
+use crate::refusals::own_expulsion;
 use crate::session::{self, hint};
 use crate::signals::Stop;
 
@@ -61,7 +62,7 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
     let mut uncommitted = None;
     let result = tokio::select! {
         result = chat(mesh, channel, &mut terminal, &mut uncommitted) => result,
-        () = stop.requested() => Ok(()),
+        () = stop.requested() => Ok(None),
     };
     drop(paste_mode);
     ratatui::restore();
@@ -70,8 +71,9 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
         None => false,
     };
     session::leave_as_consumer(mesh, |_| true).await;
-    result.map_err(|error| Failure::runtime(format!("cannot use the terminal: {error} (try --plain)")))?;
-    if lost { Err(Failure::runtime(LOST)) } else { Ok(()) }
+    let expulsion = result
+        .map_err(|error| Failure::runtime(format!("cannot use the terminal: {error} (try --plain)")))?;
+    expulsion.or_else(|| lost.then(|| Failure::runtime(LOST))).map_or(Ok(()), Err)
 }
 
 /// Waits for the last message to be committed, and prints a notice if that takes long. Returns whether the
@@ -90,12 +92,13 @@ async fn wait_for_commit(published: &Published, stop: &mut Stop) -> bool {
     }
 }
 
+/// Returns a failure if this node was expelled.
 async fn chat(
     mesh: &Mesh,
     channel: &Channel,
     terminal: &mut DefaultTerminal,
     uncommitted: &mut Option<Published>,
-) -> io::Result<()> {
+) -> io::Result<Option<Failure>> {
     let mut keys = keys();
     let (mut directs, mut events) = (mesh.directs(), mesh.events());
     let mut inbox = match Inbox::with_history(mesh, channel).await {
@@ -126,12 +129,12 @@ async fn chat(
         tokio::select! {
             biased;
             key = keys.recv() => match key {
-                None => return Ok(()),
+                None => return Ok(None),
                 Some(Err(error)) => return Err(error),
                 Some(Ok(key)) => match press(&mut view, &key) {
                     Pressed::Nothing => {}
                     Pressed::Redraw => wipe(terminal)?,
-                    Pressed::Quit => return Ok(()),
+                    Pressed::Quit => return Ok(None),
                     Pressed::Lines(lines) => {
                         view.without_list = false;
                         // Scroll to where the result will appear.
@@ -144,8 +147,8 @@ async fn chat(
             },
             Some((line, outcome)) = outcomes.recv() => match outcome {
                 Outcome::Nothing => {}
-                Outcome::Quit => return Ok(()),
-                Outcome::Show(text) => view.conversation.add(Entry::Note(text)),
+                Outcome::Quit => return Ok(None),
+                Outcome::Show(text) | Outcome::Forbidden(text) => view.conversation.add(Entry::Note(text)),
                 Outcome::Invite(text) => {
                     view.conversation.add(Entry::Note(text));
                     let invite = hint::command("invite", mesh.mesh_name());
@@ -164,6 +167,9 @@ async fn chat(
             },
             _ = committed => *uncommitted = None,
             Some(event) = events.next() => {
+                if let Some(failure) = own_expulsion(mesh, &event) {
+                    return Ok(Some(failure));
+                }
                 if let Some(note) = notes.in_chat(&event) {
                     view.conversation.add(Entry::Note(note));
                 }

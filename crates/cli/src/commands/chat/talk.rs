@@ -61,6 +61,8 @@ pub(super) enum Outcome {
     Show(String),
     /// A ticket for the user to copy.
     Invite(String),
+    /// The reason why this member may not publish the input line.
+    Forbidden(String),
     /// The mesh accepted the input line as a published message.
     Accepted(Published),
     Quit,
@@ -119,6 +121,9 @@ pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &
         ChatInput::Quit => Outcome::Quit,
         ChatInput::Say(text) => match channel.publish(text.to_owned()).await {
             Ok(published) => Outcome::Accepted(published),
+            Err(peerchannel::PublishError::Forbidden(missing)) => {
+                Outcome::Forbidden(format!("not sent: {missing}"))
+            }
             Err(error) => Outcome::Show(format!("not sent: {}", with_causes(&error))),
         },
         ChatInput::Members => Outcome::Show(match mesh.members().await {

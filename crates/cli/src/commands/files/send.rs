@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use peerchannel::{MemberStatus, Mesh, MeshEvent, MeshName, NodeId, Ticket};
+use peerchannel::error::MissingRight;
+use peerchannel::{ChannelName, MemberStatus, Mesh, MeshEvent, MeshName, NodeId, Ticket};
 use peerchannel_content::{ContentEvent, ContentOptions, Contents, Kind, Source};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -59,7 +60,7 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
     mesh.channel(channel.as_str()).take_custody().await?;
     let mut deliveries = Deliveries::new(paths.len());
     let sent = tokio::select! {
-        sent = offer_and_wait((&mesh, contents), &paths, args.to.as_deref(), args.count, &mut deliveries) => sent,
+        sent = offer_and_wait((&mesh, contents, &channel), &paths, args.to.as_deref(), args.count, &mut deliveries) => sent,
         () = after(args.timeout) => {
             let waited = args.timeout.unwrap_or_default();
             if mesh.is_online() { Err(Failure::runtime(format!("not delivered within {}", duration_text(waited)))) }
@@ -115,7 +116,7 @@ fn check(path: &Path) -> Result<(), Failure> {
 }
 
 async fn offer_and_wait(
-    (mesh, mut contents): (&Mesh, Contents),
+    (mesh, mut contents, channel): (&Mesh, Contents, &ChannelName),
     paths: &[PathBuf],
     to: Option<&str>,
     count: u64,
@@ -186,6 +187,10 @@ async fn offer_and_wait(
                     bars.tell(&unanswered(paths));
                 }
             },
+        }
+        // The member may appear only now.
+        if let Some(rights) = to.and_then(|member| mesh.rights_of(member)) {
+            rights.check_exchange(channel).map_err(MissingRight::remote)?;
         }
         let (sent, size) = deliveries.progress();
         bar.set_progress(sent, size);

@@ -63,7 +63,6 @@ impl Responder {
         if self.listeners.len() >= CHANNELS_MAX {
             return Err(format!("{CHANNELS_MAX} channels are served, which is the limit"));
         }
-        mesh.rights().check_exchange(&channel.normalized()).map_err(|missing| missing.to_string())?;
         let requests = mesh.channel(channel.as_str()).requests();
         let requests = match concurrency {
             Some(limit) => requests.concurrency(limit),

@@ -58,12 +58,18 @@ impl Workers {
         mesh: &Mesh,
         group: GroupOptions,
         reference: Option<Value>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Box<Line>> {
         self.remove_ended();
         if self.tasks.len() >= WORKERS_MAX {
-            return Err(format!("{WORKERS_MAX} workers are running, which is the limit"));
+            let why = format!("{WORKERS_MAX} workers are running, which is the limit");
+            return Err(Line::error(reference, "consume", &why).into());
         }
-        let consumer = group.join(mesh).map_err(|error| error.to_string())?;
+        let consumer = group.join(mesh).map_err(|error| match error {
+            GroupError::Forbidden(_) => {
+                Line::error_because(reference.clone(), "consume", "forbidden", &error)
+            }
+            error => Line::error(reference.clone(), "consume", &error),
+        })?;
         let (stop, stopped) = oneshot::channel();
         self.running.push((group.name.clone(), stop));
         self.last_id += 1;

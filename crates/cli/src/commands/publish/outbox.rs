@@ -56,6 +56,7 @@ pub(super) async fn run(
     session::leave(mesh).await;
     let later_events: Vec<_> = std::iter::from_fn(|| later_events.try_next()).collect();
     let result = result.and_then(|is_drained| check_intact(&later_events).map(|()| is_drained));
+    let result = result.and_then(|is_drained| check_permitted(&later_events, flag).map(|()| is_drained));
     let failure = later_events.into_iter().find_map(|event| match event {
         MeshEvent::StoreFailed { error } => Some(error),
         MeshEvent::Overloaded("outbox") => {
@@ -123,6 +124,16 @@ async fn accept(
         *accepted += 1;
     }
     Ok(last)
+}
+
+/// Fails if the outbox has messages from an earlier run that this member may not publish.
+fn check_permitted(events: &[MeshEvent], flag: &str) -> Result<(), Failure> {
+    if !events.contains(&MeshEvent::Overloaded("rights for the outbox")) {
+        return Ok(());
+    }
+    Err(Failure::runtime(format!(
+        "this member may not publish some messages of an earlier run: use this {flag} with the member that queued them"
+    )))
 }
 
 /// Fails if `events` report store damage, which may have destroyed messages from an earlier run.
