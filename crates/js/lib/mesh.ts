@@ -37,7 +37,7 @@ export interface InviteOptions {
 }
 
 /** @internal The result of a join. */
-export type Joined = Pick<Mesh, "meshName" | "name" | "nodeId" | "rights"> & {
+export type Joined = Pick<Mesh, "meshName" | "name" | "nodeId" | "rights" | "sealedChannels"> & {
   credential: string | null;
 };
 
@@ -49,6 +49,8 @@ export class Mesh {
   readonly nodeId: string;
   /** What this member may do: `all`, or a list such as `publish:chat read:#`. */
   readonly rights: string;
+  /** The patterns of the channels that only their readers can decrypt. */
+  readonly sealedChannels: readonly string[];
   /** Resolves when the node is gone: with `undefined` after `leave`, or with the `WorkerError`. */
   readonly closed: Promise<Error | undefined>;
   #context: Context;
@@ -60,6 +62,7 @@ export class Mesh {
   /** @internal */
   constructor(bridge: Bridge, storage: NodeStorage, joined: Joined) {
     this.rights = joined.rights;
+    this.sealedChannels = joined.sealedChannels;
     ({ meshName: this.meshName, name: this.name, nodeId: this.nodeId } = joined);
     const monitor = (this.#monitor = new Monitor(bridge, storage));
     this.#firstEvents = new Events(monitor.events);

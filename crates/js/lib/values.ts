@@ -24,6 +24,8 @@ export interface Gap {
   reason: "gone" | "filtered" | "timed_out" | "too_large" | "too_much";
   untrusted: boolean;
   damaged: boolean;
+  /** The message is sealed, and is invalid or its key was not found. */
+  undecryptable: boolean;
 }
 
 /** Items were dropped, because the subscription was read too slowly. */

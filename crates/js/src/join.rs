@@ -67,6 +67,7 @@ impl Options {
             "name": mesh.name().as_str(),
             "nodeId": mesh.node_id().to_string(),
             "rights": mesh.rights().to_string(),
+            "sealedChannels": mesh.sealed_channels().iter().map(ToString::to_string).collect::<Vec<_>>(),
             "credential": credential(&mesh),
         });
         objects::insert(MESH, mesh);

@@ -63,6 +63,7 @@ pub(crate) fn loss_report(item: &Incoming) -> Value {
             "last": gap.last.get(),
             "untrusted": gap.untrusted,
             "damaged": gap.damaged,
+            "undecryptable": gap.undecryptable,
             "reason": match gap.reason {
                 GapReason::Gone => "gone",
                 GapReason::Filtered => "filtered",

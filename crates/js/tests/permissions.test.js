@@ -15,7 +15,7 @@ function shows(page, selector, text) {
 
 h.test("a link enrolls a browser, whose tabs keep its rights until it is expelled", async (t) => {
   const credential = ["--member-file", join(h.temporaryFolder(t), "owner.member")];
-  await new h.Command(t, "create", h.MESH, ...credential).succeeded();
+  await new h.Command(t, "create", h.MESH, "--seal", "#", ...credential).succeeded();
   const web = await h.startWeb(t, { credential });
   const network = [...credential, "--listen", "127.0.0.1:0", "--resolver", `ticket:${web.ticket}`];
   const invite = new h.Command(
@@ -42,6 +42,21 @@ h.test("a link enrolls a browser, whose tabs keep its rights until it is expelle
   }, web.ticket);
   assert.equal(rights, "publish:chat read:#");
   assert.match(error, /PublishError.*publish:news/);
+
+  const reader = new h.Command(t, "subscribe", h.MESH, "-c", "chat", "--history", "9", "--count", "1", ...network);
+  const sealed = await second.evaluate(async (ticket) => {
+    const mesh = await (await import("./peerchannel.js")).join(ticket);
+    await mesh.channel("chat").publish("from the page");
+    globalThis.reading = mesh.channel("report").subscribe();
+    return mesh.sealedChannels;
+  }, web.ticket);
+  assert.deepEqual(sealed, ["#"]);
+  assert.match(await reader.line(), /guest.*from the page/);
+  await new h.Command(t, "publish", h.MESH, "-c", "report", "to the page", ...network).succeeded();
+  const received = await second.evaluate(async () => {
+    for await (const item of await globalThis.reading) return item.text;
+  });
+  assert.equal(received, "to the page");
 
   await new h.Command(t, "expel", h.MESH, "guest", ...network).succeeded();
   await shows(second, "#gate-title", "The mesh declined this browser");

@@ -50,6 +50,8 @@ pub(crate) struct Mesh {
     local_address: String,
     #[pyo3(get)]
     rights: String,
+    #[pyo3(get)]
+    sealed_channels: Vec<String>,
 }
 
 /// The state that a mesh shares with its channels and operations.
@@ -115,6 +117,7 @@ impl Mesh {
             node_id: mesh.node_id().to_string(),
             local_address: mesh.local_address().to_string(),
             rights: mesh.rights().to_string(),
+            sealed_channels: mesh.sealed_channels().iter().map(ToString::to_string).collect(),
             joined: Local::new(
                 runtime,
                 Arc::new(Joined {

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use peerchannel::MemberName;
 use peerchannel::error::{ExpelError, InviteMemberError};
-use peerchannel::security::{Invitee, create_mesh};
+use peerchannel::security::{Invitee, create_sealed_mesh};
+use peerchannel::{ChannelPattern, MemberName};
 use pyo3::prelude::*;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -18,8 +18,16 @@ use crate::runtime::{Local, Runtime};
 
 /// Creates a mesh by writing its owner's member file.
 #[pyfunction]
-pub(crate) fn create(py: Python<'_>, mesh: &str, member_file: PathBuf, owner: &str) -> PyResult<()> {
-    let credential = create_mesh(mesh, owner).map_err(Failure::invalid)?;
+pub(crate) fn create(
+    py: Python<'_>,
+    mesh: &str,
+    member_file: PathBuf,
+    owner: &str,
+    seal: Vec<String>,
+) -> PyResult<()> {
+    let sealed: Result<Vec<_>, _> = seal.into_iter().map(|pattern| ChannelPattern::new(&pattern)).collect();
+    let credential =
+        create_sealed_mesh(mesh, owner, sealed.map_err(Failure::invalid)?).map_err(Failure::invalid)?;
     Ok(py.detach(move || {
         let failure = |error| format!("cannot create {}: {error}", member_file.display());
         credential.save_new(&member_file).map_err(|error| Failure::new("FileError", failure(error)))

@@ -109,6 +109,7 @@ impl ToPython for Incoming {
                     last: gap.last.get(),
                     untrusted: gap.untrusted,
                     damaged: gap.damaged,
+                    undecryptable: gap.undecryptable,
                     reason: match gap.reason {
                         GapReason::Gone => "gone",
                         GapReason::Filtered => "filtered",

@@ -12,8 +12,8 @@ def member(tmp_path):
     """Joins with the member file of a name, and leaves after the test."""
     meshes = []
 
-    def member(name, ticket=()):
-        options = {"listen": "127.0.0.1:0", "resolver": "none", "leave_timeout": 0}
+    def member(name, ticket=(), **options):
+        options |= {"listen": "127.0.0.1:0", "resolver": "none", "leave_timeout": 0}
         file = tmp_path / name
         meshes.append(blocking.join("plant", member_file=file, ticket=ticket, **options))
         return meshes[-1]
@@ -60,9 +60,24 @@ def test_an_enrolled_member_has_its_rights_until_it_is_expelled(member, owner):
     assert member("owner").expelled() == ["sensor-7"]
 
 
+def test_sealed_channels_are_readable_for_readers_and_ciphertext_in_a_store(member, tmp_path):
+    peerchannel.create("plant", tmp_path / "owner", seal="sensors/#")
+    owner = member("owner", store=tmp_path / "store")
+    sensor = member("sensor", owner.invite_member("sensor", "publish:#").ticket)
+    assert sensor.sealed_channels == ["sensors/#"]
+    for channel, text in [("sensors/t", "secret reading"), ("news", "public notice")]:
+        sensor.channel(channel).publish(text).stored(timeout=PATIENCE)
+    assert texts(owner.subscribe("sensors/#", last=1), 1) == ["secret reading"]
+    stored = b"".join(file.read_bytes() for file in (tmp_path / "store").glob("*.log"))
+    assert b"public notice" in stored
+    assert b"secret reading" not in stored
+
+
 def test_bad_arguments_and_a_cancelled_invitation_are_errors(owner, tmp_path):
     with pytest.raises(FileError, match="exists"):
         peerchannel.create("plant", tmp_path / "owner")
+    with pytest.raises(ValueError, match="#"):
+        peerchannel.create("plant", tmp_path / "other", seal=["#/a"])
     with pytest.raises(ValueError, match="is no right"):
         owner.invite_member("guest", "write:chat")
     invitation = owner.invite_member("guest", "read:chat")

@@ -35,6 +35,8 @@ class Gap(_Described):
     """The publisher's certificate is not accepted; see `Certificate.trust_history`."""
     damaged: bool = False
     """They are "gone" because an archive's copy is damaged, and no other source has one."""
+    undecryptable: bool = False
+    """The message is "filtered" because it is sealed, and is invalid or its key was not found."""
 
     @property
     def count(self) -> int:

@@ -157,6 +157,11 @@ class Mesh:
         return self._native.rights
 
     @property
+    def sealed_channels(self) -> list[str]:
+        """The patterns of the channels that only their readers can decrypt; see `create`."""
+        return self._native.sealed_channels
+
+    @property
     def online(self) -> bool:
         """Whether this node has a neighbor."""
         return self._native.online

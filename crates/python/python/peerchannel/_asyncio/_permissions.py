@@ -1,19 +1,30 @@
 """Meshes whose members have their own rights."""
 
+from collections.abc import Iterable
+
 from .. import _native
 from .._loop import finish
 from .._options import Path, Seconds
 
 
-def create(mesh: str, member_file: Path, *, owner: str = "owner") -> None:
+def create(
+    mesh: str, member_file: Path, *, owner: str = "owner", seal: str | Iterable[str] = ()
+) -> None:
     """Creates a mesh by writing its owner's member file, with which to `join`.
 
     The file controls the mesh, so keep it secret and back it up.
 
+    Args:
+        mesh: The name of the mesh.
+        member_file: The file to create.
+        owner: The owner's member name.
+        seal: The patterns of the channels to encrypt, so that members and archives without the
+            right to read them see only ciphertext. They cannot be changed later.
+
     Raises:
         FileError: The file exists, or cannot be written.
     """
-    _native.create(mesh, member_file, owner)
+    _native.create(mesh, member_file, owner, [seal] if isinstance(seal, str) else list(seal))
 
 
 class Invitation:
