@@ -445,6 +445,9 @@ pub enum Happening {
         /// silently.
         migrates: bool,
     },
+    /// One node signs an expulsion of a name that is not in the mesh. The event's mark counts the nodes that accept
+    /// it, and ends when the last one has.
+    Expel,
 }
 
 /// A selection among the running nodes.

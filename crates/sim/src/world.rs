@@ -6,6 +6,7 @@
 //! (a node's outputs), `messages`, `script` (injected faults) and `sampling` (samples and checks).
 
 mod dial;
+mod expulsion;
 mod life;
 mod messages;
 mod outputs;

@@ -449,7 +449,7 @@ impl Happening {
     /// crash.
     fn lasts(&self) -> Duration {
         match self {
-            Self::Crash { .. } | Self::Leave { .. } | Self::Move { .. } => Duration::ZERO,
+            Self::Crash { .. } | Self::Leave { .. } | Self::Move { .. } | Self::Expel => Duration::ZERO,
             Self::Join { over, .. } => *over,
             Self::RollingRestart { over, down, .. } => *over + *down,
             Self::RegionLoss { back, .. } => back.unwrap_or_default(),

@@ -103,6 +103,7 @@ impl World {
             Output::Deliver(delivery) => self.deliver(index, &delivery),
             // No scenario subscribes late.
             Output::History { .. } => {}
+            Output::Event(MeshEvent::ExpulsionReceived(expulsion)) => self.accept_expulsion(core, &expulsion),
             Output::Event(event) => self.handle_mesh_event(index, event),
         }
     }

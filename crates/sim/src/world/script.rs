@@ -192,6 +192,11 @@ impl World {
                 chosen.iter().for_each(|node| self.change_address(*node, *migrates));
                 (chosen.len(), None)
             }
+            Happening::Expel => {
+                let chosen = self.choose(&Who::Count(1));
+                chosen.iter().for_each(|node| self.expel(*node, mark));
+                (chosen.len(), None)
+            }
         }
     }
 
@@ -311,6 +316,7 @@ impl Happening {
             Self::Slow { .. } => "slow nodes".to_owned(),
             Self::Swizzle { .. } => "swizzle".to_owned(),
             Self::Move { .. } => "move".to_owned(),
+            Self::Expel => "expulsion".to_owned(),
         }
     }
 }

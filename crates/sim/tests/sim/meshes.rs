@@ -131,6 +131,13 @@ macro_rules! at_both_sizes {
             )+
 
             #[test]
+            fn expulsion_reaches_a_thousand_nodes_within_two_seconds() {
+                let seconds = super::spread_of_an_expulsion(1000);
+                println!("the expulsion reached every node after {seconds:.3} s");
+                assert!(seconds <= 2.0);
+            }
+
+            #[test]
             fn thousand_nodes_survive_30_percent_crash() {
                 let outcome = &super::thousand();
                 super::one_component(outcome, 19.0);
@@ -267,6 +274,18 @@ fn half_an_hour(size: Size) -> Outcome {
     let mut plan = plan("half_an_hour", 60, 1800);
     plan.traffic.per_second = 0.1;
     run(size, Plan { events: vec![at(1300, pause), at(1305, crash)], ..plan })
+}
+
+/// Returns the seconds until an expulsion has reached every node.
+fn spread_of_an_expulsion(nodes: usize) -> f64 {
+    let mut plan = plan("expulsion", nodes, 20);
+    // Without sybils, this gives every node a certificate of its own.
+    plan.sybils.one_certificate = true;
+    (plan.join, plan.traffic.from) = (Join::Over(seconds(5)), seconds(12));
+    let outcome = run(Size::Full, Plan { events: vec![at(15, Happening::Expel)], ..plan });
+    let mark = &outcome.marks[0];
+    assert_eq!(mark.nodes, nodes);
+    mark.until.map_or(f64::INFINITY, |until| until - mark.at)
 }
 
 fn thousand() -> Outcome {
