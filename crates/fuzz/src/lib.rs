@@ -24,6 +24,7 @@ mod frames;
 mod permissions;
 mod relay;
 mod replay;
+mod sealing;
 mod steps;
 mod tickets;
 
@@ -121,6 +122,13 @@ impl Target {
             length_max: 4096,
             run: permissions::run,
             seeds: permissions::seeds,
+        },
+        Self {
+            name: "sealing",
+            about: "sealed payloads, the entries and files of a keyring, and the frames that exchange keys",
+            length_max: 4096,
+            run: sealing::run,
+            seeds: sealing::seeds,
         },
         Self {
             name: "dns",

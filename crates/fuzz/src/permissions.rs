@@ -62,7 +62,7 @@ pub(crate) fn run(input: &[u8]) {
     }
 }
 
-fn changed(genuine: &[u8], input: &[u8]) -> Vec<u8> {
+pub(crate) fn changed(genuine: &[u8], input: &[u8]) -> Vec<u8> {
     genuine.iter().zip(input.iter().chain(std::iter::repeat(&0))).map(|(byte, mask)| byte ^ mask).collect()
 }
 

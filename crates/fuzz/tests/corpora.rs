@@ -103,6 +103,11 @@ fn permissions_fuzz_target_passes_on_known_and_mutated_inputs() {
 }
 
 #[test]
+fn sealing_fuzz_target_passes_on_known_and_mutated_inputs() {
+    replay("sealing", 500);
+}
+
+#[test]
 fn dns_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("dns", 100);
 }
@@ -126,6 +131,7 @@ fn every_target_is_replayed() {
         "relay",
         "mqtt",
         "permissions",
+        "sealing",
         "dns",
         "endpoint",
     ];
