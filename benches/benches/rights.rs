@@ -1,18 +1,28 @@
-//! A benchmark of what rights cost in throughput: two members with limited rights against two with all rights.
+//! A benchmark of what rights and sealing cost in throughput. Two members with limited rights are compared with two
+//! that have all rights, and with two that also seal their channel.
 //!
-//! The two meshes take turns on loopback, and the result is the median of the ratios of adjacent runs.
+//! The meshes take turns on loopback, and each result is the median of the ratios within a round.
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)]
 
 use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
-use peerchannel::security::{Invitee, create_mesh};
+use peerchannel::security::{Invitee, create_sealed_mesh};
 use peerchannel::{Channel, MemberName, Mesh, Subscription};
 
-const MESSAGES: u32 = 200_000;
-const ROUNDS: usize = 31;
-const TARGET: f64 = 0.97;
+/// The sizes of a message, and how many a run sends.
+const WORKLOADS: [(usize, u32); 2] = [(256, 100_000), (16 << 10, 5_000)];
+
+/// Each round starts new meshes, because a pair of nodes keeps its luck with memory layout and congestion control.
+const ROUNDS: usize = 60;
+
+/// The name, rights and sealed pattern of each mesh.
+const MESHES: [(&str, &str, Option<&str>); 3] =
+    [("all rights", "all", None), ("limited", LIMITED, None), ("sealed", LIMITED, Some("sensors/#"))];
+
+/// The least ratio of each later mesh to the one before it.
+const TARGETS: [f64; 2] = [0.97, 0.85];
 
 /// The rights of a typical device. The channel matches the last pattern of each kind.
 const LIMITED: &str =
@@ -24,9 +34,10 @@ struct Pair {
 }
 
 impl Pair {
-    async fn new(rights: &str) -> Self {
+    async fn new(rights: &str, sealed: Option<&str>) -> Self {
         let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
-        let owner = Mesh::join("bench").member(create_mesh("bench", "owner").unwrap());
+        let credential = create_sealed_mesh("bench", "owner", sealed.map(|it| it.parse().unwrap())).unwrap();
+        let owner = Mesh::join("bench").member(credential);
         let owner = owner.listen(loopback).resolver("none").await.unwrap();
         let enroll = async |name| {
             let invitee = Invitee::new(MemberName::new(name).unwrap(), rights.parse().unwrap());
@@ -38,48 +49,59 @@ impl Pair {
         let subscription = other.subscribe().lossless();
         subscriber.wait_members().await.unwrap();
         owner.leave().await;
+        publisher.wait_online().await.unwrap();
         Self { channel, subscription }
     }
 
     /// Returns the deliveries per second.
-    async fn run(&mut self) -> f64 {
+    async fn run(&mut self, (size, messages): (usize, u32)) -> f64 {
         let (channel, began) = (self.channel.clone(), Instant::now());
         let publishing = tokio::spawn(async move {
-            let payload = Bytes::from(vec![7; 256]);
-            for _ in 0..MESSAGES {
+            let payload = Bytes::from(vec![7; size]);
+            for _ in 0..messages {
                 channel.publish(payload.clone()).await.unwrap();
             }
         });
-        for _ in 0..MESSAGES {
+        for _ in 0..messages {
             self.subscription.next().await.unwrap().message().unwrap();
         }
         publishing.await.unwrap();
-        f64::from(MESSAGES) / began.elapsed().as_secs_f64()
+        f64::from(messages) / began.elapsed().as_secs_f64()
     }
 }
 
-async fn compare() {
-    let (mut all, mut limited) = (Pair::new("all").await, Pair::new(LIMITED).await);
+async fn compare(workload: (usize, u32)) {
     let mut rounds = Vec::new();
     for round in 0..ROUNDS {
-        rounds.push(if round % 2 == 0 {
-            (all.run().await, limited.run().await)
-        } else {
-            let limited = limited.run().await;
-            (all.run().await, limited)
-        });
+        let mut rates = [0.0; MESHES.len()];
+        for turn in 0..MESHES.len() {
+            let index = (round + turn) % MESHES.len();
+            let mut pair = Pair::new(MESHES[index].1, MESHES[index].2).await;
+            // Fill the retention, and open the congestion window.
+            pair.run(workload).await;
+            rates[index] = pair.run(workload).await;
+        }
+        rounds.push(rates);
     }
-    let quartiles = |value: fn(&(f64, f64)) -> f64| {
+    let quartiles = |value: &dyn Fn(&[f64; 3]) -> f64| {
         let mut values: Vec<_> = rounds.iter().map(value).collect();
         values.sort_by(f64::total_cmp);
         [1, 2, 3].map(|quarter| values[quarter * ROUNDS / 4])
     };
-    println!("all rights: {:.0} deliveries/s", quartiles(|(all, _)| *all)[1]);
-    println!("limited:    {:.0} deliveries/s", quartiles(|(_, limited)| *limited)[1]);
-    let [low, median, high] = quartiles(|(all, limited)| limited / all);
-    println!("ratio:      {median:.3} (quartiles {low:.3} and {high:.3}); target: at least {TARGET}");
+    for (index, (name, ..)) in MESHES.iter().enumerate() {
+        print!("{} B, {name}: {:.0} deliveries/s", workload.0, quartiles(&|rates| rates[index])[1]);
+        if let Some(before) = index.checked_sub(1) {
+            let [low, median, high] = quartiles(&|rates| rates[index] / rates[before]);
+            print!(
+                ", ratio {median:.3} (quartiles {low:.3} and {high:.3}); target: at least {}",
+                TARGETS[before]
+            );
+        }
+        println!();
+    }
 }
 
 fn main() {
-    tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap().block_on(compare());
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    WORKLOADS.into_iter().for_each(|workload| runtime.block_on(compare(workload)));
 }
