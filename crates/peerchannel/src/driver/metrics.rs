@@ -283,8 +283,9 @@ mod tests {
         let exported = METRICS.iter().filter_map(|metric| metric.value(&MeshStats::default())).count();
         assert_eq!(exported, fields, "a number of MeshStats is missing in METRICS");
         let of_store = format!("{:?}", crate::types::StoreStats::default()).matches(": ").count();
+        let of_sealing = format!("{:?}", crate::types::SealingStats::default()).matches(": ").count();
         let of_certificate = 1;
-        assert_eq!(METRICS.len(), fields + of_store + of_certificate);
+        assert_eq!(METRICS.len(), fields + of_store + of_sealing + of_certificate);
         for metric in METRICS {
             let name = metric.name;
             assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name}");
