@@ -73,6 +73,7 @@ export interface MeshEvent {
     | "member_up"
     | "member_changed"
     | "member_down"
+    | "expelled"
     | "members_known"
     | "neighbor_up"
     | "neighbor_down"

@@ -88,11 +88,20 @@ export class Session {
     await this.#waitOnline(mesh);
     this.#catchUp(attach(mesh));
     for await (const event of mesh.events()) {
+      if (event.type === "expelled" && event.nodeId === mesh.nodeId) {
+        showConnection("offline");
+        return showProblem("declined");
+      }
       if (event.type !== "offline") continue;
       this.#transitions++;
       showConnection("offline");
-      await this.#waitOnline(mesh);
-      this.#catchUp(readNewestMessage(mesh));
+      try {
+        await this.#waitOnline(mesh);
+        this.#catchUp(readNewestMessage(mesh));
+      } catch (error) {
+        // The remaining events tell whether the node has left because it was expelled.
+        if (!(error instanceof ClosedError)) throw error;
+      }
     }
   }
 

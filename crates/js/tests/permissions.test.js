@@ -43,7 +43,18 @@ h.test("a link enrolls a browser, whose tabs keep its rights until it is expelle
   assert.equal(rights, "publish:chat read:#");
   assert.match(error, /PublishError.*publish:news/);
 
-  const reader = new h.Command(t, "subscribe", h.MESH, "-c", "chat", "--history", "9", "--count", "1", ...network);
+  const reader = new h.Command(
+    t,
+    "subscribe",
+    h.MESH,
+    "-c",
+    "chat",
+    "--history",
+    "9",
+    "--count",
+    "1",
+    ...network,
+  );
   const sealed = await second.evaluate(async (ticket) => {
     const mesh = await (await import("./peerchannel.js")).join(ticket);
     await mesh.channel("chat").publish("from the page");
