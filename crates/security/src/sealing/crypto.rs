@@ -75,14 +75,47 @@ impl Cipher {
         Self(aead::LessSafeKey::new(key))
     }
 
-    /// Encrypts in place and returns the tag. The caller must not repeat a counter.
-    pub(super) fn seal(&self, counter: [u8; 3], aad: &[u8], text: &mut [u8]) -> Option<aead::Tag> {
-        self.0.seal_in_place_separate_tag(nonce(counter), aead::Aad::from(aad), text).ok()
+    /// Fills `sealed` with the ciphertext and the tag. The caller must not repeat a counter.
+    pub(super) fn seal(
+        &self,
+        counter: [u8; 3],
+        aad: &[u8],
+        plaintext: &[u8],
+        sealed: &mut [u8],
+    ) -> Option<()> {
+        let (nonce, aad) = (nonce(counter), aead::Aad::from(aad));
+        let (ciphertext, tag) = sealed.split_last_chunk_mut::<TAG_LEN>()?;
+        #[cfg(feature = "aws-lc-rs")]
+        self.0.seal_out_of_place_scatter(nonce, aad, plaintext, ciphertext, &[], tag).ok()?;
+        #[cfg(not(feature = "aws-lc-rs"))]
+        {
+            ciphertext.copy_from_slice(plaintext);
+            tag.copy_from_slice(self.0.seal_in_place_separate_tag(nonce, aad, ciphertext).ok()?.as_ref());
+        }
+        Some(())
     }
 
-    /// Decrypts a ciphertext with its tag in place, and returns the length of the plaintext.
-    pub(super) fn open(&self, counter: [u8; 3], aad: &[u8], text: &mut [u8]) -> Option<usize> {
-        self.0.open_in_place(nonce(counter), aead::Aad::from(aad), text).ok().map(|plain| plain.len())
+    /// Decrypts a ciphertext with its tag into a `buffer` of the same length, and returns the length of the plaintext.
+    pub(super) fn open(
+        &self,
+        counter: [u8; 3],
+        aad: &[u8],
+        sealed: &[u8],
+        buffer: &mut [u8],
+    ) -> Option<usize> {
+        let (nonce, aad) = (nonce(counter), aead::Aad::from(aad));
+        let length = sealed.len().checked_sub(TAG_LEN)?;
+        #[cfg(feature = "aws-lc-rs")]
+        {
+            let (ciphertext, tag) = sealed.split_at(length);
+            self.0.open_separate_gather(nonce, aad, ciphertext, tag, &mut buffer[..length]).ok()?;
+        }
+        #[cfg(not(feature = "aws-lc-rs"))]
+        {
+            buffer.copy_from_slice(sealed);
+            self.0.open_in_place(nonce, aad, buffer).ok()?;
+        }
+        Some(length)
     }
 }
 
@@ -121,11 +154,12 @@ mod tests {
 
     #[test]
     fn cipher_matches_test_case_14_of_the_gcm_specification() {
-        let (cipher, mut text) = (Cipher::new(&Secret::default()), vec![0; 16]);
-        let tag = cipher.seal([0; 3], b"", &mut text).unwrap();
-        text.extend(tag.as_ref());
-        assert_eq!(text, hex("cea7403d4d606b6e074ec5d3baf39d18d0d1c8a799996bf0265b98b5d48ab919"));
-        assert_eq!(cipher.open([0, 0, 1], b"", &mut text.clone()), None);
-        assert_eq!(cipher.open([0; 3], b"", &mut text), Some(16));
+        let (cipher, mut sealed, mut opened) = (Cipher::new(&Secret::default()), [1; 32], [1; 32]);
+        cipher.seal([0; 3], b"", &[0; 16], &mut sealed).unwrap();
+        assert_eq!(sealed, key("cea7403d4d606b6e074ec5d3baf39d18d0d1c8a799996bf0265b98b5d48ab919"));
+        assert_eq!(cipher.open([0, 0, 1], b"", &sealed, &mut opened), None);
+        assert_eq!(cipher.open([0; 3], b"", &sealed[..15], &mut opened[..15]), None);
+        assert_eq!(cipher.open([0; 3], b"", &sealed, &mut opened), Some(16));
+        assert_eq!(opened[..16], [0; 16]);
     }
 }

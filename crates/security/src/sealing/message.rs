@@ -1,5 +1,7 @@
-//! The encryption and decryption of one message. Its plaintext is the length of its attributes as a varint, the
-//! attributes, and the payload.
+//! The encryption and decryption of one message.
+//!
+//! The plaintext is the payload, so that the cipher can read it without a copy. If the counter has [`HAS_ATTRIBUTES`],
+//! the length of the attributes and the attributes precede it.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +17,12 @@ const MESSAGES_MAX: u64 = 1 << 22;
 
 /// Size of the buffers that small messages share, as those of a received batch do.
 const BUFFER_BYTES: usize = 16 << 10;
+
+/// Size of the largest message whose buffer is kept for reuse.
+const SHARED_BYTES_MAX: usize = 64 << 10;
+
+/// A flag in the first byte of the counter. As part of the nonce, it is authenticated.
+const HAS_ATTRIBUTES: u8 = 0x80;
 
 /// Encrypts the messages of one channel under one key.
 pub struct Sealer {
@@ -47,7 +55,7 @@ impl Sealer {
     }
 
     /// Returns the sealed payload of a message, which is bound to its `key`. Returns `None` once this sealer is
-    /// used up. The result is a slice of `buffer`'s allocation.
+    /// used up. The result may be a slice of `buffer`'s allocation.
     pub fn seal(
         &self,
         key: &[u8],
@@ -57,20 +65,23 @@ impl Sealer {
     ) -> Option<Bytes> {
         let number = self.sealed.fetch_add(1, Ordering::Relaxed);
         let [.., high, middle, low] = (number < MESSAGES_MAX).then_some(number)?.to_be_bytes();
-        let attributes = if attributes.is_empty() { Bytes::new() } else { attributes.to_bytes() };
-        let start = self.envelope.len() + 3;
-        reserve(buffer, key, start + 2 + attributes.len() + payload.len() + TAG_LEN);
-        buffer.extend_from_slice(&self.envelope);
-        buffer.extend_from_slice(&[high, middle, low]);
-        match attributes.len() {
-            length @ 0..0x80 => buffer.extend_from_slice(&[length as u8]),
-            length => buffer.extend_from_slice(&[length as u8 | 0x80, (length >> 7) as u8]),
-        }
-        buffer.extend_from_slice(&attributes);
-        buffer.extend_from_slice(payload);
-        let tag = self.cipher.seal([high, middle, low], key, buffer.get_mut(start..)?)?;
-        buffer.extend_from_slice(tag.as_ref());
-        Some(buffer.split().freeze())
+        let counter = [if attributes.is_empty() { high } else { high | HAS_ATTRIBUTES }, middle, low];
+        let joined;
+        let plaintext = if attributes.is_empty() {
+            payload
+        } else {
+            let encoded = attributes.to_bytes();
+            joined = [&u16::try_from(encoded.len()).ok()?.to_be_bytes(), &encoded[..], payload].concat();
+            &joined
+        };
+        let mut sealed =
+            allocate(buffer, key, self.envelope.len() + counter.len() + plaintext.len() + TAG_LEN);
+        let (envelope, rest) = sealed.split_at_mut(self.envelope.len());
+        envelope.copy_from_slice(&self.envelope);
+        let (start, ciphertext) = rest.split_first_chunk_mut()?;
+        *start = counter;
+        self.cipher.seal(counter, key, plaintext, ciphertext)?;
+        Some(sealed.freeze())
     }
 }
 
@@ -85,40 +96,38 @@ impl MessageKey {
     }
 
     /// Returns the attributes and the payload of a message, or `None` if it was not sealed with this key for `key`.
-    /// The payload is a slice of `buffer`'s allocation.
+    /// The payload may be a slice of `buffer`'s allocation.
     pub fn open(
         &self,
         key: &[u8],
         message: &SealedMessage<'_>,
         buffer: &mut BytesMut,
     ) -> Option<(Attributes, Bytes)> {
-        reserve(buffer, key, message.ciphertext.len());
-        buffer.extend_from_slice(message.ciphertext);
-        let length = self.0.open(message.counter, key, buffer)?;
-        buffer.truncate(length);
-        let (start, length) = match **buffer {
-            [length @ 0..0x80, ..] => (1, usize::from(length)),
-            [low, high @ 0..0x80, ..] => (2, usize::from(low & 0x7f) | usize::from(high) << 7),
-            _ => return None,
-        };
-        let attributes = match buffer.get(start..start + length)? {
-            [] => Attributes::NONE,
-            encoded => Attributes::from_bytes(encoded)?,
-        };
-        buffer.advance(start + length);
-        Some((attributes, buffer.split().freeze()))
+        let mut plaintext = allocate(buffer, key, message.ciphertext.len());
+        let length = self.0.open(message.counter, key, message.ciphertext, &mut plaintext)?;
+        plaintext.truncate(length);
+        if message.counter[0] & HAS_ATTRIBUTES == 0 {
+            return Some((Attributes::NONE, plaintext.freeze()));
+        }
+        let length = usize::from(plaintext.try_get_u16().ok()?);
+        let attributes = Attributes::from_bytes(plaintext.get(..length)?)?;
+        plaintext.advance(length);
+        Some((attributes, plaintext.freeze()))
     }
 }
 
-/// Empties `buffer`, and makes room for `length` bytes. The value of a key may be kept for long, so it shares no
-/// allocation.
-fn reserve(buffer: &mut BytesMut, key: &[u8], length: usize) {
+/// Returns `length` bytes, from `buffer` if possible. Its allocation is reused once all its messages are dropped, while
+/// it is still in the CPU's cache. A large message and the value of a key, which may be kept for long, get their own.
+fn allocate(buffer: &mut BytesMut, key: &[u8], length: usize) -> BytesMut {
+    if !key.is_empty() || length > SHARED_BYTES_MAX {
+        return BytesMut::zeroed(length);
+    }
     buffer.clear();
-    if !key.is_empty() {
-        *buffer = BytesMut::with_capacity(length);
-    } else if buffer.capacity() < length {
+    if !buffer.try_reclaim(length) {
         *buffer = BytesMut::with_capacity(length.max(BUFFER_BYTES));
     }
+    buffer.resize(length, 0);
+    buffer.split()
 }
 
 /// Recovers a message's key with the secret of one recipient's audience. A wrong secret may give a wrong key.
@@ -152,5 +161,41 @@ impl fmt::Debug for Sealer {
 impl fmt::Debug for MessageKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("MessageKey(redacted)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use data_encoding::HEXLOWER;
+
+    use super::*;
+
+    fn open(key: &[u8], hex: &str, buffer: &mut BytesMut) -> Option<(Attributes, Bytes)> {
+        let envelope = [&[1][..], &[0; 8], &[1, 0], &[0; 32]].concat();
+        let payload = [envelope, HEXLOWER.decode(hex.as_bytes()).unwrap()].concat();
+        MessageKey::new(&[7; 32].into()).open(key, &SealedMessage::split(&payload)?, buffer)
+    }
+
+    /// Archives hold such messages. Another implementation encrypted these as docs/protocol.md section 13.2 says.
+    #[test]
+    fn messages_of_version_1_open_unless_their_flag_is_changed() {
+        let (plain, attributed) = ("000001582dd50c5bf462f887f4b79aa17309d42bf56eb904", "800002551c5f1b8110db25350cf90b9361fa447c79ee4a79bbaf22daeb78");
+        let buffer = &mut BytesMut::new();
+        assert_eq!(open(b"", plain, buffer), Some((Attributes::NONE, "hello".into())));
+        let (attributes, payload) = open(b"k", attributed, buffer).unwrap();
+        assert_eq!((attributes.id.unwrap().as_str(), &payload[..]), ("id", &b"hello"[..]));
+        assert_eq!(open(b"", &plain.replacen('0', "8", 1), buffer), None);
+        assert_eq!(open(b"k", &attributed.replacen('8', "0", 1), buffer), None);
+    }
+
+    #[test]
+    fn buffer_is_reused_only_after_its_messages_are_dropped() {
+        let buffer = &mut BytesMut::new();
+        let first = allocate(buffer, b"", BUFFER_BYTES).as_ptr();
+        let kept = allocate(buffer, b"", BUFFER_BYTES);
+        assert_eq!(kept.as_ptr(), first);
+        assert_ne!(allocate(buffer, b"", BUFFER_BYTES).as_ptr(), first);
+        assert!(allocate(buffer, b"", SHARED_BYTES_MAX + 1).freeze().is_unique());
+        assert!(allocate(buffer, b"key", 1).freeze().is_unique());
     }
 }

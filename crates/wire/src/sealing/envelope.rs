@@ -100,7 +100,7 @@ fn walk(
 pub struct SealedMessage<'a> {
     /// The encoded [`Envelope`].
     pub envelope: &'a [u8],
-    /// The message's number under its key.
+    /// The message's number under its key. The highest bit is set if the message has attributes.
     pub counter: [u8; 3],
     /// The ciphertext and its tag.
     pub ciphertext: &'a [u8],
