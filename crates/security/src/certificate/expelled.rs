@@ -43,6 +43,12 @@ struct Through {
 }
 
 impl Expelled {
+    pub(super) fn by(expulsion: &Expulsion) -> Self {
+        let mut expelled = Self::default();
+        expelled.insert(expulsion);
+        expelled
+    }
+
     pub(super) fn insert(&mut self, expulsion: &Expulsion) {
         self.extend([Exclusion::new(expulsion.name.clone(), expulsion.through, expulsion.is_unrestricted())]);
     }

@@ -115,9 +115,27 @@ impl Certification {
         if self.expelled().applies_to(&lineage) {
             return Err(CertificateFault::Expelled.into());
         }
-        let mut alone = Expelled::default();
-        alone.insert(expulsion);
-        if alone.applies_to(&lineage) { Err(ExpulsionFault::Oneself) } else { Ok(()) }
+        if Expelled::by(expulsion).applies_to(&lineage) { Err(ExpulsionFault::Oneself) } else { Ok(()) }
+    }
+
+    /// Returns whether this node should sign an accepted expulsion again, so that the nodes that lack it will accept it.
+    ///
+    /// They refuse that of an expelled or revoked signer. The owner repeats every expulsion, because it may be the only
+    /// signer that they trust: an expelled member can reach them first, and expel all others.
+    #[must_use]
+    pub fn should_repeat(&self, mesh: &MeshId, expulsion: &Expulsion, now: Duration) -> bool {
+        use CertificateFault::{Expelled, Revoked};
+        (is_owner(&self.own()) && !is_owner(&expulsion.certificate))
+            || matches!(
+                self.check_expulsion(mesh, expulsion, now),
+                Err(ExpulsionFault::Signer(Expelled | Revoked))
+            )
+    }
+
+    /// Returns whether the applied expulsions cover every certificate that this one does.
+    #[must_use]
+    pub fn has_applied(&self, expulsion: &Expulsion) -> bool {
+        self.expelled().covers(&Expelled::by(expulsion))
     }
 
     /// Applies a verified expulsion to all later checks. The caller must verify already admitted members again.

@@ -1,6 +1,6 @@
 //! The signing, verification and storage of expulsions. The core spreads them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,19 +35,21 @@ pub(crate) struct Expulsions {
     certification: Certification,
     store: Arc<ExpulsionStore>,
     pending: VecDeque<Expulsion>,
-    /// Whether the table has changed since the last search for orphans began.
+    /// Whether the table has changed since the last search for repetitions began.
     has_new: bool,
-    /// The expulsions that the search for orphans has yet to visit.
+    /// The expulsions that the search for repetitions has yet to visit.
     unvisited: Vec<Expulsion>,
-    /// Whether each certificate chain that the search has met is expelled or revoked.
+    /// For each certificate chain that the search has met, whether its expulsions must be repeated.
     signers: BTreeMap<(Bytes, Vec<Bytes>), bool>,
+    /// The names that were reported as expelled only at other nodes.
+    disputed: BTreeSet<MemberName>,
 }
 
 impl Expulsions {
     pub(crate) fn new(certification: Certification, store: Arc<ExpulsionStore>) -> Self {
         // An earlier run may have stopped in the middle of a search.
-        let (pending, unvisited, signers) = Default::default();
-        Self { certification, store, pending, has_new: true, unvisited, signers }
+        let (pending, unvisited, signers, disputed) = Default::default();
+        Self { certification, store, pending, has_new: true, unvisited, signers, disputed }
     }
 
     pub(crate) const fn store(&self) -> &Arc<ExpulsionStore> {
@@ -74,22 +76,37 @@ impl Expulsions {
     /// Verifies and applies some received expulsions, and returns the names of the new ones.
     pub(in crate::driver) fn verify_some(&mut self, cx: &Context) -> Vec<MemberName> {
         let batch: Vec<_> = self.pending.drain(..self.pending.len().min(CHECKS_PER_WAKE)).collect();
-        let is_new = |expulsion: &Expulsion| {
-            self.apply(cx, expulsion).unwrap_or_else(|error| {
-                let name = expulsion.name.as_str();
-                // A neighbor keeps offering those of an expelled signer until it learns their repetition.
-                if !matches!(error, ExpelError::Invalid(ExpulsionFault::Signer(CertificateFault::Expelled))) {
-                    tracing::warn!(target: log_target::CERTIFICATES, name, %error, "an expulsion is ignored");
-                }
-                false
-            })
-        };
-        let names: Vec<_> = batch.into_iter().filter(is_new).map(|expulsion| expulsion.name).collect();
+        let mut names = Vec::new();
+        for expulsion in batch {
+            match self.apply(cx, &expulsion) {
+                Ok(is_new) => names.extend(is_new.then_some(expulsion.name)),
+                Err(error) => self.report_refusal(expulsion, &error),
+            }
+        }
         self.has_new |= !names.is_empty();
         if self.pending.is_empty() {
-            self.repeat_orphans(cx);
+            self.repeat_some(cx);
         }
         names
+    }
+
+    fn report_refusal(&mut self, expulsion: Expulsion, error: &ExpelError) {
+        let name = expulsion.name.as_str();
+        if !matches!(error, ExpelError::Invalid(ExpulsionFault::Signer(CertificateFault::Expelled))) {
+            tracing::warn!(target: log_target::CERTIFICATES, name, %error, "an expulsion is ignored");
+        } else if !self.certification.has_applied(&expulsion) && !self.disputed.contains(&expulsion.name) {
+            // Each new link offers it again.
+            tracing::warn!(
+                target: log_target::CERTIFICATES,
+                name,
+                "a neighbor has expelled this name, but this node has not, because the signer is expelled: expel \
+                 the name again so that all members agree, and invite it again if it should stay"
+            );
+            if self.disputed.len() == peerchannel_mesh::EXPULSIONS_MAX {
+                self.disputed.pop_first();
+            }
+            self.disputed.insert(expulsion.name);
+        }
     }
 
     /// Expels a name, and returns the nodes that have it.
@@ -123,13 +140,12 @@ impl Expulsions {
             expel_through((now + CLOCK_SKEW).as_secs())?;
         }
         self.has_new = true;
-        self.repeat_orphans(cx);
+        self.repeat_some(cx);
         Ok(named.iter().map(|record| record.facts().node).collect())
     }
 
-    /// Signs some of the expulsions of expelled and revoked members again, because a node that lacks them would refuse
-    /// them. Later calls continue the search.
-    fn repeat_orphans(&mut self, cx: &Context) {
+    /// Signs some of the expulsions again that a node that lacks them might refuse. Later calls continue the search.
+    fn repeat_some(&mut self, cx: &Context) {
         if !self.has_new && self.unvisited.is_empty() {
             return;
         }
@@ -143,15 +159,11 @@ impl Expulsions {
             && let Some(expulsion) = self.unvisited.pop()
         {
             let chain = (expulsion.certificate.own().clone(), expulsion.certificate.intermediates().to_vec());
-            let is_orphaned = *self.signers.entry(chain).or_insert_with(|| {
+            let is_due = *self.signers.entry(chain).or_insert_with(|| {
                 checks += 1;
-                let checked = self.certification.check_expulsion(mesh, &expulsion, now);
-                matches!(
-                    checked,
-                    Err(ExpulsionFault::Signer(CertificateFault::Expelled | CertificateFault::Revoked))
-                )
+                self.certification.should_repeat(mesh, &expulsion, now)
             });
-            if !is_orphaned {
+            if !is_due {
                 continue;
             }
             checks += 1;
@@ -166,13 +178,16 @@ impl Expulsions {
         self.certification.check_expulsion(&cx.info.mesh, expulsion, unix_time())?;
         let is_new = cx.core.with(|core, now| core.add_expulsion(now, expulsion))?;
         if is_new {
+            self.store.add(expulsion.clone());
+        }
+        // A repetition changes neither the members nor the keys.
+        if is_new && !self.certification.has_applied(expulsion) {
             tracing::info!(event = "expulsion", name = expulsion.name.as_str(), "a name is expelled");
             self.certification.expel(expulsion);
             cx.durable.sealing().inspect(|sealing| sealing.keys().note_revision());
             cx.core.with(|core, _| core.require_publisher_records());
             // The request sessions of members that are not in the table must pass admission again.
             cx.listeners.expire_sessions();
-            self.store.add(expulsion.clone());
         }
         Ok(is_new)
     }

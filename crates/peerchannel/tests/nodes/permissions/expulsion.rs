@@ -92,6 +92,22 @@ async fn expelling_an_inviter_removes_its_invitees_and_keeps_its_expulsions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_cannot_evade_its_expulsion_by_expelling_the_signer_in_a_partition() {
+    let mut plant = Plant::new().await;
+    let (admin, thief) = (plant.member("admin", "all").await, plant.rogue("thief", "all").await);
+    let ann = plant.member("ann", "none").await;
+    wait(2).await;
+    plant.world.network.partition([ann.local_address(), thief.local_address()]);
+    admin.expel("thief").await.unwrap();
+    thief.expel("admin").await.unwrap();
+    wait(30).await;
+    plant.world.network.partition([]);
+    wait(90).await;
+    assert_eq!(names(&ann).await, ["ann", "owner"]);
+    assert_eq!(names(&plant.owner).await, ["admin", "ann", "owner"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_with_limits_cannot_expel_one_with_all_rights() {
     let mut plant = Plant::new().await;
     let credential = plant.credential("second", "all").await;
