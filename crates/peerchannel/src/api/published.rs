@@ -179,10 +179,7 @@ impl Published {
         durable.receipts().stored(durable.host(), &self.accepted, copies, within).await?;
         let rest = || within.saturating_sub(began.elapsed());
         if let Some(sealing) = durable.sealing_of(&self.accepted.published.stream.channel) {
-            let failure = || Some("an archive has the message, but has not stored its key".to_owned());
-            let timed_out =
-                |_| StoredError::TimedOut { stored: 0, wanted: copies, archives: copies, failure: failure() };
-            timeout(rest(), sealing.deposit(copies)).await.map_err(timed_out)??;
+            sealing.deposit(copies, rest()).await?;
         }
         let Some(write) = write else { return Ok(()) };
         let Ok(checked) = timeout(rest(), self.checked(write, copies)).await else {

@@ -2730,9 +2730,9 @@ pub mod key_frame {
         Wanted(::prost::bytes::Bytes),
         #[prost(bytes, tag = "4")]
         Entry(::prost::bytes::Bytes),
-        /// Ends the entries. In the reply, whether the sender has stored its keyring.
-        #[prost(bool, tag = "5")]
-        Done(bool),
+        /// Ends the entries. Empty, except in the reply of a node that cannot store its keyring: then the cause.
+        #[prost(string, tag = "5")]
+        Done(::prost::alloc::string::String),
         #[prost(message, tag = "6")]
         Request(super::KeyRequest),
         /// The concatenated candidates for the requested key.

@@ -10,7 +10,7 @@ use crate::error::{DecodeError, limit};
 use crate::frame::encode_framed;
 use crate::generated::{self as proto, key_frame::Kind};
 use crate::id::array;
-use crate::limits::RECIPIENTS_MAX;
+use crate::limits::{RECIPIENTS_MAX, REPLAY_FAILURE_MAX};
 use crate::name::ChannelName;
 
 /// A frame of a session about keys. `Debug` shows only its kind.
@@ -27,8 +27,8 @@ pub enum KeyFrame {
     Entry(Bytes),
     /// Ends the entries.
     Done {
-        /// In the reply, whether the sender has stored its keyring.
-        is_stored: bool,
+        /// In the reply, why the sender cannot store its keyring. Its end is cut off if it is long.
+        failure: Option<String>,
     },
     /// Requests the key in an encoded [`Envelope`](super::Envelope) of a channel.
     Request(ChannelName, Bytes),
@@ -51,7 +51,10 @@ impl KeyFrame {
             }
             Self::Wanted(ids) => Kind::Wanted(ids.concat().into()),
             Self::Entry(entry) => Kind::Entry(entry.clone()),
-            Self::Done { is_stored } => Kind::Done(*is_stored),
+            Self::Done { failure } => {
+                let why = failure.as_deref().unwrap_or_default();
+                Kind::Done(why[..why.floor_char_boundary(REPLAY_FAILURE_MAX)].to_owned())
+            }
             Self::Request(channel, envelope) => {
                 Kind::Request(proto::KeyRequest { channel: channel.to_string(), envelope: envelope.clone() })
             }
@@ -74,7 +77,10 @@ impl KeyFrame {
             Kind::Listing(listing) => Self::Listing(listing.buckets, chunks(&listing.ids)?),
             Kind::Wanted(ids) => Self::Wanted(chunks(&ids)?),
             Kind::Entry(entry) => Self::Entry(entry),
-            Kind::Done(is_stored) => Self::Done { is_stored },
+            Kind::Done(why) => {
+                limit("done", why.len(), REPLAY_FAILURE_MAX)?;
+                Self::Done { failure: Some(why).filter(|why| !why.is_empty()) }
+            }
             Kind::Request(proto::KeyRequest { channel, envelope }) => {
                 let invalid = |_| DecodeError::Invalid { field: "channel", why: "not a valid channel name" };
                 Self::Request(ChannelName::new(&channel).map_err(invalid)?, envelope)

@@ -39,7 +39,7 @@ pub(crate) use self::unsealer::Unsealer;
 use super::durable::Task;
 use super::host::Host;
 use crate::net::MemberStream;
-use crate::types::{Left, SealingStats};
+use crate::types::{SealingStats, StoredError};
 
 /// How long a node waits for the keyring's exchange with a neighbor, before it publishes or leaves without it.
 const EXCHANGE_WAIT: Duration = Duration::from_secs(2);
@@ -155,8 +155,10 @@ impl Sealing {
     }
 
     /// Waits until `copies` archives have stored the keys of the messages that this node has sealed. Cancel safe.
-    pub(crate) async fn deposit(&self, copies: usize) -> Result<(), Left> {
-        self.replicas.deposit(self.sealers.used_version(), copies).await
+    pub(crate) async fn deposit(&self, copies: usize, within: Duration) -> Result<(), StoredError> {
+        let version = self.sealers.used_version();
+        let deposited = timeout(within, self.replicas.deposit(version, copies)).await;
+        Ok(deposited.map_err(|_| self.replicas.shortfall(version, copies))??)
     }
 
     pub(super) fn stats(&self) -> SealingStats {

@@ -17,7 +17,7 @@ use super::keys::{Keys, lock};
 use super::session::{Reconciled, reconcile};
 use crate::driver::archives::Archive;
 use crate::driver::host::Host;
-use crate::types::Left;
+use crate::types::{Left, StoredError};
 
 /// The bounds of the delay after a failed reconciliation, which doubles.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -36,14 +36,16 @@ pub(super) struct Replicas {
     reached: watch::Sender<Option<u64>>,
     /// The version that each archive has stored, including this node if it is one.
     deposits: Mutex<BTreeMap<NodeId, u64>>,
+    /// The last archive that could not store its keyring, and the cause.
+    failure: Mutex<Option<(NodeId, String)>>,
     /// Held by the one caller that contacts archives.
     depositing: tokio::sync::Mutex<()>,
 }
 
 impl Replicas {
     pub(super) fn new(host: Arc<Host>, keys: Arc<Keys>) -> Self {
-        let (reached, deposits, depositing) = Default::default();
-        Self { host, keys, reached, deposits, depositing }
+        let (reached, deposits, failure, depositing) = Default::default();
+        Self { host, keys, reached, deposits, failure, depositing }
     }
 
     pub(super) fn has_reconciled(&self) -> bool {
@@ -97,9 +99,9 @@ impl Replicas {
     async fn reconcile(&self, node: NodeId) -> Option<u64> {
         let result = reconcile(&self.host, &self.keys, node).await;
         let log = |error| tracing::debug!(node = %node.short(), %error, "the keyrings are not reconciled");
-        let Reconciled { version, is_stored } = result.map_err(log).ok()?;
-        if is_stored && self.archives().contains(&node) {
-            self.note_deposit(node, version);
+        let Reconciled { version, failure } = result.map_err(log).ok()?;
+        if self.archives().contains(&node) {
+            self.note_deposit(node, version, failure);
         }
         self.reached.send_modify(|reached| *reached = Some(version).max(*reached));
         Some(version)
@@ -107,14 +109,15 @@ impl Replicas {
 
     /// Waits until `copies` archives have stored `version` of the keyring. Cancel safe.
     pub(super) async fn deposit(&self, version: u64, copies: usize) -> Result<(), Left> {
-        let is_done = || lock(&self.deposits).values().filter(|it| **it >= version).count() >= copies;
+        let is_done = || self.copies(version) >= copies;
         let mut backoff = BACKOFF_MIN;
         while !is_done() {
             self.host.core()?;
             let turn = self.depositing.lock().await;
             let current = *self.keys.versions().borrow();
-            if self.host.archive.is_some() && self.keys.save().await.is_ok() {
-                self.note_deposit(self.host.info.node, current);
+            if self.host.archive.is_some() {
+                let failure = self.keys.save().await.err().map(|(_, error)| error.to_string());
+                self.note_deposit(self.host.info.node, current, failure);
             }
             for node in self.archives() {
                 if !is_done() && lock(&self.deposits).get(&node) < Some(&version) {
@@ -131,11 +134,31 @@ impl Replicas {
         Ok(())
     }
 
+    /// Returns the error for a [`deposit`](Self::deposit) that has timed out.
+    pub(super) fn shortfall(&self, version: u64, wanted: usize) -> StoredError {
+        let failure = lock(&self.failure).clone().map(|(node, why)| {
+            let name = self.host.with(|core, _| Some(core.record_of(node)?.facts().name.to_string()));
+            let name = name.ok().flatten().unwrap_or_else(|| node.short().to_string());
+            format!("{name:?} cannot store the message's key: {why}")
+        });
+        let archives = self.archives().len() + usize::from(self.host.archive.is_some());
+        StoredError::TimedOut { stored: self.copies(version), wanted, archives, failure }
+    }
+
+    fn copies(&self, version: u64) -> usize {
+        lock(&self.deposits).values().filter(|stored| **stored >= version).count()
+    }
+
     fn archives(&self) -> Vec<NodeId> {
         self.host.archives().live(&Channels::All).map(Archive::node).collect()
     }
 
-    fn note_deposit(&self, archive: NodeId, version: u64) {
+    fn note_deposit(&self, archive: NodeId, version: u64, failure: Option<String>) {
+        if let Some(why) = failure {
+            *lock(&self.failure) = Some((archive, why));
+            return;
+        }
+        lock(&self.failure).take_if(|(failed, _)| *failed == archive);
         let mut deposits = lock(&self.deposits);
         deposits.entry(archive).and_modify(|known| *known = version.max(*known)).or_insert(version);
         if deposits.len() > ARCHIVES_MAX {

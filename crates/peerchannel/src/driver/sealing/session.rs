@@ -34,12 +34,12 @@ const ENTRIES_MAX: usize = 1 << 18;
 const OUT_OF_TURN: SessionError = SessionError::Violation("a frame out of turn");
 
 /// The result of a reconciliation.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(super) struct Reconciled {
     /// The version of this node's keyring that the other member has.
     pub(super) version: u64,
-    /// Whether that member has stored it.
-    pub(super) is_stored: bool,
+    /// Why that member has not stored it.
+    pub(super) failure: Option<String>,
 }
 
 /// Gives a member the entries that it lacks, and takes those that this node lacks.
@@ -52,8 +52,8 @@ pub(super) async fn reconcile(host: &Host, keys: &Keys, member: NodeId) -> Resul
     let (offered, wanted) = keys.with(|keyring, _| keyring.entries().difference(buckets, ids));
     session.send(KeyFrame::Wanted(wanted)).await?;
     session.send_entries(offered).await?;
-    session.send(KeyFrame::Done { is_stored: false }).await?;
-    Ok(Reconciled { version, is_stored: session.receive_entries(keys).await? })
+    session.send(KeyFrame::Done { failure: None }).await?;
+    Ok(Reconciled { version, failure: session.receive_entries(keys).await? })
 }
 
 /// Asks a member for the key in an envelope, and returns its candidates, or `None` if it may get the key later.
@@ -112,8 +112,8 @@ impl Session {
                 let KeyFrame::Wanted(ids) = self.receive().await? else { return Err(OUT_OF_TURN) };
                 self.receive_entries(keys).await?;
                 self.send_entries(keys.with(|keyring, _| keyring.entries().select(ids))).await?;
-                let is_stored = keys.save().await.is_ok();
-                self.send(KeyFrame::Done { is_stored }).await?;
+                let failure = keys.save().await.err().map(|(_, error)| error.to_string());
+                self.send(KeyFrame::Done { failure }).await?;
             }
             KeyFrame::Request(channel, envelope) => {
                 let asked = self.0.stream().certificate().zip(Envelope::decode(&envelope, &channel));
@@ -139,12 +139,12 @@ impl Session {
         Ok(())
     }
 
-    /// Adds the other member's entries, and returns whether it has stored its keyring.
-    async fn receive_entries(&mut self, keys: &Keys) -> Result<bool, SessionError> {
+    /// Adds the other member's entries, and returns why it cannot store its keyring, if so.
+    async fn receive_entries(&mut self, keys: &Keys) -> Result<Option<String>, SessionError> {
         for _ in 0..ENTRIES_MAX {
             let entry = match self.receive().await? {
                 KeyFrame::Entry(entry) => entry,
-                KeyFrame::Done { is_stored } => return Ok(is_stored),
+                KeyFrame::Done { failure } => return Ok(failure),
                 _ => return Err(OUT_OF_TURN),
             };
             // The other member may have a later release, or have evicted other entries.

@@ -265,3 +265,38 @@ impl Unsealer {
         Some(lookup.take())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_mesh::{Delivery, DeliveryLane};
+    use peerchannel_wire::{ChannelName, Epoch, Sequence, StreamId};
+
+    use super::*;
+
+    fn message(publisher: u8, channel: &str) -> Message {
+        let (origin, channel) = (NodeId::from_bytes([publisher; 32]), ChannelName::new(channel).unwrap());
+        let delivery = Delivery {
+            stream: StreamId { origin, epoch: Epoch::new(1).unwrap(), channel },
+            sequence: Sequence::new(1).unwrap(),
+            lane: DeliveryLane::Reliable,
+            hops: 1,
+            published_ms: 0,
+            key: Bytes::new(),
+            payload: Bytes::new(),
+            own: false,
+        };
+        Message::new(delivery, Attributes::NONE, MemberName::default())
+    }
+
+    #[test]
+    fn cached_key_applies_only_to_its_publisher_channel_and_envelope() {
+        let (keys, first, envelope) = (MessageKeys::default(), message(1, "a"), [7; 48]);
+        let (publisher, channel) = (first.from, first.channel.clone());
+        let wanted = Wanted { publisher, channel, envelope: envelope.to_vec().into() };
+        keys.put(&(wanted, Arc::new(MessageKey::new(&[0; 32].into()))));
+        assert!(keys.get(&first, &envelope).is_some());
+        assert!(keys.get(&message(2, "a"), &envelope).is_none());
+        assert!(keys.get(&message(1, "b"), &envelope).is_none());
+        assert!(keys.get(&first, &envelope[1..]).is_none());
+    }
+}

@@ -217,6 +217,11 @@ async fn subscription_waits_for_a_missing_key_without_moving_its_cursor() {
     assert!(narrow.stats().await.unwrap().sealing.unwrap().key_requests > 0);
 }
 
+/// Returns a sealed payload of a generation that nobody has.
+fn with_unknown_key(generation: u8) -> Vec<u8> {
+    [&[1, generation][..], &[0; 7], &[1, 0], &[9; 32 + 3 + 20]].concat()
+}
+
 /// Returns the credential of the same key and certificates, whose CA seals nothing.
 fn without_sealing(site: &Site, name: &str) -> MemberCredential {
     let [own, owner] = [name, "owner"].map(|name| {
@@ -259,8 +264,7 @@ async fn hostile_publisher_delays_readers_only_for_a_bounded_time() {
     wait(2).await;
     rogue.channel("s/1").publish("plain text").await.unwrap();
     for generation in 0..20 {
-        let unknown = [&[1, generation][..], &[0; 7], &[1, 0], &[9; 32 + 3 + 20]].concat();
-        rogue.channel("s/1").publish(unknown).await.unwrap();
+        rogue.channel("s/1").publish(with_unknown_key(generation)).await.unwrap();
     }
     wait(1).await;
     sensor.channel("s/1").publish("genuine").await.unwrap();
@@ -312,6 +316,60 @@ async fn publisher_that_cannot_wait_gets_its_key_by_retrying() {
     sensor.expel("other").await.unwrap();
     sensor.leave().await;
     assert!(matches!(sensor.channel("s/1").try_publish("x").await, Err(PublishError::Left(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_enters_the_outbox_only_after_its_key_is_stored() {
+    let mut site = Site::new(&[("sensor", "publish:s/# expel")]).await;
+    let outbox = site.file("outbox");
+    let sensor = site.join("sensor").outbox(&outbox).await.unwrap();
+    let repair = obstruct(outbox.join("keys"));
+    sensor.expel("guest").await.unwrap();
+    let refused = sensor.channel("s/1").publish("x").await.unwrap_err();
+    assert!(matches!(refused, PublishError::Store(_)), "{refused}");
+    repair();
+    sensor.channel("s/1").publish("x").await.unwrap();
+    assert_eq!(sensor.store_usage().await.unwrap().unwrap().outbox_messages, 1);
+}
+
+/// Replaces a folder by a file, so that writes to it fail. The result restores the folder.
+fn obstruct(folder: PathBuf) -> impl FnOnce() {
+    let moved = folder.with_extension("moved");
+    std::fs::rename(&folder, &moved).unwrap();
+    std::fs::write(&folder, "").unwrap();
+    move || {
+        std::fs::remove_file(&folder).unwrap();
+        std::fs::rename(moved, folder).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn archive_that_cannot_store_a_key_is_named_with_the_cause() {
+    let mut site = Site::new(&[("sensor", "publish:s/#")]).await;
+    let archive = site.archive().await;
+    let repair = obstruct(site.file("archive.keys"));
+    let sensor = site.start("sensor", &archive).await;
+    let published = sensor.channel("s/1").publish("x").await.unwrap();
+    let error = published.stored_within(1, Duration::from_secs(5)).await.unwrap_err().to_string();
+    assert!(
+        error.contains("\"archive\" cannot store the message's key") && error.contains("os error"),
+        "{error}"
+    );
+    repair();
+    within(published.stored(1)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_missing_keys_than_lookups_can_start_cause_no_gap() {
+    let mut site = Site::new(&[("sensor", "publish:s/#"), ("ann", "read:s/#")]).await;
+    let ann = site.join("ann").await.unwrap();
+    let mut inboxes: Vec<_> = (0..4100).map(|_| ann.channel("s/1").subscribe().lossless()).collect();
+    let credential = without_sealing(&site, "sensor");
+    let sensor = site.world.join_mesh("m", "").member(credential).resolver(at(&ann)).await.unwrap();
+    within(sensor.channel("s/1").publish(with_unknown_key(0)).await.unwrap().committed()).await.unwrap();
+    assert!(inboxes.iter_mut().all(|inbox| inbox.try_next().is_none()));
+    let last = within(inboxes.last_mut().unwrap().next()).await;
+    assert!(matches!(last, Some(Incoming::Incomplete(it)) if it.reason == IncompleteReason::KeyMissing));
 }
 
 #[tokio::test(start_paused = true)]
