@@ -1,11 +1,13 @@
 //! `create`, `enroll` and `expel`: the life cycle of the members of a mesh with rights.
 
 use std::io::{ErrorKind, IsTerminal as _};
+use std::time::Duration;
 
 use peerchannel::channel::{Channels, PatternHint};
 use peerchannel::error::IssueError;
 use peerchannel::security::{Right, create_sealed_mesh};
-use peerchannel::{ChannelPattern, Error, Mesh, MeshName, Ticket};
+use peerchannel::{ChannelPattern, Error, Features, Mesh, MeshName, Ticket};
+use tokio::time::{Instant, timeout_at};
 
 use super::status;
 use crate::args::{CreateArgs, EnrollArgs, ExpelArgs, Settings};
@@ -135,13 +137,13 @@ pub(super) async fn expel(args: ExpelArgs, settings: &Settings, mut stop: Stop) 
     result
 }
 
-async fn expel_from(mesh: &Mesh, name: &str, timeout: std::time::Duration) -> Result<(), Failure> {
+async fn expel_from(mesh: &Mesh, name: &str, timeout: Duration) -> Result<(), Failure> {
     mesh.rights().check(Right::Expel)?;
     let found = status::found(mesh, timeout).await;
     let was_expelled = mesh.expelled().await?.iter().any(|known| known.matches(name));
     let nodes = mesh.expel(name).await.map_err(|error| Failure::runtime(with_causes(&error)))?;
     // The expelled member may have been the only neighbor.
-    let passed = if found.is_ok() { status::found(mesh, timeout).await } else { found };
+    let passed = if found.is_ok() { find_enforcing_neighbor(mesh, timeout).await } else { found };
     passed.map_err(|failure| {
         Failure::runtime(format!(
             "{name:?} is expelled only on this machine so far; run this command again when another member \
@@ -154,6 +156,21 @@ async fn expel_from(mesh: &Mesh, name: &str, timeout: std::time::Duration) -> Re
         tell(&format!(
             "warning: no member of that name is online: check the spelling; this has no effect on {exempt}"
         ));
+    }
+    Ok(())
+}
+
+/// Waits for a neighbor that stores and spreads expulsions.
+async fn find_enforcing_neighbor(mesh: &Mesh, time_limit: Duration) -> Result<(), Failure> {
+    let mut events = mesh.events();
+    status::found(mesh, time_limit).await?;
+    let deadline = Instant::now() + time_limit;
+    while !mesh.status().await?.neighbors.iter().any(|it| it.features.contains(Features::EXPULSIONS)) {
+        if !matches!(timeout_at(deadline, events.next()).await, Ok(Some(_))) {
+            return Err(Failure::runtime(
+                "no neighbor enforces expulsions: upgrade the members, and check their --features",
+            ));
+        }
     }
     Ok(())
 }

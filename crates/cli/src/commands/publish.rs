@@ -114,13 +114,15 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     let awaited = outbox::awaited(&mesh);
     session::leave(&mesh).await;
     ledger.settle();
-    if why.is_none() && ledger.read == 0 && inherited > 0 {
-        return say(&format!(
-            "the input was empty; the outbox held {}, and now holds {kept}",
-            count(inherited)
-        ));
-    }
-    ledger.report(why, lane).map_err(|failure| match failure {
+    let result = match (why, ledger.read, inherited, kept) {
+        (None, 0, 1.., 0) => say(&format!("the input was empty; sent {} from the outbox", count(inherited))),
+        (None, 0, 1.., _) => Err(Failure::runtime(format!(
+            "the input was empty, and the outbox was not emptied within {:?}",
+            args.timeout
+        ))),
+        (why, ..) => ledger.report(why, lane),
+    };
+    result.map_err(|failure| match failure {
         Failure::Runtime(text) if kept > 0 => Failure::Runtime(format!(
             "{text}\n  the outbox holds {}, for the next run with this {flag}{awaited}",
             count(kept)

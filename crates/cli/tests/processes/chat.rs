@@ -1,7 +1,7 @@
 //! End-to-end tests of the `chat` command's file offers and full-screen interface.
 
 #[cfg(target_os = "linux")]
-mod terminal;
+pub(crate) mod terminal;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};

@@ -5,6 +5,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+#[cfg(target_os = "linux")]
+use crate::chat::terminal::Terminal;
 use crate::common::{ONLINE, Place, Proc, Ran, eventually, peerchannel, run};
 use crate::observability::{documented, metrics_address, wait_metric};
 
@@ -169,8 +171,39 @@ fn commands_that_cannot_have_their_effect_fail() {
     let flush = format!("publish plant -c c x --outbox outbox {near}");
     plant.run("sensor", &flush).expect(1, &["may not publish some messages"]);
     plant.run("other", "create plant --seal sensors/*").expect(2, &["--seal", "*"]);
+    let drain = "publish plant -c c --outbox outbox --stored 1 --timeout 100ms";
+    plant.run("owner", drain).expect(1, &["the outbox holds 1 message"]);
     let flushed = plant.run("owner", &flush);
     assert!(flushed.stdout.contains("from the outbox: all acknowledged"), "{flushed:?}");
+}
+
+#[test]
+fn expel_fails_until_a_neighbor_that_enforces_expulsions_has_it() {
+    let plant = Plant::create();
+    plant.enroll("ann", "--read #");
+    let expel =
+        |near: &Proc| plant.run("owner", &format!("expel plant guest --timeout 5s -r {}", near.addr()));
+    let old = Proc::start("old", plant.command("ann", "node plant --features membership"));
+    expel(&old).expect(1, &["only on this machine", "upgrade"]);
+    let repeated = expel(&plant.node("ann", "none"));
+    repeated.expect(0, &["is expelled"]);
+    assert!(!repeated.stderr.contains("check the spelling"), "{repeated:?}");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn full_screen_chat_ends_when_its_member_is_expelled() {
+    let plant = Plant::create();
+    plant.enroll("ann", "--read chat --publish chat");
+    let mut owner = plant.node("owner", "none");
+    let file = plant.0.path("ann/peerchannel/members/plant.member");
+    let mut chat = peerchannel(["chat", "plant", "--listen", "127.0.0.1:0", "-r", &owner.addr()]);
+    let Some(mut terminal) = Terminal::run(chat.arg("--member-file").arg(file)) else { return };
+    terminal.wait("owner");
+    owner.wait("member_up", ONLINE);
+    ask(&mut owner, &json!({ "cmd": "expel", "name": "ann" }), "expulsion");
+    terminal.wait("this member was expelled");
+    assert_eq!(terminal.process.wait_end(ONLINE).0.code(), Some(1));
 }
 
 #[test]

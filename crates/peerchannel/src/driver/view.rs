@@ -92,6 +92,7 @@ impl View<'_> {
             path: self.links.path_to(neighbor.node).unwrap_or(Path::Direct),
             rtt: neighbor.rtt,
             far: neighbor.far,
+            features: neighbor.features,
             useful: neighbor.useful,
             duplicates: neighbor.duplicates,
         };

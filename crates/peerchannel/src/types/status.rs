@@ -61,6 +61,8 @@ pub struct NeighborInfo {
     /// Whether this is a far link: a link to a randomly chosen node. In a large mesh, half of a node's links
     /// are far links. The others are near links, to the nodes with the lowest round-trip times.
     pub far: bool,
+    /// The optional protocol features that both ends offer.
+    pub features: crate::Features,
     /// The number of messages whose first copy arrived from this neighbor.
     pub useful: u64,
     /// The number of duplicate messages that arrived from this neighbor.

@@ -8,15 +8,15 @@ use std::thread::JoinHandle;
 
 use crate::common::{self, ONLINE, Proc};
 
-pub(super) struct Terminal {
-    pub(super) process: Proc,
+pub(crate) struct Terminal {
+    pub(crate) process: Proc,
     seen: Arc<Mutex<String>>,
     reader: JoinHandle<()>,
 }
 
 impl Terminal {
     /// Runs `command` on a terminal, or skips the test and returns `None` if `script` is missing.
-    pub(super) fn run(command: &Command) -> Option<Self> {
+    pub(crate) fn run(command: &Command) -> Option<Self> {
         if !Command::new("script").arg("--version").output().is_ok_and(|ran| ran.status.success()) {
             common::skip("the chat on a terminal", "there is no `script`, which gives it a terminal");
             return None;
@@ -38,7 +38,7 @@ impl Terminal {
         Some(Self { process, seen, reader })
     }
 
-    pub(super) fn wait(&self, text: &str) {
+    pub(crate) fn wait(&self, text: &str) {
         common::eventually(text, ONLINE, || self.seen.lock().unwrap().contains(text));
     }
 
