@@ -160,7 +160,7 @@ async fn expel_from(mesh: &Mesh, name: &str, timeout: Duration) -> Result<(), Fa
     Ok(())
 }
 
-/// Waits for a neighbor that stores and spreads expulsions.
+/// Waits for a neighbor that enforces and spreads expulsions.
 async fn find_enforcing_neighbor(mesh: &Mesh, time_limit: Duration) -> Result<(), Failure> {
     let mut events = mesh.events();
     status::found(mesh, time_limit).await?;

@@ -92,15 +92,23 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     if has_store && lane == Lane::Reliable && stored.is_none() && !args.delivered {
         return outbox::run(&mesh, &channel, (source, &template), args.timeout, flag, stop).await;
     }
-    let outbox_messages = async || mesh.store_usage().await.ok().flatten().map_or(0, |it| it.outbox_messages);
-    let inherited = outbox_messages().await;
+    let (events, later_events) = (mesh.events(), mesh.events());
+    let inherited = outbox::waiting(&mesh).await.unwrap_or_default();
     let mut ledger = Ledger { delivered: args.delivered, stored, has_outbox: has_store, ..Ledger::default() };
     let why = {
-        let work = publish_all(&mesh, &channel, source, (lane, &template), args.timeout, &mut ledger);
+        let work = async {
+            match publish_all(&mesh, &channel, source, (lane, &template), args.timeout, &mut ledger).await {
+                None if ledger.read == 0 && inherited > 0 => {
+                    let sent = outbox::send_all(&mesh, later_events, args.timeout, flag).await;
+                    sent.err().map(|failure| failure.to_string())
+                }
+                why => why,
+            }
+        };
         tokio::select! {
             why = work => why,
             () = stop.requested() => Some("stopped".to_owned()),
-            failure = watch_quietly(&mesh, mesh.events(), Some(args.timeout)) => Some(failure.to_string()),
+            failure = watch_quietly(&mesh, events, Some(args.timeout)) => Some(failure.to_string()),
         }
     };
     ledger.was_online |= mesh.is_online();
@@ -110,17 +118,14 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         // Best effort: the next run retries whatever remains in the outbox.
         let _ = timeout(args.timeout, mesh.flush_outbox()).await;
     }
-    let kept = outbox_messages().await;
+    let kept = outbox::waiting(&mesh).await.unwrap_or_default();
     let awaited = outbox::awaited(&mesh);
     session::leave(&mesh).await;
     ledger.settle();
-    let result = match (why, ledger.read, inherited, kept) {
-        (None, 0, 1.., 0) => say(&format!("the input was empty; sent {} from the outbox", count(inherited))),
-        (None, 0, 1.., _) => Err(Failure::runtime(format!(
-            "the input was empty, and the outbox was not emptied within {:?}",
-            args.timeout
-        ))),
-        (why, ..) => ledger.report(why, lane),
+    let result = match why {
+        why if ledger.read > 0 || inherited == 0 => ledger.report(why, lane),
+        Some(why) => Err(Failure::runtime(why)),
+        None => say(&format!("the input was empty; sent {} from the outbox", count(inherited))),
     };
     result.map_err(|failure| match failure {
         Failure::Runtime(text) if kept > 0 => Failure::Runtime(format!(

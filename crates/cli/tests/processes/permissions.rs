@@ -173,6 +173,8 @@ fn commands_that_cannot_have_their_effect_fail() {
     plant.run("other", "create plant --seal sensors/*").expect(2, &["--seal", "*"]);
     let drain = "publish plant -c c --outbox outbox --stored 1 --timeout 100ms";
     plant.run("owner", drain).expect(1, &["the outbox holds 1 message"]);
+    let drain = format!("publish plant -c c --outbox outbox --stored 1 --timeout 3s {near}");
+    plant.run("sensor", &drain).expect(1, &["may not publish some messages"]);
     let flushed = plant.run("owner", &flush);
     assert!(flushed.stdout.contains("from the outbox: all acknowledged"), "{flushed:?}");
 }

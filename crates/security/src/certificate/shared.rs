@@ -132,6 +132,12 @@ impl Certification {
             )
     }
 
+    /// Returns the name of an expulsion's signer, unless that is the owner.
+    #[must_use]
+    pub fn signer_of(expulsion: &Expulsion) -> Option<MemberName> {
+        Some(Lineage::of(&expulsion.certificate).ok()?.iter().next()?.name.clone())
+    }
+
     /// Returns whether the applied expulsions cover every certificate that this one does.
     #[must_use]
     pub fn has_applied(&self, expulsion: &Expulsion) -> bool {

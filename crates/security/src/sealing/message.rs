@@ -179,7 +179,10 @@ mod tests {
     /// Archives hold such messages. Another implementation encrypted these as docs/protocol.md section 13.2 says.
     #[test]
     fn messages_of_version_1_open_unless_their_flag_is_changed() {
-        let (plain, attributed) = ("000001582dd50c5bf462f887f4b79aa17309d42bf56eb904", "800002551c5f1b8110db25350cf90b9361fa447c79ee4a79bbaf22daeb78");
+        let (plain, attributed) = (
+            "000001582dd50c5bf462f887f4b79aa17309d42bf56eb904",
+            "800002551c5f1b8110db25350cf90b9361fa447c79ee4a79bbaf22daeb78",
+        );
         let buffer = &mut BytesMut::new();
         assert_eq!(open(b"", plain, buffer), Some((Attributes::NONE, "hello".into())));
         let (attributes, payload) = open(b"k", attributed, buffer).unwrap();

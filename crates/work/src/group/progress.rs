@@ -51,7 +51,13 @@ impl Progress {
             while let Some(item) = subscription.next_in_history().await {
                 match item {
                     Incoming::Message(message) if message.key.is_empty() || message.payload.is_empty() => {}
-                    Incoming::Message(message) if !settings.names.is_from_worker(&mesh, &message) => {}
+                    Incoming::Message(message) if !settings.names.is_from_worker(&mesh, &message) => {
+                        worker.emit(ConsumerEvent::Warning(format!(
+                            "ignoring progress in {channel} from {:?}, which lacks the rights of a worker: jobs may be \
+                             repeated or skipped",
+                            message.name.as_str()
+                        )));
+                    }
                     Incoming::Message(message) => match Checkpoint::parse(message.payload) {
                         Ok(checkpoint) if checkpoints.len() <= OBSOLETE_MAX => {
                             keys.insert(message.key);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use peerchannel::{Channel, Mesh, MeshEvent, Published};
+use peerchannel::{Channel, Events, Mesh, MeshEvent, Published};
 use tokio::time::{sleep, timeout};
 
 use super::{Lane, Source, TOO_LARGE_HINT, Template, count, publish};
@@ -97,6 +97,22 @@ pub(super) async fn run(
     }
 }
 
+/// Sends the messages of earlier runs, and fails unless all of them are acknowledged.
+pub(super) async fn send_all(
+    mesh: &Mesh,
+    mut events: Events,
+    time_limit: Duration,
+    flag: &str,
+) -> Result<(), Failure> {
+    let is_drained = drain(mesh, time_limit).await?;
+    let events: Vec<_> = std::iter::from_fn(|| events.try_next()).collect();
+    check_intact(&events)?;
+    check_permitted(&events, flag)?;
+    is_drained
+        .then_some(())
+        .ok_or_else(|| Failure::runtime(format!("the outbox has not shrunk for {time_limit:?}")))
+}
+
 /// Publishes the input and returns the last accepted message. Stops at the first rejected message, so that
 /// the accepted messages are a prefix of the input.
 async fn accept(
@@ -166,7 +182,7 @@ pub(super) fn awaited(mesh: &Mesh) -> String {
     mesh.awaited_archives().into_iter().map(line).collect::<Vec<_>>().concat()
 }
 
-async fn waiting(mesh: &Mesh) -> Result<u64, Failure> {
+pub(super) async fn waiting(mesh: &Mesh) -> Result<u64, Failure> {
     let usage = mesh.store_usage().await.map_err(|error| Failure::runtime(error.to_string()))?;
     Ok(usage.map_or(0, |usage| usage.outbox_messages))
 }

@@ -83,7 +83,6 @@ impl Expulsions {
                 Err(error) => self.report_refusal(expulsion, &error),
             }
         }
-        self.has_new |= !names.is_empty();
         if self.pending.is_empty() {
             self.repeat_some(cx);
         }
@@ -99,8 +98,9 @@ impl Expulsions {
             tracing::warn!(
                 target: log_target::CERTIFICATES,
                 name,
-                "a neighbor has expelled this name, but this node has not, because the signer is expelled: expel \
-                 the name again so that all members agree, and invite it again if it should stay"
+                signer = Certification::signer_of(&expulsion).unwrap_or_default().as_str(),
+                "a neighbor has accepted an expulsion that this node refuses, because its signer is expelled: if the \
+                 name and its invitees should be out, expel it again"
             );
             if self.disputed.len() == peerchannel_mesh::EXPULSIONS_MAX {
                 self.disputed.pop_first();
@@ -127,19 +127,18 @@ impl Expulsions {
             return Err(ExpelError::Unrestricted);
         }
         let (now, mesh) = (unix_time(), &cx.info.mesh);
-        let expel_through = |through: u64| {
+        let expel_through = |this: &mut Self, through: u64| {
             let signer =
                 (cx.info.node, own.clone(), now.as_secs().max(through.saturating_sub(CLOCK_SKEW.as_secs())));
-            self.apply(cx, &Expulsion::new(mesh, (name, through), signer, |bytes| sign(cx, bytes)))
+            this.apply(cx, &Expulsion::new(mesh, (name, through), signer, |bytes| sign(cx, bytes)))
         };
         // A name that was invited again has a certificate from just after its earlier expulsion.
         let reinvited = self.certification.expelled_through(name).map_or(0, |through| through + 1);
-        expel_through(reinvited.clamp(now.as_secs(), (now + THROUGH_AHEAD_MAX).as_secs()))?;
+        expel_through(self, reinvited.clamp(now.as_secs(), (now + THROUGH_AHEAD_MAX).as_secs()))?;
         // A certificate from a CA with a fast clock is accepted before its validity begins.
         if named.iter().any(|record| self.certification.check_record(mesh, record, now).is_ok()) {
-            expel_through((now + CLOCK_SKEW).as_secs())?;
+            expel_through(self, (now + CLOCK_SKEW).as_secs())?;
         }
-        self.has_new = true;
         self.repeat_some(cx);
         Ok(named.iter().map(|record| record.facts().node).collect())
     }
@@ -168,20 +167,28 @@ impl Expulsions {
             }
             checks += 1;
             let signer = (cx.info.node, own.clone(), now.as_secs());
-            if let Err(error) = self.apply(cx, &expulsion.repeated(mesh, signer, |bytes| sign(cx, bytes))) {
+            if let Err(error) = self.add(cx, &expulsion.repeated(mesh, signer, |bytes| sign(cx, bytes))) {
                 tracing::warn!(name = expulsion.name.as_str(), %error, "an earlier expulsion cannot be repeated");
             }
         }
     }
 
-    fn apply(&self, cx: &Context, expulsion: &Expulsion) -> Result<bool, ExpelError> {
+    /// Verifies an expulsion, and returns whether it was added to the table.
+    fn add(&self, cx: &Context, expulsion: &Expulsion) -> Result<bool, ExpelError> {
         self.certification.check_expulsion(&cx.info.mesh, expulsion, unix_time())?;
         let is_new = cx.core.with(|core, now| core.add_expulsion(now, expulsion))?;
         if is_new {
             self.store.add(expulsion.clone());
         }
-        // A repetition changes neither the members nor the keys.
-        if is_new && !self.certification.has_applied(expulsion) {
+        Ok(is_new)
+    }
+
+    /// Adds and enforces an expulsion. Returns `false` if it is known, or only repeats a known one.
+    fn apply(&mut self, cx: &Context, expulsion: &Expulsion) -> Result<bool, ExpelError> {
+        let is_added = self.add(cx, expulsion)?;
+        self.has_new |= is_added;
+        let is_new = is_added && !self.certification.has_applied(expulsion);
+        if is_new {
             tracing::info!(event = "expulsion", name = expulsion.name.as_str(), "a name is expelled");
             self.certification.expel(expulsion);
             cx.durable.sealing().inspect(|sealing| sealing.keys().note_revision());

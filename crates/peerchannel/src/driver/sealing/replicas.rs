@@ -136,12 +136,17 @@ impl Replicas {
 
     /// Returns the error for a [`deposit`](Self::deposit) that has timed out.
     pub(super) fn shortfall(&self, version: u64, wanted: usize) -> StoredError {
-        let failure = lock(&self.failure).clone().map(|(node, why)| {
-            let name = self.host.with(|core, _| Some(core.record_of(node)?.facts().name.to_string()));
-            let name = name.ok().flatten().unwrap_or_else(|| node.short().to_string());
-            format!("{name:?} cannot store the message's key: {why}")
-        });
-        let archives = self.archives().len() + usize::from(self.host.archive.is_some());
+        let mut archives = self.archives();
+        archives.extend(self.host.archive.as_ref().map(|_| self.host.info.node));
+        let failure =
+            lock(&self.failure).clone().filter(|(node, _)| archives.contains(node)).map(|(node, why)| {
+                let name = self.host.with(|core, _| Some(core.record_of(node)?.facts().name.to_string()));
+                let name = name.ok().flatten().unwrap_or_else(|| node.short().to_string());
+                format!("{name:?} cannot store the message's key: {why}")
+            });
+        let archives = archives.len();
+        let unconfirmed = || "it has the message, but has not confirmed its key".to_owned();
+        let failure = failure.or_else(|| (archives >= wanted).then(unconfirmed));
         StoredError::TimedOut { stored: self.copies(version), wanted, archives, failure }
     }
 
