@@ -135,9 +135,10 @@ def test_a_late_member_gets_history_and_latest_values(join, ann, bob):
     for key, value in [("a", "1"), ("b", "2"), ("a", "3")]:
         ann.channel("c").publish(value, key=key).committed(timeout=PATIENCE)
     channel = join(ann).channel("c")
+    # Messages from just before the join may arrive as live ones. After this, all are history.
+    assert texts(channel.subscribe(since=3600), 3) == ["1", "2", "3"]
     last = take(channel.subscribe(last=2), 2)
     assert [(message.text, message.history) for message in last] == [("2", True), ("3", True)]
-    assert texts(channel.subscribe(since=3600), 3) == ["1", "2", "3"]
     assert {m.key: m.text for m in take(channel.subscribe(latest=True), 2)} == {
         b"a": "3",
         b"b": "2",
