@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use peerchannel_mesh::Stats;
 use peerchannel_transport::Path;
-use peerchannel_wire::{Epoch, MemberName, MemberStatus, MeshName, NodeId, WebSocketUrl};
+use peerchannel_wire::{Epoch, Features, MemberName, MemberStatus, MeshName, NodeId, WebSocketUrl};
 
 use super::network::RelayInfo;
 use super::store::{StoreId, StoreStats};
@@ -62,7 +62,7 @@ pub struct NeighborInfo {
     /// are far links. The others are near links, to the nodes with the lowest round-trip times.
     pub far: bool,
     /// The optional protocol features that both ends offer.
-    pub features: crate::Features,
+    pub features: Features,
     /// The number of messages whose first copy arrived from this neighbor.
     pub useful: u64,
     /// The number of duplicate messages that arrived from this neighbor.
