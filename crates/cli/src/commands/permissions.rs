@@ -154,7 +154,7 @@ async fn expel_from(mesh: &Mesh, name: &str, timeout: Duration) -> Result<(), Fa
     if nodes.is_empty() && !was_expelled {
         let exempt = if mesh.rights().is_restricted() { "a member with all rights" } else { "the owner" };
         tell(&format!(
-            "warning: no member of that name is online: check the spelling; this has no effect on {exempt}"
+            "warning: no member of that name is online: check the spelling, and note that {exempt} would stay"
         ));
     }
     Ok(())

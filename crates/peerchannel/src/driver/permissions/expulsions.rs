@@ -99,8 +99,8 @@ impl Expulsions {
                 target: log_target::CERTIFICATES,
                 name,
                 signer = Certification::signer_of(&expulsion).unwrap_or_default().as_str(),
-                "a neighbor has accepted an expulsion that this node refuses, because its signer is expelled: if the \
-                 name and its invitees should be out, expel it again"
+                "a neighbor has accepted an expulsion that this node refuses, because its signer is expelled: \
+                 expel the name again so that all members agree, then invite it and its invitees if they should stay"
             );
             if self.disputed.len() == peerchannel_mesh::EXPULSIONS_MAX {
                 self.disputed.pop_first();

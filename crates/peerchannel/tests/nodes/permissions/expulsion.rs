@@ -106,11 +106,12 @@ async fn member_cannot_evade_its_expulsion_by_expelling_the_signer_in_a_partitio
     assert_eq!(names(&ann).await, ["ann", "owner"]);
     assert_eq!(names(&plant.owner).await, ["admin", "ann", "owner"]);
 
-    // Without its stored expulsions, the node agrees with the others.
-    ann.leave().await;
-    let ann = plant.join().member(ann.credential().unwrap()).await.unwrap();
+    plant.owner.expel("admin").await.unwrap();
+    let _admin = plant.member("admin", "all").await;
     wait(30).await;
-    assert_eq!(names(&ann).await, ["admin", "ann", "owner"]);
+    for mesh in [&plant.owner, &ann] {
+        assert_eq!(names(mesh).await, ["admin", "ann", "owner"]);
+    }
 }
 
 #[tokio::test(start_paused = true)]
