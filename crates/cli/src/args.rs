@@ -51,7 +51,7 @@ pub(crate) use operands::{Doubt, NO_MESH, Operands, Payload, Resolved, WithoutPa
 pub(crate) use permissions::{CreateArgs, EnrollArgs, ExpelArgs, RightsArgs};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::parse_since;
-pub(crate) use store::{ArchiveArgs, Keep};
+pub(crate) use store::{ArchiveArgs, Archived, Keep};
 pub(crate) use store_tools::{ChannelFilter, StoreCommand, StoreTarget};
 pub(crate) use web::WebArgs;
 

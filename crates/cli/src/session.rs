@@ -107,6 +107,7 @@ pub(crate) async fn visit(
         outbox: None,
         keep: Vec::new(),
         forget_archive: Vec::new(),
+        require_archive: Vec::new(),
         ..settings.complete_transient(options)
     };
     join_with(Role::Transient, mesh, options, settings, stop, identity).await
@@ -272,11 +273,16 @@ async fn prepare(
         Some(store) => {
             let forgotten = options.forget_archive.into_iter();
             let store = forgotten.fold(store, |store, id| store.forget_archive(id.0));
+            let store =
+                options.require_archive.into_iter().fold(store, |store, it| store.require_archive(it.0));
             options.keep.iter().filter_map(Keep::note).for_each(|note| tell(&note));
             let rules = options.keep.into_iter();
             join = join.store_with(rules.fold(store, |store, rule| store.keep(rule.pattern, rule.limits)));
         }
         None if !options.keep.is_empty() => return Err(Failure::usage("--keep needs --store DIR")),
+        None if !options.require_archive.is_empty() => {
+            return Err(Failure::usage("--require-archive needs --store DIR or --outbox DIR"));
+        }
         None if !options.forget_archive.is_empty() => {
             return Err(Failure::usage("--forget-archive needs --store DIR or --outbox DIR"));
         }

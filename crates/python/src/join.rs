@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use peerchannel::channel::Channels;
 use peerchannel::error::ParseAddressError;
 use peerchannel::options::{Cache, TrustedProxy, WebSocketOptions, WebSocketUrl, parse_address};
 use peerchannel::{CertificateFiles, ChannelPattern, Config, Join, Limits, Role, StoreOptions};
@@ -219,6 +220,10 @@ fn store(fields: &Options<'_>) -> PyResult<StoreOptions> {
     for id in fields.list::<String>("forget_archives")? {
         let invalid = |_| Failure::invalid(format!("{id:?} is not the id of an archive"));
         store = store.forget_archive(id.parse().map_err(invalid)?);
+    }
+    for pattern in fields.list::<String>("require_archive")? {
+        store = store
+            .require_archive(Channels::Matching(ChannelPattern::new(&pattern).map_err(Failure::invalid)?));
     }
     if let Some(Count(bytes)) = fields.get("outbox_bytes")? {
         store = store.outbox_bytes(bytes);

@@ -37,6 +37,16 @@ def test_the_next_run_sends_the_outbox(join, ann, tmp_path):
     assert texts(inbox, 1) == ["sent later"]
 
 
+def test_an_outbox_can_wait_for_a_first_archive(join, ann, tmp_path):
+    sensor = join(ann, store=Store(tmp_path / "outbox", outbox_only=True, require_archive="c"))
+    sensor.channel("c").publish("kept").committed(timeout=PATIENCE)
+    with pytest.raises(TimedOut):
+        sensor.flush_outbox(timeout=0.5)
+    archive = join(ann, store=tmp_path / "archive")
+    sensor.flush_outbox(timeout=PATIENCE)
+    assert archive.store_usage().streams == 1
+
+
 def test_a_node_with_an_outbox_is_no_archive(join, ann, tmp_path):
     sensor = join(ann, name="sensor", outbox=tmp_path)
     inbox = sensor.channel("c").subscribe()

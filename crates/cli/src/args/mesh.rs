@@ -13,7 +13,7 @@ use serde::{Serialize, Serializer};
 
 use super::mesh_choice::with_ticket;
 use super::paths::path;
-use super::store::{ArchiveId, Keep};
+use super::store::{ArchiveId, Archived, Keep};
 use super::web::ListenerOptions;
 use super::{duration_value, parse_bool};
 use crate::failure::with_causes;
@@ -122,6 +122,10 @@ pub(crate) struct MeshOptions {
     /// gives the ID
     #[arg(long, value_name = "ID", help_heading = MESH)]
     pub(crate) forget_archive: Vec<ArchiveId>,
+    /// The outbox keeps the messages of these channels until an archive has them, even if it has never seen
+    /// one (repeatable)
+    #[arg(long, value_name = "PATTERN", help_heading = MESH)]
+    pub(crate) require_archive: Vec<Archived>,
     /// Do not sign messages or verify their publisher (all members must agree)
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) no_origin_auth: Option<bool>,
@@ -361,6 +365,7 @@ impl MeshOptions {
             cache_dir: self.cache_dir.or(lower.cache_dir),
             literal_name: self.literal_name.or(lower.literal_name),
             forget_archive: list(self.forget_archive, lower.forget_archive),
+            require_archive: list(self.require_archive, lower.require_archive),
             no_origin_auth: self.no_origin_auth.or(lower.no_origin_auth),
             min_neighbors: self.min_neighbors.or(lower.min_neighbors),
             ideal_neighbors: self.ideal_neighbors.or(lower.ideal_neighbors),

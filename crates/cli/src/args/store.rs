@@ -4,7 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use clap::Args;
-use peerchannel::{ChannelPattern, Limits, StoreId};
+use peerchannel::channel::Channels;
+use peerchannel::{ChannelPattern, Limits, PatternError, StoreId};
 use serde::{Serialize, Serializer};
 
 use super::MeshOptions;
@@ -25,6 +26,28 @@ pub(crate) struct ArchiveArgs {
     pub(crate) mesh: Option<String>,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
+}
+
+/// The value of a `--require-archive` option.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Archived(pub(crate) Channels);
+
+impl FromStr for Archived {
+    type Err = PatternError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(|pattern| Self(Channels::Matching(pattern)))
+    }
+}
+
+impl Serialize for Archived {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(match &self.0 {
+            Channels::Matching(pattern) => pattern.as_str(),
+            Channels::One(name) => name.as_str(),
+            _ => "#",
+        })
+    }
 }
 
 /// The value of a `--forget-archive` option.
@@ -84,7 +107,7 @@ impl FromStr for Keep {
         if rest.starts_with("bytes=") || rest.starts_with("age=") {
             return Err(format!("the pattern comes first, as in '#,{rest}'"));
         }
-        let pattern = rest.trim().parse().map_err(|error: peerchannel::PatternError| error.to_string())?;
+        let pattern = rest.trim().parse().map_err(|error: PatternError| error.to_string())?;
         Ok(Self { pattern, limits, text: text.to_owned() })
     }
 }

@@ -11,13 +11,14 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use peerchannel::channel::Channels;
 use peerchannel::error::PublishRejectReason;
 use peerchannel::{Channel, Mesh, Priority, PublishError, Published, Reached};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use self::template::Template;
-use crate::args::{Doubt, PublishArgs, Resolved, Settings, WithoutPayload};
+use crate::args::{Archived, Doubt, PublishArgs, Resolved, Settings, WithoutPayload};
 use crate::failure::Failure;
 use crate::input::{self, InputLine, unread};
 use crate::output::say;
@@ -36,7 +37,7 @@ const TOO_LARGE_HINT: &str =
     "the `send-file` command sends any size, `--tuning max_message=SIZE` allows more";
 
 /// Runs the `publish` command.
-pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     if args.channel == "*" {
         return Err(Failure::usage(
             "--channel *: * means all channels, for `subscribe`: name the one to publish in",
@@ -69,6 +70,10 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
             Source::Lines(input::lines(limit), limit)
         }
     };
+    if has_store && args.stored.is_some() {
+        args.options.require_archive = options.require_archive;
+        args.options.require_archive.push(Archived(Channels::One(channel.clone())));
+    }
     let Some(mesh) =
         session::join_as(peerchannel::Role::Transient, name.as_deref(), args.options, settings, &mut stop)
             .await?
@@ -125,6 +130,10 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     let result = match why {
         why if ledger.read > 0 || inherited == 0 => ledger.report(why, lane),
         Some(why) => Err(Failure::runtime(why)),
+        None if args.delivered || stored > Some(1) => Err(Failure::runtime(format!(
+            "sent {} from the outbox, but can count the members or archives only for new messages",
+            count(inherited)
+        ))),
         None => say(&format!("the input was empty; sent {} from the outbox", count(inherited))),
     };
     result.map_err(|failure| match failure {
@@ -420,7 +429,10 @@ impl Ledger {
         let refused = self.refused.iter().map(|(line, why)| format!("\n  message {line}: {why}"));
         text.extend(refused.chain(lost).take(NAMED_MAX));
         let named = NAMED_MAX.min(self.refused.len() + self.outstanding.len()) as u64;
-        if open > named {
+        if named == 0 && open > 0 {
+            let place = if self.has_outbox { "in the outbox" } else { "published" };
+            text += &format!("\n  message {}: interrupted, and may be {place}", self.read);
+        } else if open > named {
             text += &format!("\n  and {} more", open - named);
         }
         Err(Failure::runtime(text))

@@ -261,3 +261,24 @@ fn node_invites_and_expels_by_json() {
     assert_eq!(owner.stats()["expulsions"], 1);
     assert_eq!(ann.wait("expelled", ONLINE).event["name"], "ann");
 }
+
+#[test]
+fn outbox_keeps_a_sealed_message_for_the_first_archive_if_it_must_be_stored() {
+    let plant = Plant::create_with("--seal #");
+    plant.enroll("ann", "--read #");
+    let ann = plant.node("ann", "none");
+    let publish = |args: &str, near: &Proc| {
+        plant.run("owner", &format!("publish plant -c c --outbox outbox {args} -r {}", near.addr()))
+    };
+    let kept = "the outbox holds 1 message";
+    publish("first --stored 1 --timeout 3s", &ann).expect(1, &[kept]);
+    assert_eq!(ann.wait("message", ONLINE).event["payload"], "first");
+    publish("--stored 1 --timeout 1s", &ann).expect(1, &[kept]);
+    let optional = publish("--require-archive # --timeout 1s", &ann);
+    assert!(optional.status.success() && optional.stdout.contains("the outbox holds 1"), "{optional:?}");
+
+    let archive = Proc::start("archive", plant.command("owner", "node plant --store store"));
+    publish("--stored 2", &archive).expect(1, &["sent 1 message from the outbox, but"]);
+    let read = format!("subscribe plant -c c --history 9 --until-caught-up -r {}", archive.addr());
+    assert_eq!(plant.run("ann", &read).stdout, "owner: first\n");
+}

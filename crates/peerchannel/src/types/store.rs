@@ -39,6 +39,7 @@ pub struct StoreOptions {
     pub(crate) archives: bool,
     pub(crate) outbox_bytes: u64,
     pub(crate) forgotten: Vec<StoreId>,
+    pub(crate) required: Vec<Channels>,
 }
 
 #[derive(Debug, Clone)]
@@ -67,6 +68,7 @@ impl StoreOptions {
             archives: true,
             outbox_bytes: 1 << 30,
             forgotten: Vec::new(),
+            required: Vec::new(),
         }
     }
 
@@ -126,6 +128,13 @@ impl StoreOptions {
     /// has.
     pub fn forget_archive(mut self, archive: StoreId) -> Self {
         self.forgotten.push(archive);
+        self
+    }
+
+    /// Makes the outbox keep the messages of these channels until an archive has them. May be called repeatedly.
+    /// Default: it does so only for channels of which it has seen an archive.
+    pub fn require_archive(mut self, channels: Channels) -> Self {
+        self.required.push(channels);
         self
     }
 

@@ -78,6 +78,8 @@ class Store:
     """The outbox's limit. The default is 1 GiB."""
     forget_archives: str | Sequence[str] = ()
     """Retired archives that the outbox stops waiting for, by the id in its warning."""
+    require_archive: str | Sequence[str] = ()
+    """Patterns whose messages stay in the outbox until an archive has them, even a first one."""
 
 
 class Config(TypedDict, total=False):

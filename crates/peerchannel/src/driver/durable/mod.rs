@@ -80,7 +80,7 @@ impl Local {
         mesh: MeshId,
     ) -> Result<(Self, Vec<Revocation>), JoinError> {
         let (limit, may_block) = (options.outbox_bytes, options.may_block());
-        let forgotten = options.forgotten.clone();
+        let (forgotten, required) = (options.forgotten.clone(), options.required.clone());
         let open = move || {
             let store = options.open(mesh)?;
             Ok::<_, StoreError>((store.usage()?, store.revocations()?, Arc::new(store)))
@@ -88,7 +88,7 @@ impl Local {
         let (usage, revocations, store) = blocking_if(may_block, open).await.map_err(StartError::from)??;
         let demands = Arc::new(Demands::default());
         let writer = Arc::new(Writer::new(store, demands.clone()));
-        let outbox = Arc::new(Outbox::load(writer.clone(), usage, limit, &forgotten).await?);
+        let outbox = Arc::new(Outbox::load(writer.clone(), usage, limit, &forgotten, required).await?);
         Ok((
             Self { writer, outbox, demands, monitor: Arc::default(), last_epoch: usage.outbox_epoch },
             revocations,

@@ -21,17 +21,28 @@ pub(crate) struct Lineage {
     seen: Mutex<SeenArchives>,
     /// The store ids of the archives that the operator has retired. The outbox does not wait for them.
     forgotten: Vec<NonZeroU64>,
+    /// The channels that wait for an archive even if none has been seen.
+    required: Vec<Channels>,
     /// For each channel, the last message that earlier runs published. An entry is removed when this run
     /// first publishes in the channel.
     tails: Mutex<HashMap<ChannelName, Position>>,
 }
 
 impl Lineage {
-    pub(super) async fn load(writer: Arc<Writer>, forgotten: Vec<NonZeroU64>) -> Result<Self, StoreError> {
+    pub(super) async fn load(
+        writer: Arc<Writer>,
+        forgotten: Vec<NonZeroU64>,
+        required: Vec<Channels>,
+    ) -> Result<Self, StoreError> {
         let (seen, tails) = writer.read(|store| Ok((store.seen_archives()?, store.outbox_tails()?))).await?;
         let tails = tails.into_iter().map(|tail| (tail.stream.channel.clone(), tail)).collect();
-        let lineage =
-            Self { writer, seen: Mutex::new(SeenArchives::new(seen)), forgotten, tails: Mutex::new(tails) };
+        let lineage = Self {
+            writer,
+            seen: Mutex::new(SeenArchives::new(seen)),
+            forgotten,
+            required,
+            tails: Mutex::new(tails),
+        };
         for store in lineage.forgotten.iter().filter(|store| !lineage.with_seen(|seen| seen.forget(**store)))
         {
             tracing::warn!(archive = %StoreId(*store), "the outbox was told to forget an archive that it has not seen");
@@ -48,7 +59,7 @@ impl Lineage {
         lock(&self.seen).stores_of(channel).collect()
     }
 
-    /// Returns whether this outbox has seen another node archive `channel`, in this run or an earlier one.
+    /// Returns whether `channel` requires an archive, or this outbox has seen one, in this run or an earlier one.
     /// First updates the known archives from what the members in `archives` advertise.
     pub(super) fn expects_archive(&self, archives: &Archives, channel: &ChannelName) -> bool {
         self.with_seen(|seen| {
@@ -57,7 +68,7 @@ impl Lineage {
                     seen.note_advertised(store, kept, channel);
                 }
             }
-            seen.keep(channel)
+            seen.keep(channel) || self.required.iter().any(|required| required.contains(channel))
         })
     }
 

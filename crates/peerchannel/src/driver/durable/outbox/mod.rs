@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use peerchannel_mesh::{PublishError as Rejection, Published};
 use peerchannel_store::{OutboxMessage, StoreError, Usage};
 use peerchannel_wire::limits::KEY_MAX;
-use peerchannel_wire::{ChannelName, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
 use tokio::sync::{Notify, watch};
 
 use self::backlog::{Backlog, Queue};
@@ -108,8 +108,10 @@ impl Outbox {
         usage: Usage,
         limit: u64,
         forgotten: &[StoreId],
+        required: Vec<Channels>,
     ) -> Result<Self, StoreError> {
-        let lineage = Lineage::load(writer.clone(), forgotten.iter().map(|store| store.0).collect()).await?;
+        let lineage =
+            Lineage::load(writer.clone(), forgotten.iter().map(|store| store.0).collect(), required).await?;
         let state = State {
             next_id: usage.outbox_next,
             bytes: usage.outbox_bytes,

@@ -114,6 +114,9 @@ impl Settler {
             Action::Resume(channel) => self.outbox.resume(&channel),
             Action::Report(channel) => {
                 let archives = self.archives_of(std::slice::from_ref(&channel));
+                if archives.is_empty() {
+                    return tracing::warn!(%channel, "the outbox waits for a first archive of this channel");
+                }
                 let archives = archives.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
                 tracing::warn!(
                     %channel,
