@@ -280,7 +280,10 @@ async fn prepare(
             join = join.store_with(rules.fold(store, |store, rule| store.keep(rule.pattern, rule.limits)));
         }
         None if !options.keep.is_empty() => return Err(Failure::usage("--keep needs --store DIR")),
-        None if !options.require_archive.is_empty() => {
+        // A configured requirement is meant for those commands that have an outbox.
+        None if !options.require_archive.is_empty()
+            && options.require_archive != settings.complete(MeshOptions::default()).require_archive =>
+        {
             return Err(Failure::usage("--require-archive needs --store DIR or --outbox DIR"));
         }
         None if !options.forget_archive.is_empty() => {

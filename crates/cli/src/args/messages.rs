@@ -24,8 +24,8 @@ With --delivered it exits 0 when every member has them. Use that for messages ab
 whose hold_back_bytes is smaller acknowledges them and reports a gap.
 With --stored K it exits 0 when K archives have synced them to disk.
 With --outbox DIR or --store DIR, unacknowledged messages stay there and the exit status is 0. The next run
-with that folder sends them first, even without input. With --stored they stay until an archive has them,
-and the exit status is 1 until then.
+with that folder sends them first, even without input. A run with --stored exits 1 instead, and keeps
+the messages of its channel until one archive has them.
 
 With --id, a failed command can be run again: readers drop a message whose id they have seen in the same
 channel with a publish time within 10 minutes. The second line of stdin gets the id ID#2, the third ID#3,

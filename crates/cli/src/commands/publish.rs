@@ -124,12 +124,18 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
         let _ = timeout(args.timeout, mesh.flush_outbox()).await;
     }
     let kept = outbox::waiting(&mesh).await.unwrap_or_default();
-    let awaited = outbox::awaited(&mesh);
+    let mut awaited = outbox::awaited(&mesh);
+    if awaited.is_empty() && stored.is_some() {
+        awaited += "\n  give that run --stored too, so that it waits for an archive";
+    }
     session::leave(&mesh).await;
     ledger.settle();
+    // A message that was sent moments ago is written only when the node leaves.
+    let may_be_kept = has_store && !ledger.outstanding.is_empty();
     let result = match why {
         why if ledger.read > 0 || inherited == 0 => ledger.report(why, lane),
         Some(why) => Err(Failure::runtime(why)),
+        None if kept > 0 => Err(Failure::runtime("the input was empty, and the outbox was not emptied")),
         None if args.delivered || stored > Some(1) => Err(Failure::runtime(format!(
             "sent {} from the outbox, but can count the members or archives only for new messages",
             count(inherited)
@@ -140,6 +146,9 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
         Failure::Runtime(text) if kept > 0 => Failure::Runtime(format!(
             "{text}\n  the outbox holds {}, for the next run with this {flag}{awaited}",
             count(kept)
+        )),
+        Failure::Runtime(text) if may_be_kept => Failure::Runtime(format!(
+            "{text}\n  the outbox may hold them, for the next run with this {flag}{awaited}"
         )),
         failure => failure,
     })

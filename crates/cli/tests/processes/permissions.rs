@@ -173,7 +173,7 @@ fn commands_that_cannot_have_their_effect_fail() {
     plant.run("other", "create plant --seal sensors/*").expect(2, &["--seal", "*"]);
     let drain = "publish plant -c c --outbox outbox --stored 1 --timeout 100ms";
     plant.run("owner", drain).expect(1, &["the outbox holds 1 message"]);
-    let drain = format!("publish plant -c c --outbox outbox --stored 1 --timeout 3s {near}");
+    let drain = format!("publish plant -c c --outbox outbox --stored 1 {near}");
     plant.run("sensor", &drain).expect(1, &["may not publish some messages"]);
     let flushed = plant.run("owner", &flush);
     assert!(flushed.stdout.contains("from the outbox: all acknowledged"), "{flushed:?}");
@@ -267,12 +267,16 @@ fn outbox_keeps_a_sealed_message_for_the_first_archive_if_it_must_be_stored() {
     let plant = Plant::create_with("--seal #");
     plant.enroll("ann", "--read #");
     let ann = plant.node("ann", "none");
-    let publish = |args: &str, near: &Proc| {
-        plant.run("owner", &format!("publish plant -c c --outbox outbox {args} -r {}", near.addr()))
+    let command = |args: &str, near: &Proc| {
+        plant.command("owner", &format!("publish plant -c c --outbox outbox {args} -r {}", near.addr()))
     };
+    let publish = |args: &str, near: &Proc| run(command(args, near), "", ONLINE);
     let kept = "the outbox holds 1 message";
-    publish("first --stored 1 --timeout 3s", &ann).expect(1, &[kept]);
+    let mut first = Proc::start_unread("first", command("first --stored 1 --timeout 5m", &ann));
     assert_eq!(ann.wait("message", ONLINE).event["payload"], "first");
+    first.terminate();
+    first.wait_stderr("for the next run with this --outbox", ONLINE);
+    assert_eq!(first.wait_end(ONLINE).0.code(), Some(1));
     publish("--stored 1 --timeout 1s", &ann).expect(1, &[kept]);
     let optional = publish("--require-archive # --timeout 1s", &ann);
     assert!(optional.status.success() && optional.stdout.contains("the outbox holds 1"), "{optional:?}");
@@ -281,4 +285,20 @@ fn outbox_keeps_a_sealed_message_for_the_first_archive_if_it_must_be_stored() {
     publish("--stored 2", &archive).expect(1, &["sent 1 message from the outbox, but"]);
     let read = format!("subscribe plant -c c --history 9 --until-caught-up -r {}", archive.addr());
     assert_eq!(plant.run("ann", &read).stdout, "owner: first\n");
+}
+
+#[test]
+fn outbox_that_postpones_a_message_is_not_reported_as_sent() {
+    let plant = Plant::create();
+    let archive = Proc::start("archive", plant.command("owner", "node plant --store store"));
+    let publish = |args: &str| plant.command("owner", &format!("publish plant -c c {args}"));
+    let queue = publish("--outbox outbox --tuning max_message=2MiB --timeout 10ms");
+    run(queue, &"x".repeat(3 << 19), ONLINE).expect(0, &[]);
+    let drain = publish(&format!("--outbox outbox --stored 1 -r {}", archive.addr()));
+    run(drain, "", ONLINE).expect(1, &["the outbox holds 1 message"]);
+
+    run(publish("x --require-archive c"), "", ONLINE).expect(2, &["--require-archive needs"]);
+    let mut configured = publish(&format!("x -r {}", archive.addr()));
+    configured.env("PEERCHANNEL_REQUIRE_ARCHIVE", "c");
+    run(configured, "", ONLINE).expect(0, &[]);
 }

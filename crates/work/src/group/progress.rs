@@ -53,7 +53,7 @@ impl Progress {
                     Incoming::Message(message) if message.key.is_empty() || message.payload.is_empty() => {}
                     Incoming::Message(message) if !settings.names.is_from_worker(&mesh, &message) => {
                         worker.emit(ConsumerEvent::Warning(format!(
-                            "ignoring progress in {channel} from {:?}, which lacks the rights of a worker: jobs may be \
+                            "ignoring progress in {channel} from {:?}, which is not known to be a worker: jobs may be \
                              repeated or skipped",
                             message.name.as_str()
                         )));

@@ -144,10 +144,7 @@ impl Replicas {
                 let name = name.ok().flatten().unwrap_or_else(|| node.short().to_string());
                 format!("{name:?} cannot store the message's key: {why}")
             });
-        let archives = archives.len();
-        let unconfirmed = || "it has the message, but has not confirmed its key".to_owned();
-        let failure = failure.or_else(|| (archives >= wanted).then(unconfirmed));
-        StoredError::TimedOut { stored: self.copies(version), wanted, archives, failure }
+        StoredError::TimedOut { stored: self.copies(version), wanted, archives: archives.len(), failure }
     }
 
     fn copies(&self, version: u64) -> usize {
