@@ -141,7 +141,7 @@ impl Replicas {
         let failure =
             lock(&self.failure).clone().filter(|(node, _)| archives.contains(node)).map(|(node, why)| {
                 let name = self.host.with(|core, _| Some(core.record_of(node)?.facts().name.to_string()));
-                let name = name.ok().flatten().unwrap_or_else(|| node.short().to_string());
+                let name = name.ok().flatten().unwrap_or_else(|| node.short());
                 format!("{name:?} cannot store the message's key: {why}")
             });
         StoredError::TimedOut { stored: self.copies(version), wanted, archives: archives.len(), failure }
