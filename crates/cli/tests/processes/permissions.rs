@@ -262,6 +262,7 @@ fn node_invites_and_expels_by_json() {
     assert_eq!(ann.wait("expelled", ONLINE).event["name"], "ann");
 }
 
+#[cfg(unix)]
 #[test]
 fn outbox_keeps_a_sealed_message_for_the_first_archive_if_it_must_be_stored() {
     let plant = Plant::create_with("--seal #");
