@@ -99,6 +99,20 @@ async fn released_peer_may_be_silent_for_five_seconds_and_is_found_dead_within_9
             sleep(Duration::from_millis(20_000 + after * 400)).await;
             assert!(mixed.is_open(), "{side:?} {low_power} {after}");
 
+            // The released peer may have measured the pause as a round trip, which extends its own idle timeout.
+            mixed.network.silence(mixed.addresses[1]);
+            let closed = timeout(Duration::from_millis(9500), mixed.ours.closed()).await;
+            assert!(closed.is_ok(), "{side:?} {low_power} {after}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_ends_of_a_broken_path_close_within_9500_ms() {
+    for (side, low_power) in CASES {
+        for after in 0..8 {
+            let mixed = Mixed::new(side, low_power).await;
+            sleep(Duration::from_millis(after * 400)).await;
             mixed.network.silence(mixed.addresses[1]);
             let both = async { tokio::join!(mixed.ours.closed(), mixed.theirs.closed()) };
             assert!(timeout(Duration::from_millis(9500), both).await.is_ok(), "{side:?} {low_power} {after}");
