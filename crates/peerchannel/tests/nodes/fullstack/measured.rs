@@ -20,8 +20,9 @@ pub(crate) struct Measured {
     pub(crate) idle_bytes_s: f64,
     /// Bytes sent per second, node and neighbor while nothing is published.
     pub(crate) idle_bytes_s_link: f64,
-    /// Median time from a crash until a neighbor detects it.
-    pub(crate) neighbor_notice_p50_s: f64,
+    /// Mean time from a crash until a neighbor detects it. These times cluster at both ends of their
+    /// range, between which a median would jump.
+    pub(crate) neighbor_notice_mean_s: f64,
     pub(crate) neighbor_notice_max_s: f64,
     /// Time from a crash until the last member reports the failure, as the maximum over all crashes.
     pub(crate) last_notice_s: f64,
@@ -51,7 +52,7 @@ impl Measured {
             copies: of(|m| m.copies),
             idle_bytes_s: of(|m| m.idle_bytes_s),
             idle_bytes_s_link: of(|m| m.idle_bytes_s_link),
-            neighbor_notice_p50_s: of(|m| m.neighbor_notice_p50_s),
+            neighbor_notice_mean_s: of(|m| m.neighbor_notice_mean_s),
             neighbor_notice_max_s: of(|m| m.neighbor_notice_max_s),
             last_notice_s: of(|m| m.last_notice_s),
         }
@@ -71,7 +72,7 @@ impl Measured {
             required("copies per delivery", self.copies),
             required("idle, B/s per node", self.idle_bytes_s),
             required("idle, B/s per link end", self.idle_bytes_s_link),
-            required("crash seen by a neighbor p50, s", self.neighbor_notice_p50_s),
+            required("crash seen by a neighbor mean, s", self.neighbor_notice_mean_s),
             required("crash seen by a neighbor max, s", self.neighbor_notice_max_s),
             required("crash seen by the last member, s", self.last_notice_s),
         ]

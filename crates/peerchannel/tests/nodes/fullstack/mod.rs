@@ -79,6 +79,7 @@ async fn run_full_stack(seed: u64) -> Measured {
             "seed {seed}: each member is told once"
         );
         by_last.push(percentile(reported, 1.0));
+        println!("a crash is seen by neighbors after {noticed:.1?} s");
         by_neighbors.extend(noticed);
     }
     let published = rig.published();
@@ -97,7 +98,7 @@ async fn run_full_stack(seed: u64) -> Measured {
         copies,
         idle_bytes_s: idle,
         idle_bytes_s_link: idle / degree_idle,
-        neighbor_notice_p50_s: percentile(by_neighbors.iter().copied(), 0.5),
+        neighbor_notice_mean_s: mean(by_neighbors.iter().copied()),
         neighbor_notice_max_s: percentile(by_neighbors, 1.0),
         last_notice_s: percentile(by_last, 1.0),
     }

@@ -81,7 +81,7 @@ fn measured(outcome: &Outcome) -> Measured {
         copies: outcome.redundancy,
         idle_bytes_s: idle,
         idle_bytes_s_link: idle / degree(IDLE),
-        neighbor_notice_p50_s: outcome.crash_seen_by_neighbor_s.p50,
+        neighbor_notice_mean_s: outcome.crash_seen_by_neighbor_s.mean,
         neighbor_notice_max_s: outcome.crash_seen_by_neighbor_s.max,
         last_notice_s: outcome.crash_seen_by_all_s.max,
     }
