@@ -103,7 +103,7 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
     let why = {
         let work = async {
             match publish_all(&mesh, &channel, source, (lane, &template), args.timeout, &mut ledger).await {
-                None if ledger.read == 0 && inherited > 0 => {
+                None if ledger.read == 0 && has_store => {
                     let sent = outbox::send_all(&mesh, later_events, args.timeout, flag).await;
                     sent.err().map(|failure| failure.to_string())
                 }
@@ -135,7 +135,6 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
     let result = match why {
         why if ledger.read > 0 || inherited == 0 => ledger.report(why, lane),
         Some(why) => Err(Failure::runtime(why)),
-        None if kept > 0 => Err(Failure::runtime("the input was empty, and the outbox was not emptied")),
         None if args.delivered || stored > Some(1) => Err(Failure::runtime(format!(
             "sent {} from the outbox, but can count the members or archives only for new messages",
             count(inherited)

@@ -108,9 +108,13 @@ pub(super) async fn send_all(
     let events: Vec<_> = std::iter::from_fn(|| events.try_next()).collect();
     check_intact(&events)?;
     check_permitted(&events, flag)?;
-    is_drained
-        .then_some(())
-        .ok_or_else(|| Failure::runtime(format!("the outbox has not shrunk for {time_limit:?}")))
+    if !is_drained {
+        return Err(Failure::runtime(format!("the outbox has not shrunk for {time_limit:?}")));
+    }
+    match waiting(mesh).await? {
+        0 => Ok(()),
+        _ => Err(Failure::runtime("this run cannot send all messages of the outbox")),
+    }
 }
 
 /// Publishes the input and returns the last accepted message. Stops at the first rejected message, so that
