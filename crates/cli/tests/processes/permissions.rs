@@ -279,7 +279,7 @@ fn outbox_keeps_a_sealed_message_for_the_first_archive_if_it_must_be_stored() {
     first.wait_stderr("for the next run with this --outbox", ONLINE);
     assert_eq!(first.wait_end(ONLINE).0.code(), Some(1));
     publish("--stored 1 --timeout 1s", &ann).expect(1, &[kept]);
-    let optional = publish("--require-archive # --timeout 1s", &ann);
+    let optional = publish("--require-archive * --timeout 1s", &ann);
     assert!(optional.status.success() && optional.stdout.contains("the outbox holds 1"), "{optional:?}");
 
     let archive = Proc::start("archive", plant.command("owner", "node plant --store store"));

@@ -133,7 +133,12 @@ impl StoreOptions {
 
     /// Makes the outbox keep the messages of these channels until an archive has them. May be called repeatedly.
     /// Default: it does so only for channels of which it has seen an archive.
+    ///
+    /// Patterns accept the wildcards of other tools, as in [`keep`](Self::keep).
     pub fn require_archive(mut self, channels: Channels) -> Self {
+        if let Channels::Matching(pattern) = &channels {
+            self.required.extend(pattern_hint::translate_rule(pattern).map(Channels::Matching));
+        }
         self.required.push(channels);
         self
     }
