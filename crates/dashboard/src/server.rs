@@ -14,6 +14,7 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router, middleware};
+use futures_util::future::BoxFuture;
 use peerchannel::{Mesh, NodeId};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -154,28 +155,35 @@ impl Dashboard {
     /// commit messages. Also enable [echo](peerchannel::Join::echo), so that the page shows the messages that
     /// the user publishes through it.
     pub async fn serve(self, mesh: Mesh) {
-        let (sender, updates) = watch::channel(None);
-        let pages = Arc::new(Semaphore::new(PAGES_MAX));
-        // Further requests wait in their connections.
-        let (dismiss, dismissals) = mpsc::channel(1);
-        let reads = Semaphore::new(READS_MAX);
-        let (groups, mqtt) = (Arc::new(Groups::default()), Arc::new(Listeners::default()));
-        let shared = Arc::new(Shared {
-            mesh: mesh.clone(),
-            updates,
-            groups: groups.clone(),
-            mqtt: mqtt.clone(),
-            pages,
-            reads,
-            dismiss,
-            demo: self.demo,
-        });
-        tokio::select! {
-            _left = monitor(mesh.clone(), sender, dismissals) => {}
-            never = groups.refresh(&mesh) => match never {},
-            never = mqtt.refresh(&mesh) => match never {},
-            never = connections::serve(self.listener, router(self.access, shared)) => match never {},
-        }
+        self.serve_boxed(mesh).await;
+    }
+
+    /// Keeps the code of the server in this crate.
+    fn serve_boxed(self, mesh: Mesh) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (sender, updates) = watch::channel(None);
+            let pages = Arc::new(Semaphore::new(PAGES_MAX));
+            // Further requests wait in their connections.
+            let (dismiss, dismissals) = mpsc::channel(1);
+            let reads = Semaphore::new(READS_MAX);
+            let (groups, mqtt) = (Arc::new(Groups::default()), Arc::new(Listeners::default()));
+            let shared = Arc::new(Shared {
+                mesh: mesh.clone(),
+                updates,
+                groups: groups.clone(),
+                mqtt: mqtt.clone(),
+                pages,
+                reads,
+                dismiss,
+                demo: self.demo,
+            });
+            tokio::select! {
+                _left = monitor(mesh.clone(), sender, dismissals) => {}
+                never = groups.refresh(&mesh) => match never {},
+                never = mqtt.refresh(&mesh) => match never {},
+                never = connections::serve(self.listener, router(self.access, shared)) => match never {},
+            }
+        })
     }
 }
 

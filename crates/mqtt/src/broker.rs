@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use peerchannel::Mesh;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
@@ -35,30 +36,37 @@ impl Broker {
     /// # Errors
     /// [`StartError`].
     pub async fn start(mesh: &Mesh, options: BrokerOptions) -> Result<Self, StartError> {
-        options.validate()?;
-        if !mesh.is_standalone() {
-            return Err(StartError::NotStandalone);
-        }
-        driver::check_rights(mesh.rights())?;
-        let gate = Gate::load(&options).await?;
-        let sockets = options
-            .endpoints
-            .iter()
-            .map(|endpoint| driver::bind(*endpoint))
-            .collect::<Result<Vec<_>, _>>()?;
-        let endpoints: Vec<_> = sockets.iter().map(|(endpoint, _)| *endpoint).collect();
-        let mut tasks = JoinSet::new();
-        let shared = driver::start(mesh, (&options, &endpoints), gate, &mut tasks).await?;
-        for (endpoint, socket) in sockets {
-            tasks.spawn(driver::accept(shared.clone(), endpoint, socket));
-        }
-        Ok(Self { shared, endpoints, _tasks: tasks })
+        Self::start_boxed(mesh, options).await
+    }
+
+    /// Keeps the code of the listener's tasks in this crate.
+    fn start_boxed(mesh: &Mesh, options: BrokerOptions) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(async move {
+            options.validate()?;
+            if !mesh.is_standalone() {
+                return Err(StartError::NotStandalone);
+            }
+            driver::check_rights(mesh.rights())?;
+            let gate = Gate::load(&options).await?;
+            let sockets = options
+                .endpoints
+                .iter()
+                .map(|endpoint| driver::bind(*endpoint))
+                .collect::<Result<Vec<_>, _>>()?;
+            let endpoints: Vec<_> = sockets.iter().map(|(endpoint, _)| *endpoint).collect();
+            let mut tasks = JoinSet::new();
+            let shared = driver::start(mesh, (&options, &endpoints), gate, &mut tasks).await?;
+            for (endpoint, socket) in sockets {
+                tasks.spawn(driver::accept(shared.clone(), endpoint, socket));
+            }
+            Ok(Self { shared, endpoints, _tasks: tasks })
+        })
     }
 
     /// Serves a client on a stream that the application has accepted, such as a Unix socket. `address` names the
     /// client in the log. Must be called within a tokio runtime.
     pub fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, address: &str) {
-        driver::serve(&self.shared, stream, address);
+        driver::serve(&self.shared, Box::new(stream), address);
     }
 
     /// Returns the endpoints, with the ports that were picked.

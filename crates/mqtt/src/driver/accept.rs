@@ -43,7 +43,7 @@ pub(crate) async fn accept(shared: Arc<Shared>, endpoint: Endpoint, socket: TcpL
                         stream,
                     ));
                 } else {
-                    serve(&shared, stream, &address);
+                    serve(&shared, Box::new(stream), &address);
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
@@ -59,8 +59,8 @@ pub(crate) async fn accept(shared: Arc<Shared>, endpoint: Endpoint, socket: TcpL
     }
 }
 
-pub(crate) fn serve(shared: &Arc<Shared>, stream: impl Stream + 'static, address: &str) {
-    let (registration, stream) = (Registration::new(shared, address), Box::new(stream));
+pub(crate) fn serve(shared: &Arc<Shared>, stream: Box<dyn Stream>, address: &str) {
+    let registration = Registration::new(shared, address);
     shared.spawn_connection(async move { connection::run(&registration, stream, None).await });
 }
 

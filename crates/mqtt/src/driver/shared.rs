@@ -93,10 +93,23 @@ impl Shared {
     }
 
     fn with_state<T>(&self, call: impl FnOnce(&mut State) -> T) -> T {
-        let (mut state, mut woken) = (lock(&self.state), Vec::new());
+        let mut state = self.lock_state();
+        let result = call(&mut state);
+        self.flush(state);
+        result
+    }
+
+    /// Locks the state, and tells the engine the time.
+    fn lock_state(&self) -> MutexGuard<'_, State> {
+        let mut state = lock(&self.state);
         let ms = self.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
         state.engine.set_time(Now { ms, wall_ms: unix_ms(self.mesh.wall_time()) });
-        let result = call(&mut state);
+        state
+    }
+
+    /// Executes the engine's effects, and releases the lock.
+    fn flush(&self, mut state: MutexGuard<'_, State>) {
+        let mut woken = Vec::new();
         let State { engine, wakers, jobs, .. } = &mut *state;
         engine.flush(|effect| match effect {
             Effect::Wake(id) => woken.extend(wakers.get_mut(id).and_then(Option::take)),
@@ -112,7 +125,6 @@ impl Shared {
         // The woken tasks need the lock first of all.
         drop(state);
         woken.into_iter().for_each(Waker::wake);
-        result
     }
 
     pub(super) fn spawn_connection(&self, task: impl Future<Output = ()> + Send + 'static) {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, TryFutureExt as _};
 use peerchannel_transport::Endpoint;
@@ -104,23 +105,26 @@ impl<'a> Server<'a> {
     }
 
     /// Opens a WebSocket by the route that the environment selects.
-    async fn open(&self) -> Result<Opened, WebSocketError> {
-        let Selection { proxy, ignored } = Selection::from_env(self.host);
-        let opened = match proxy {
-            Ok(None) if ignored.is_none() => {
-                let opened = self.open_directly(CONNECT_TIMEOUT).await;
-                return opened.map_err(|reason| WebSocketError::new(self.host, reason));
-            }
-            Ok(None) => {
-                let opened = self.open_directly(PROXY_TIMEOUT).await;
-                opened.map_err(|reason| format!("a direct WebSocket failed: {reason}"))
-            }
-            Ok(Some(proxy)) => self.open_through(&proxy).await,
-            Err(error) => Err(error.to_string()),
-        };
-        opened.map_err(|reason| {
-            let ignored = ignored.map(|error| format!("{error}; it was ignored, and ")).unwrap_or_default();
-            WebSocketError::of_proxy(self.host, format!("{ignored}{reason}"))
+    fn open(&self) -> BoxFuture<'_, Result<Opened, WebSocketError>> {
+        Box::pin(async move {
+            let Selection { proxy, ignored } = Selection::from_env(self.host);
+            let opened = match proxy {
+                Ok(None) if ignored.is_none() => {
+                    let opened = self.open_directly(CONNECT_TIMEOUT).await;
+                    return opened.map_err(|reason| WebSocketError::new(self.host, reason));
+                }
+                Ok(None) => {
+                    let opened = self.open_directly(PROXY_TIMEOUT).await;
+                    opened.map_err(|reason| format!("a direct WebSocket failed: {reason}"))
+                }
+                Ok(Some(proxy)) => self.open_through(&proxy).await,
+                Err(error) => Err(error.to_string()),
+            };
+            opened.map_err(|reason| {
+                let ignored =
+                    ignored.map(|error| format!("{error}; it was ignored, and ")).unwrap_or_default();
+                WebSocketError::of_proxy(self.host, format!("{ignored}{reason}"))
+            })
         })
     }
 

@@ -8,6 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use peerchannel_mesh::Role;
 use peerchannel_resolver::ResolverUri;
 use peerchannel_runtime::time::{Instant, sleep, timeout, timeout_at};
@@ -45,7 +46,11 @@ pub struct MemberInvitation {
 }
 
 impl MemberInvitation {
-    pub(super) async fn new(mesh: &Mesh, invitee: Invitee) -> Result<Self, InviteMemberError> {
+    pub(super) fn new(mesh: &Mesh, invitee: Invitee) -> BoxFuture<'_, Result<Self, InviteMemberError>> {
+        Box::pin(Self::listen(mesh, invitee))
+    }
+
+    async fn listen(mesh: &Mesh, invitee: Invitee) -> Result<Self, InviteMemberError> {
         let credential = mesh.credential().ok_or(InviteMemberError::NoCredential)?;
         credential.check_invitee(&invitee, unix_time())?;
         let (secret, lifetime) = (rand::random(), invitee.lifetime.min(TICKET_LIFETIME_MAX));

@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use peerchannel_runtime::time::sleep;
 use peerchannel_wire::NodeId;
 use tokio::sync::mpsc::WeakSender;
@@ -16,30 +17,32 @@ use crate::types::StreamError;
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// Opens a control stream to a member, over an existing connection or a new one.
-pub(crate) async fn connect_to_member(
+pub(crate) fn connect_to_member(
     driver: &WeakSender<Command>,
     member: NodeId,
-) -> Result<AdmittedStream, StreamError> {
-    let route = async |silent| ask(driver, |reply| Command::Reach { member, silent, reply }).await;
-    let known: PeerRoute = route(false).await??;
-    let mut dialed = pin!(known.connect());
-    let mut introduced = pin!(async {
-        sleep(HEAD_START).await;
-        route(true).await.ok()?.ok()?.connect().await.ok()
-    });
-    let mut is_punching = true;
-    let failed = loop {
-        tokio::select! {
-            ended = &mut dialed => match ended {
-                Err(failed) if failed.is_silence() => break failed,
-                ended => return ended.map_err(|failed| StreamError::Unreachable(failed.to_string())),
-            },
-            admitted = &mut introduced, if is_punching => match admitted {
-                Some(admitted) => return Ok(admitted),
-                None => is_punching = false,
-            },
-        }
-    };
-    let admitted = if is_punching { introduced.await } else { None };
-    admitted.ok_or_else(|| StreamError::Unreachable(failed.to_string()))
+) -> BoxFuture<'_, Result<AdmittedStream, StreamError>> {
+    Box::pin(async move {
+        let route = async |silent| ask(driver, |reply| Command::Reach { member, silent, reply }).await;
+        let known: PeerRoute = route(false).await??;
+        let mut dialed = pin!(known.connect());
+        let mut introduced = pin!(async {
+            sleep(HEAD_START).await;
+            route(true).await.ok()?.ok()?.connect().await.ok()
+        });
+        let mut is_punching = true;
+        let failed = loop {
+            tokio::select! {
+                ended = &mut dialed => match ended {
+                    Err(failed) if failed.is_silence() => break failed,
+                    ended => return ended.map_err(|failed| StreamError::Unreachable(failed.to_string())),
+                },
+                admitted = &mut introduced, if is_punching => match admitted {
+                    Some(admitted) => return Ok(admitted),
+                    None => is_punching = false,
+                },
+            }
+        };
+        let admitted = if is_punching { introduced.await } else { None };
+        admitted.ok_or_else(|| StreamError::Unreachable(failed.to_string()))
+    })
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use peerchannel_mesh::{Filter, Me, Role};
 use peerchannel_security::{
     Admission, AdmissionRule, CertificateFault, ExpulsionFault, Password, StretchError, StretchedPassword,
@@ -99,7 +100,12 @@ pub(crate) enum Secret {
 /// Joins a mesh and spawns its driver, which starts to search for peers.
 ///
 /// Dropping the future cancels the join, but may consume an epoch.
-pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinError> {
+pub(crate) fn start(node: LocalNode, plan: Plan) -> BoxFuture<'static, Result<DriverHandle, JoinError>> {
+    // Boxed, or every crate that awaits this would compile the whole driver again.
+    Box::pin(assemble(node, plan))
+}
+
+async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinError> {
     let kind = plan.credential_kind();
     let mesh = mesh_id(&plan.mesh, kind);
     let reservation = Reservation::new(node.state().clone(), mesh, &plan.mesh)?;

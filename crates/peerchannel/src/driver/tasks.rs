@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use peerchannel_mesh::{Candidate, DialFailure, DialId};
 use peerchannel_runtime::time::{Instant, timeout_at};
 use peerchannel_wire::{Epoch, NodeId};
@@ -69,16 +70,14 @@ pub(super) struct Tasks {
 impl Tasks {
     /// Spawns a task in the current span.
     pub(super) fn spawn(&mut self, purpose: Purpose, task: impl Future<Output = Done> + Send + 'static) {
-        let id = self.running.spawn(task.in_current_span()).id();
+        // With one type for all tasks, tokio's task code is compiled once.
+        let id = self.running.spawn(task.boxed().in_current_span()).id();
         self.purposes.insert(id, purpose);
     }
 
     /// Spawns a task that has no result.
     pub(super) fn spawn_background(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn(Purpose::Background, async move {
-            task.await;
-            Done::Nothing
-        });
+        self.spawn(Purpose::Background, task.map(|()| Done::Nothing));
     }
 
     /// Waits until a task ends. Returns `None` at once if there is none. Cancel safe.

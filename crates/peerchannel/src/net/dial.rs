@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use peerchannel_mesh::{Candidate, DialFailure, DialId};
 use peerchannel_nat::prefer_udp;
 use peerchannel_runtime::HAS_UDP;
@@ -121,7 +122,18 @@ pub(crate) async fn dial(
 }
 
 /// Opens a control stream to a candidate and runs admission, reusing a pooled connection if possible.
-async fn reach(
+///
+/// Boxed, because the future is large, and most requests to another member contain it.
+fn reach<'a>(
+    node: &'a Arc<NodeState>,
+    mesh: &'a Arc<MeshEntry>,
+    candidate: &'a Candidate,
+    purpose: Purpose,
+) -> BoxFuture<'a, Result<AdmittedStream, DialError>> {
+    Box::pin(connect_and_admit(node, mesh, candidate, purpose))
+}
+
+async fn connect_and_admit(
     node: &Arc<NodeState>,
     mesh: &Arc<MeshEntry>,
     candidate: &Candidate,

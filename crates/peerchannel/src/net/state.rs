@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use peerchannel_runtime::time::Instant;
 use peerchannel_security::{Admission, Gate, Identity, Offer};
 use peerchannel_transport::Endpoint;
@@ -101,7 +102,7 @@ impl NodeState {
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.lock(&self.tasks);
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
+        tasks.spawn(task.boxed());
     }
 
     pub(super) fn abort_tasks(&self) {

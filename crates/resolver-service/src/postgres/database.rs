@@ -4,6 +4,7 @@
 //! worker task executes the queued requests as one batch. While the connection is down, the worker refuses
 //! requests immediately, so that the directory's clients try another server instead of waiting.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -77,9 +78,16 @@ impl CachedCounts {
     }
 }
 
+/// Boxed, so that the PostgreSQL client is compiled here and not in each program that starts a server.
+type Opening = Pin<Box<dyn Future<Output = Result<(Database, JoinSet<()>), StoreError>> + Send>>;
+
 impl Database {
     /// Connects and spawns the worker tasks. They end when the `Database` is dropped.
-    pub(crate) async fn open(
+    pub(crate) fn open(store: PostgresStore, config: RegistryConfig, counters: Arc<Counters>) -> Opening {
+        Box::pin(Self::connect(store, config, counters))
+    }
+
+    async fn connect(
         store: PostgresStore,
         config: RegistryConfig,
         counters: Arc<Counters>,

@@ -332,11 +332,10 @@ impl Channel {
         let sealed = match (sealers.seal_now(channel, &message), when_busy) {
             (Some(sealed), _) => sealed?,
             (None, WhenBusy::Fail) => return Err(Rejection::Busy.into()),
-            // Boxed, so that the usual case does not pay for the size of this future.
-            (None, WhenBusy::Wait) => Box::pin(sealers.seal(channel, &message)).await?,
+            (None, WhenBusy::Wait) => sealers.seal(channel, &message).await?,
         };
         if self.driver.durable().publish_outbox().is_some() {
-            Box::pin(sealers.persist()).await?;
+            sealers.persist().await?;
         }
         Ok(sealed)
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use peerchannel_runtime::time::timeout;
 use peerchannel_wire::Ticket;
 
@@ -107,27 +108,30 @@ impl Mesh {
     }
 
     /// A member that only ever joins briefly would otherwise never renew its certificate, or pass on its keys.
-    async fn leave_after_renewal(&self, limit: Option<Duration>) {
-        let member = self.driver.info().member.as_ref().filter(|_| self.is_online());
-        let renewal = member.and_then(MemberSource::overdue_renewal);
-        let (driver, sealing) = (self.driver.clone(), member.and(self.driver.durable().sealing()).cloned());
-        let is_immediate = renewal.is_none() && sealing.is_none();
-        let leave = async move {
-            if let Some(renewal) = renewal {
-                let _ = timeout(RENEWAL_WAIT, renewal).await;
+    fn leave_after_renewal(&self, limit: Option<Duration>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let member = self.driver.info().member.as_ref().filter(|_| self.is_online());
+            let renewal = member.and_then(MemberSource::overdue_renewal);
+            let (driver, sealing) =
+                (self.driver.clone(), member.and(self.driver.durable().sealing()).cloned());
+            let is_immediate = renewal.is_none() && sealing.is_none();
+            let leave = async move {
+                if let Some(renewal) = renewal {
+                    let _ = timeout(RENEWAL_WAIT, renewal).await;
+                }
+                if let Some(sealing) = sealing {
+                    sealing.hand_over().await;
+                }
+                // The command fails only if the driver has already stopped.
+                let _ = driver.command(Command::Leave(limit)).await;
+            };
+            if is_immediate {
+                leave.await;
+            } else {
+                tokio::spawn(leave);
             }
-            if let Some(sealing) = sealing {
-                sealing.hand_over().await;
-            }
-            // The command fails only if the driver has already stopped.
-            let _ = driver.command(Command::Leave(limit)).await;
-        };
-        if is_immediate {
-            leave.await;
-        } else {
-            tokio::spawn(leave);
-        }
-        self.driver.stopped().await;
+            self.driver.stopped().await;
+        })
     }
 
     /// Leaves like [`leave`](Self::leave), but looks for a custodian for up to `timeout`, even if no other

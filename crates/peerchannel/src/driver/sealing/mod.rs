@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use peerchannel_runtime::time::{sleep, timeout};
 use peerchannel_wire::limits::{MESSAGE_MAX, SEAL_OVERHEAD_MAX};
 use peerchannel_wire::{IssuedCertificates, MemberStatus};
@@ -123,14 +124,16 @@ impl Sealing {
 
     /// Adds what this member owes the keyring: its renewed certificate, a generation after an expulsion if it has all
     /// rights, and grants. Cancel safe.
-    pub(crate) async fn update_keys(&self) {
-        self.keys.with(|keyring, now| {
-            self.host.info.member.iter().for_each(|member| keyring.renew(&member.credential(), now));
-            if keyring.lacks_shared_generation(now) {
-                keyring.create_generation(now);
-            }
-        });
-        self.keys.serve().await;
+    pub(crate) fn update_keys(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.keys.with(|keyring, now| {
+                self.host.info.member.iter().for_each(|member| keyring.renew(&member.credential(), now));
+                if keyring.lacks_shared_generation(now) {
+                    keyring.create_generation(now);
+                }
+            });
+            self.keys.serve().await;
+        })
     }
 
     /// Adds a member that this one has just enrolled, and returns the entries to send it.
@@ -155,10 +158,12 @@ impl Sealing {
     }
 
     /// Waits until `copies` archives have stored the keys of the messages that this node has sealed. Cancel safe.
-    pub(crate) async fn deposit(&self, copies: usize, within: Duration) -> Result<(), StoredError> {
-        let version = self.sealers.used_version();
-        let deposited = timeout(within, self.replicas.deposit(version, copies)).await;
-        Ok(deposited.map_err(|_| self.replicas.shortfall(version, copies))??)
+    pub(crate) fn deposit(&self, copies: usize, within: Duration) -> BoxFuture<'_, Result<(), StoredError>> {
+        Box::pin(async move {
+            let version = self.sealers.used_version();
+            let deposited = timeout(within, self.replicas.deposit(version, copies)).await;
+            Ok(deposited.map_err(|_| self.replicas.shortfall(version, copies))??)
+        })
     }
 
     pub(super) fn stats(&self) -> SealingStats {

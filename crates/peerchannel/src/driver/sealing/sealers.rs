@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 use data_encoding::BASE64;
+use futures_util::future::BoxFuture;
 use lru::LruCache;
 use peerchannel_mesh::Unsent;
 use peerchannel_runtime::time::{Instant, timeout, timeout_at};
@@ -88,18 +89,24 @@ impl Sealers {
     }
 
     /// Seals a message that [`seal_now`](Self::seal_now) has refused. Cancel safe.
-    pub(crate) async fn seal(&self, channel: &ChannelName, message: &Unsent) -> Result<Unsent, PublishError> {
-        // An expulsion or a new reader can outdate the keys as soon as they are prepared.
-        for _ in 0..ATTEMPTS_MAX {
-            let _turn = self.prepare(channel).await;
-            if let Some(sealed) = self.try_seal(channel, message) {
-                return sealed;
+    pub(crate) fn seal<'a>(
+        &'a self,
+        channel: &'a ChannelName,
+        message: &'a Unsent,
+    ) -> BoxFuture<'a, Result<Unsent, PublishError>> {
+        Box::pin(async move {
+            // An expulsion or a new reader can outdate the keys as soon as they are prepared.
+            for _ in 0..ATTEMPTS_MAX {
+                let _turn = self.prepare(channel).await;
+                if let Some(sealed) = self.try_seal(channel, message) {
+                    return sealed;
+                }
+                if self.has_failed() {
+                    break;
+                }
             }
-            if self.has_failed() {
-                break;
-            }
-        }
-        Err(PublishError::NoKey)
+            Err(PublishError::NoKey)
+        })
     }
 
     fn has_failed(&self) -> bool {
@@ -198,12 +205,15 @@ impl Sealers {
 
     /// Stores the keys of the messages so far, unless another member can have them. A message in the outbox would
     /// otherwise outlive its keys in a crash. Cancel safe.
-    pub(crate) async fn persist(&self) -> Result<(), PublishError> {
-        if self.host.is_online() {
-            return Ok(());
-        }
-        let failure = |(path, error): (_, std::io::Error)| StoreError::Io { path, detail: error.to_string() };
-        Ok(self.keys.save().await.map_err(failure)?)
+    pub(crate) fn persist(&self) -> BoxFuture<'_, Result<(), PublishError>> {
+        Box::pin(async move {
+            if self.host.is_online() {
+                return Ok(());
+            }
+            let failure =
+                |(path, error): (_, std::io::Error)| StoreError::Io { path, detail: error.to_string() };
+            Ok(self.keys.save().await.map_err(failure)?)
+        })
     }
 
     /// Returns the version of the keyring that has the keys of every message so far.
