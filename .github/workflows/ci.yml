@@ -25,7 +25,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the compatibility checks build the released commits
+          fetch-depth: 0 # the API check reads the released commit
       - run: rustup toolchain install stable --profile minimal --component rustfmt --component clippy
       # The other systems run the tests with cargo alone, which keeps that path tested.
       - run: cargo install cargo-nextest --locked --version '^0.9'
@@ -39,7 +39,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal --component rustfmt --component clippy
       - run: cargo clippy --workspace --all-targets --locked -- --deny warnings
-      - run: cargo xtask test --full
+      - run: cargo xtask test
 
   windows:
     runs-on: windows-latest
@@ -48,7 +48,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal --component rustfmt --component clippy
       - run: cargo clippy --workspace --all-targets --locked -- --deny warnings
-      - run: cargo xtask test --full
+      - run: cargo xtask test
 
   # The oldest toolchain the workspace promises (rust-version in Cargo.toml).
   msrv:

@@ -1,19 +1,17 @@
 //! The `compat` command, which checks that the working tree is compatible with each pinned release.
 //!
-//! The `api` check compares the published libraries and the Python package. The `mesh` check runs old and new
-//! binaries together.
+//! The `api` check compares the published libraries, the Python package and the npm package. The `mesh` check
+//! runs old and new binaries together.
 
 mod api;
 mod release;
 
 use std::env;
 use std::path::{self, Path};
-use std::process::Stdio;
 
-pub(crate) use self::api::missing;
 use self::release::{PINS, Pin, Release};
 use crate::process::{self, at};
-use crate::python;
+use crate::{js, npm, python, test};
 
 /// Environment variable that sets the cache directory for release builds. The default is `target/compat`.
 const CACHE: &str = "PEERCHANNEL_COMPAT_CACHE";
@@ -49,6 +47,7 @@ impl<'a> Options<'a> {
         // The first two releases both print 0.1.0, so a binary cannot be asked for its version.
         let pins = match version.or(old_binary.map(|_| PINS[0].version)) {
             None => PINS,
+            Some("latest") => &PINS[PINS.len() - 1..],
             Some(version) => PINS.chunks(1).find(|pin| pin[0].version == version).ok_or_else(|| {
                 format!("compat: no release {version}: the pinned ones are {}", versions(PINS))
             })?,
@@ -78,6 +77,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         };
         if options.api {
             note(release.source().and_then(|source| python::check_api(&source)));
+            note(release.source().and_then(|source| js::check_api(&source)));
         }
         if options.mesh {
             let binary = old_binary.clone().map_or_else(|| release.binary(&scratch.join("build")), Ok);
@@ -91,18 +91,18 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns the reason why this machine cannot run the `api` check, if any.
+pub(crate) fn missing() -> Option<String> {
+    api::missing().or_else(python::missing).or_else(npm::missing)
+}
+
 fn versions(pins: &[Pin]) -> String {
-    pins.iter().map(|pin| pin.version).collect::<Vec<_>>().join(" and ")
+    pins.iter().map(|pin| pin.version).collect::<Vec<_>>().join(", ")
 }
 
 fn check_mesh(release: &Release, old_binary: &Path) -> Result<(), String> {
-    // A filter that matches nothing would pass.
     for filter in MESH_TESTS {
-        let mut list = process::cargo(&["test", "--workspace", "--locked", "--test", "processes"]);
-        let listed = list.args(["--", "--list", filter]).stderr(Stdio::inherit()).output();
-        if !listed.is_ok_and(|listed| String::from_utf8_lossy(&listed.stdout).contains(filter)) {
-            return Err(format!("no test matches `{filter}`"));
-        }
+        test::require_match("processes", filter)?;
     }
     // `--workspace` selects the same features as `cargo xtask test`, so its build is reused.
     let mut command = process::cargo(&["test", "--workspace", "--locked", "--no-fail-fast"]);
@@ -110,7 +110,7 @@ fn check_mesh(release: &Release, old_binary: &Path) -> Result<(), String> {
     // Without `--nocapture`, a skipped test would look like one that passed.
     command.args(["--", "--include-ignored", "--nocapture"]).args(MESH_TESTS);
     command.args(release.tests_not_applicable().iter().flat_map(|module| ["--skip", module]));
-    command.env("RUST_TEST_THREADS", crate::test::threads().to_string());
+    command.env("RUST_TEST_THREADS", test::threads().to_string());
     process::run(command.env("PEERCHANNEL_OLDER", old_binary))
 }
 
@@ -123,6 +123,7 @@ mod tests {
         let options = |api, mesh, pins, old_binary| Ok(Options { api, mesh, pins, old_binary });
         assert_eq!(Options::parse(&[]), options(true, true, PINS, None));
         assert_eq!(Options::parse(&["api", "--release", "0.2.0"]), options(true, false, &PINS[1..2], None));
+        assert_eq!(Options::parse(&["--release", "latest"]).unwrap().pins.first(), PINS.last());
         let first = options(false, true, &PINS[..1], Some("api"));
         assert_eq!(Options::parse(&["--old-binary", "api", "mesh"]), first);
     }
@@ -131,6 +132,6 @@ mod tests {
     fn bad_arguments_are_rejected() {
         assert!(Options::parse(&["semver"]).unwrap_err().contains("semver"));
         assert!(Options::parse(&["--old-binary"]).unwrap_err().contains("needs a file"));
-        assert!(Options::parse(&["--release", "0.1"]).unwrap_err().contains("0.1.0 and 0.2.0"));
+        assert!(Options::parse(&["--release", "0.1"]).unwrap_err().contains("0.1.0, 0.2.0, 0.3.0"));
     }
 }

@@ -12,9 +12,9 @@ use std::{env, fs, iter};
 use crate::process::{self, at};
 use crate::root;
 
-const LINTED: [&str; 2] = ["x86_64-pc-windows-msvc", "aarch64-apple-darwin"];
+pub(crate) const SYSTEMS: [&str; 2] = ["x86_64-pc-windows-msvc", "aarch64-apple-darwin"];
 pub(crate) const WASM: &str = "wasm32-unknown-unknown";
-const TARGETS: [&str; 3] = [LINTED[0], LINTED[1], WASM];
+const TARGETS: [&str; 3] = [SYSTEMS[0], SYSTEMS[1], WASM];
 
 /// The parts of the library that an application can omit (docs/single-crates.md).
 const OPTIONAL_PARTS: [&str; 3] = ["network-events", "store", "websocket"];
@@ -31,28 +31,41 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         ["--target-dir", dir] => path::absolute(dir).map_err(at(Path::new(dir)))?,
         _ => return Err(format!("cross: unknown arguments {args:?}: the only option is --target-dir DIR")),
     };
+    Toolchain::from_env()?.require(&TARGETS)?;
+    lint_systems(&target_dir)?;
+    lint_wasm(&target_dir)
+}
+
+/// Returns the reason why this machine cannot compile for `targets`, if any.
+pub(crate) fn missing(targets: &[&'static str]) -> Result<Option<String>, String> {
+    let missing = Toolchain::from_env()?.missing_targets(targets)?;
+    Ok((!missing.is_empty()).then(|| advice(&missing)))
+}
+
+/// Lints the workspace for Windows and macOS, and the library without its optional parts.
+pub(crate) fn lint_systems(target_dir: &Path) -> Result<(), String> {
     let toolchain = Toolchain::from_env()?;
-    toolchain.require(&TARGETS)?;
     let mut clippy = toolchain.cargo("clippy")?;
-    clippy
-        .args(["--workspace", "--all-targets", "--locked", "--keep-going", "--target-dir"])
-        .arg(&target_dir);
+    clippy.args(["--workspace", "--all-targets", "--locked", "--keep-going", "--target-dir"]).arg(target_dir);
     // One run for all targets builds the macros and build scripts once.
-    clippy.args(LINTED.iter().flat_map(|target| ["--target", target]));
-    skip_c_code(&mut clippy, &LINTED.map(|target| format!("_{target}")))?;
+    clippy.args(SYSTEMS.iter().flat_map(|target| ["--target", target]));
+    skip_c_code(&mut clippy, &SYSTEMS.map(|target| format!("_{target}")))?;
     process::run(clippy.args(["--", "--deny", "warnings"]))?;
 
     let mut minimal = toolchain.cargo("clippy")?;
     minimal
-        .args(["--locked", "--package", "peerchannel", "--target", LINTED[1], "--target-dir"])
-        .arg(&target_dir);
+        .args(["--locked", "--package", "peerchannel", "--target", SYSTEMS[1], "--target-dir"])
+        .arg(target_dir);
     // With `--target`, the flags do not apply to macros and build scripts, so these are reused.
     minimal
         .env("RUSTFLAGS", OPTIONAL_PARTS.map(|part| format!("--cfg=peerchannel_omit=\"{part}\"")).join(" "));
-    skip_c_code(&mut minimal, &LINTED.map(|target| format!("_{target}")))?;
-    process::run(minimal.args(["--", "--deny", "warnings"]))?;
+    skip_c_code(&mut minimal, &SYSTEMS.map(|target| format!("_{target}")))?;
+    process::run(minimal.args(["--", "--deny", "warnings"]))
+}
 
-    let mut wasm = toolchain.cargo("clippy")?;
+/// Lints the npm package's module, which is empty on other targets.
+pub(crate) fn lint_wasm(target_dir: &Path) -> Result<(), String> {
+    let mut wasm = Toolchain::from_env()?.cargo("clippy")?;
     wasm.args(["--locked", "--package", "peerchannel-js", "--target", WASM, "--target-dir"]).arg(target_dir);
     skip_c_code(&mut wasm, &[format!("_{WASM}")])?;
     process::run(wasm.args(["--", "--deny", "warnings"]))
@@ -70,16 +83,6 @@ pub(crate) fn skip_c_code(command: &mut Command, suffixes: &[impl AsRef<str>]) -
         }
     }
     command.env(STAND_IN, "1");
-    Ok(())
-}
-
-/// Like [`run`], but only prints a notice and succeeds if a target's standard library is missing.
-pub(crate) fn run_if_installed() -> Result<(), String> {
-    let missing = Toolchain::from_env()?.missing_targets(&TARGETS)?;
-    if missing.is_empty() {
-        return run(&[]);
-    }
-    eprintln!("Windows, macOS and wasm32 are not checked: {}", advice(&missing));
     Ok(())
 }
 

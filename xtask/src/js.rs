@@ -6,12 +6,11 @@
 mod notices;
 
 use std::path::{self, Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::{env, fs};
 
-use crate::cross::{Toolchain, WASM};
-use crate::npm::Project;
-use crate::process::{self, at, shown};
+use crate::cross::{self, Toolchain, WASM};
+use crate::npm::{self, Project};
+use crate::process::{self, at, output};
 use crate::root;
 
 const FOLDER: &str = "crates/js";
@@ -46,6 +45,38 @@ pub(crate) fn lint() -> Result<(), String> {
     process::run(&mut process::cargo(&["fmt", "--check", "--manifest-path", BINDGEN]))
 }
 
+/// Fails if the package is incompatible with the older one in the workspace `release`. Passes if that release
+/// has no npm package.
+pub(crate) fn check_api(release: &Path) -> Result<(), String> {
+    let old = release.join(FOLDER);
+    if !old.exists() {
+        return Ok(());
+    }
+    process::run(Project::install(FOLDER)?.script("check-api").arg(old))
+}
+
+/// Returns the reason why this machine cannot build the package and test it, if any.
+pub(crate) fn missing_for_fresh_test() -> Result<Option<String>, String> {
+    let tools = c_tools().err().or_else(npm::missing_for_browser);
+    Ok(cross::missing(&[WASM])?.or(tools))
+}
+
+/// Returns the variables that give the C code of ring a compiler and an archiver for wasm32, unless they are set.
+fn c_tools() -> Result<Vec<(String, &'static str)>, String> {
+    let mut variables = Vec::new();
+    for (tool, program) in [("CC", "clang"), ("AR", "llvm-ar")] {
+        let variable = format!("{tool}_{}", WASM.replace('-', "_"));
+        if env::var_os(&variable).is_some() {
+            continue;
+        }
+        if !process::is_runnable(program, "--version") {
+            return Err(format!("the wasm build needs {program}: install clang and llvm, or set {variable}"));
+        }
+        variables.push((variable, program));
+    }
+    Ok(variables)
+}
+
 fn build() -> Result<Project, String> {
     let (project, target_dir) = (Project::install(FOLDER)?, process::target_dir()?);
     let artifacts = compile(&target_dir)?;
@@ -76,19 +107,7 @@ fn compile(target_dir: &Path) -> Result<String, String> {
     cargo.arg(format!("--config=target.{WASM}.rustflags={}", serde_json::json!(flags)));
     // These variables would replace the flags of `.cargo/config.toml`.
     cargo.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
-    // The C code of ring needs a compiler that has this target.
-    for (tool, program) in [("CC", "clang"), ("AR", "llvm-ar")] {
-        let variable = format!("{tool}_{}", WASM.replace('-', "_"));
-        if env::var_os(&variable).is_none() {
-            if !process::is_runnable(program, "--version") {
-                return Err(format!(
-                    "the wasm build needs {program}: install clang and llvm, or set {variable}"
-                ));
-            }
-            cargo.env(variable, program);
-        }
-    }
-    output(&mut cargo)
+    output(cargo.envs(c_tools()?))
 }
 
 fn embed() -> Result<(), String> {
@@ -115,15 +134,4 @@ fn bench(command: Option<PathBuf>) -> Result<(), String> {
     };
     let command = command.map_or_else(release, Ok)?;
     process::run(build()?.script("bench").env("PEERCHANNEL", command).env("PEERCHANNEL_JS_BUILD", "fresh"))
-}
-
-/// Runs a command, and returns its standard output.
-fn output(command: &mut Command) -> Result<String, String> {
-    let name = shown(command);
-    let output =
-        command.stderr(Stdio::inherit()).output().map_err(|e| format!("cannot start `{name}`: {e}"))?;
-    if !output.status.success() {
-        return Err(format!("`{name}` ended with {}", output.status));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -13,6 +13,7 @@ mod compat;
 mod cross;
 mod fuzz;
 mod js;
+mod lint;
 mod netlab;
 mod nextest;
 mod npm;
@@ -37,17 +38,21 @@ usage: cargo xtask COMMAND
                                  without a filter, also the Python and browser tests;
                                  ends with what was skipped and why. --timings adds a table of
                                  stated against measured times and fails where one is exceeded
-  ci                             everything .ci/run does: fmt, tidy, codegen --check, clippy, docs,
-                                 test --full, compat, and deny and cross where their tools are installed
+  lint                           formatting, tidy, codegen --check, clippy, and the linters and type
+                                 checkers of Python and JavaScript
+  ci                             what every change must pass: lint, test, and compat api with the
+                                 latest release
+  ci --full                      lint, docs, cross, test --full, a fresh npm package, fresh seeds of the
+                                 lifecycle tests, and compat with every release
   cross [--target-dir DIR]       clippy for Windows and macOS, tests included, and for the npm
                                  package's module on wasm32; compiles no C
   tidy                           the rules no compiler checks: crate edges, file heads and sizes,
                                  forbidden words, links between the docs
   codegen [--check]              compile proto/ into crates/wire/src/generated (or only compare)
   codegen --accept-breaking      the same, and make proto/ the new compatibility baseline
-  compat [api|mesh] [--release VERSION] [--old-binary FILE]
-                                 check against the pinned releases: the Rust and Python API (needs
-                                 cargo-semver-checks) and meshes of old and new binaries;
+  compat [api|mesh] [--release VERSION|latest] [--old-binary FILE]
+                                 check against the pinned releases: the Rust, Python and JavaScript API
+                                 (needs cargo-semver-checks) and meshes of old and new binaries;
                                  --old-binary uses FILE instead of building a release (default: 0.1.0)
   bench [ROW...] [--quick]       this library beside raw quinn, zenoh and iroh-gossip; a long first
                                  build. `--help` names the options. --check fails on a missed target;
@@ -110,7 +115,8 @@ fn main() -> ExitCode {
         ["test", rest @ ..] => test::run(rest),
         ["bench", rest @ ..] => bench::run(rest),
         ["netlab", rest @ ..] => netlab::run(rest),
-        ["ci"] => ci::run(),
+        ["lint"] => ci::lint(),
+        ["ci", rest @ ..] => ci::run(rest),
         ["compat", rest @ ..] => compat::run(rest),
         ["cross", rest @ ..] => cross::run(rest),
         ["python", rest @ ..] => python::run(rest),

@@ -23,6 +23,14 @@ pub(crate) fn cargo_here(args: &[&str]) -> Command {
     command
 }
 
+/// Builds a command that runs this program again.
+pub(crate) fn xtask(args: &[&str]) -> Result<Command, String> {
+    let this = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
+    let mut command = Command::new(this);
+    command.args(args);
+    Ok(command)
+}
+
 /// Builds a git command for a scratch repository. It clears git's environment variables, which would point to
 /// the real repository if a git hook started this program.
 pub(crate) fn git(args: &[&str]) -> Command {
@@ -42,6 +50,17 @@ pub(crate) fn run(command: &mut Command) -> Result<(), String> {
     if status.success() { Ok(()) } else { Err(format!("`{shown}` ended with {status}")) }
 }
 
+/// Runs a command, and returns its standard output.
+pub(crate) fn output(command: &mut Command) -> Result<String, String> {
+    let name = shown(command);
+    let output =
+        command.stderr(Stdio::inherit()).output().map_err(|e| format!("cannot start `{name}`: {e}"))?;
+    if !output.status.success() {
+        return Err(format!("`{name}` ended with {}", output.status));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 /// Formats a command as it would be typed in a shell.
 pub(crate) fn shown(command: &Command) -> String {
     let program = PathBuf::from(command.get_program());
@@ -56,15 +75,9 @@ pub(crate) fn metadata() -> Result<Value, String> {
 
 /// Returns `cargo metadata` for the packages of the workspace at `workspace`.
 pub(crate) fn metadata_of(workspace: &Path) -> Result<Value, String> {
-    let output = cargo_here(&["metadata", "--format-version", "1", "--no-deps"])
-        .current_dir(workspace)
-        .stderr(Stdio::inherit())
-        .output()
-        .map_err(|e| format!("cannot start cargo metadata: {e}"))?;
-    if !output.status.success() {
-        return Err(format!("cargo metadata ended with {}", output.status));
-    }
-    serde_json::from_slice(&output.stdout).map_err(|e| format!("cargo metadata is not JSON: {e}"))
+    let mut command = cargo_here(&["metadata", "--format-version", "1", "--no-deps"]);
+    let json = output(command.current_dir(workspace))?;
+    serde_json::from_str(&json).map_err(|e| format!("cargo metadata is not JSON: {e}"))
 }
 
 /// Returns cargo's target directory, respecting `CARGO_TARGET_DIR`.

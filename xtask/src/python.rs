@@ -70,13 +70,22 @@ fn test(command: &Path, pytest_args: &[&str]) -> Result<(), String> {
 }
 
 /// Lints the Python package. Runs ruff on every file, and mypy on every file except the tests. Also checks
-/// that the blocking interface matches the asyncio one.
+/// that the blocking interface matches the asyncio one, and lints the scripts that other crates' tests run.
 pub(crate) fn lint() -> Result<(), String> {
     let tools = tools()?;
     process::run(tools.python().args(["tools/generate_blocking.py", "--check"]))?;
     process::run(tools.module("ruff").args(["check", "--no-cache"]))?;
     process::run(tools.module("ruff").args(["format", "--check", "--no-cache"]))?;
-    process::run(tools.module("mypy").arg("--strict").arg("--cache-dir").arg(tools.0.join("mypy-cache")))
+    process::run(tools.module("mypy").arg("--strict").arg("--cache-dir").arg(tools.0.join("mypy-cache")))?;
+
+    let mut list = process::git(&["ls-files", "-z", "*.py", ":!crates/python"]);
+    let scripts = process::output(list.current_dir(root()))?;
+    let scripts: Vec<&str> = scripts.split_terminator('\0').collect();
+    process::run(tools.module("ruff").current_dir(root()).args(["check", "--no-cache"]).args(&scripts))?;
+    let mut mypy = tools.module("mypy");
+    mypy.current_dir(root()).arg("--cache-dir").arg(tools.0.join("mypy-cache-scripts"));
+    // The scripts import libtorrent and paho, which are installed only for the system's Python.
+    process::run(mypy.args(["--check-untyped-defs", "--ignore-missing-imports"]).args(&scripts))
 }
 
 /// Fails if the Python package is incompatible with the older one in the workspace `release`. Passes if that

@@ -172,18 +172,26 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
 /// Starts the test suites that this machine can run. Returns the running suites, and a line `name: reason`
 /// for each skipped suite.
 fn start_suites(suites: &[Suite], logs: &Path, skips: &Path) -> Result<(Vec<RunningSuite>, String), String> {
-    let this = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     let (mut started, mut unavailable) = (Vec::new(), String::new());
     for &(name, task, missing) in suites {
         if let Some(reason) = missing() {
             unavailable += &format!("{name}: {reason}\n");
             continue;
         }
-        let mut command = Command::new(&this);
-        command.args([task, "test", "--command"]).arg(debug_command()?).env("PEERCHANNEL_SKIPS", skips);
+        let mut command = process::xtask(&[task, "test", "--command"])?;
+        command.arg(debug_command()?).env("PEERCHANNEL_SKIPS", skips);
         started.push((name, Background::start(command, &logs.join(format!("{task}.log")))?));
     }
     Ok((started, unavailable))
+}
+
+/// Fails unless a test of the integration test `binary` matches `filter`. Cargo passes if none does.
+pub(crate) fn require_match(binary: &str, filter: &str) -> Result<(), String> {
+    let mut list = cargo(&["test", "--workspace", "--locked", "--test", binary, "--", "--list", filter]);
+    if process::output(&mut list)?.contains(filter) {
+        return Ok(());
+    }
+    Err(format!("no test matches `{filter}`"))
 }
 
 /// Returns the number of tests to run concurrently. It is the number of cores plus six, because many tests

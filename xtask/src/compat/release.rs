@@ -12,12 +12,17 @@ pub(super) const PINS: &[Pin] = &[
     Pin {
         version: "0.1.0",
         commit: "586ad7057ced2f1c4bef4d53fb3de68ea329d078",
-        tests_not_applicable: &["::since_0_2::"],
+        tests_not_applicable: &["::since_0_2::", "::since_0_3::"],
     },
     Pin {
         version: "0.2.0",
         commit: "d8cb6d52f72be113bb91fc8ff5a949a319fc4151",
-        tests_not_applicable: &["::before_0_2::"],
+        tests_not_applicable: &["::before_0_2::", "::since_0_3::"],
+    },
+    Pin {
+        version: "0.3.0",
+        commit: "6794f943ce044642ffa883ea34943b7436aed61c",
+        tests_not_applicable: &["::before_0_2::", "::before_0_3::"],
     },
 ];
 

@@ -5,10 +5,9 @@
 //! builds must therefore enable the same features as the workspace's tests.
 
 use std::collections::BTreeSet;
-use std::process::Stdio;
 
 use super::{Finding, Source};
-use crate::process::{cargo, shown};
+use crate::process::{cargo, output};
 
 const ALIASES: &str = ".cargo/config.toml";
 const PYTHON: &str = "crates/python/Cargo.toml";
@@ -38,12 +37,7 @@ fn alias_features(aliases: &str) -> Option<&str> {
 /// Returns a line `name version|features` for each feature set with which a package is compiled.
 fn tree(selection: &[&str]) -> Result<String, String> {
     let mut command = cargo(&["tree", "--locked", "--prefix=none", "--format={p}|{f}"]);
-    let name = shown(command.args(selection));
-    let output = command.stderr(Stdio::inherit()).output().map_err(|e| format!("`{name}`: {e}"))?;
-    if !output.status.success() {
-        return Err(format!("`{name}` ended with {}", output.status));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).replace(" (*)", ""))
+    Ok(output(command.args(selection))?.replace(" (*)", ""))
 }
 
 fn compare(file: &str, build: &str, tests: &str) -> Vec<Finding> {

@@ -1,0 +1,55 @@
+//! The lints of Rust code and its dependencies on this machine's target. `cross` has those of other targets.
+
+use crate::process::{self, cargo, is_runnable};
+
+/// The benchmarks that are workspaces of their own.
+const BENCHMARKS: [&str; 3] =
+    ["benches/rivals/Cargo.toml", "benches/durable/Cargo.toml", "benches/mqtt/Cargo.toml"];
+
+const DENY_WARNINGS: [&str; 3] = ["--", "--deny", "warnings"];
+
+pub(crate) fn format() -> Result<(), String> {
+    process::run(&mut cargo(&["fmt", "--all", "--check"]))?;
+    for manifest in BENCHMARKS {
+        process::run(&mut cargo(&["fmt", "--check", "--manifest-path", manifest]))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn clippy() -> Result<(), String> {
+    process::run(cargo(&["clippy", "--workspace", "--all-targets", "--locked"]).args(DENY_WARNINGS))
+}
+
+/// Lints the benchmarks without zenoh and iroh, which are several hundred crates.
+pub(crate) fn benchmarks() -> Result<(), String> {
+    let target_dir = process::target_dir()?.join("lint-benches");
+    for manifest in BENCHMARKS {
+        let mut clippy = cargo(&["clippy", "--no-default-features", "--all-targets"]);
+        clippy.args(["--manifest-path", manifest]).arg("--target-dir").arg(&target_dir);
+        crate::cross::skip_c_code(&mut clippy, &[""])?;
+        process::run(clippy.args(DENY_WARNINGS))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn docs() -> Result<(), String> {
+    let mut command = cargo(&["doc", "--workspace", "--no-deps", "--locked"]);
+    process::run(command.env("RUSTDOCFLAGS", "--deny warnings"))
+}
+
+/// Returns the reason why this machine cannot run [`deny`], if any.
+pub(crate) fn missing_for_deny() -> Option<String> {
+    (!is_runnable("cargo-deny", "--version"))
+        .then(|| "cargo-deny is missing: run `cargo install --locked cargo-deny`".to_owned())
+}
+
+/// Checks licences, bans and sources with `cargo-deny`. Advisories need the network, so they are checked only
+/// on request.
+pub(crate) fn deny() -> Result<(), String> {
+    let mut command = cargo(&["deny", "--workspace", "check", "--hide-inclusion-graph"]);
+    command.args(["bans", "licenses", "sources"]);
+    if std::env::var_os("PEERCHANNEL_ADVISORIES").is_some() {
+        command.arg("advisories");
+    }
+    process::run(&mut command)
+}
