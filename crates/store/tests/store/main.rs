@@ -8,3 +8,4 @@ mod history;
 mod limits;
 mod scans;
 mod tools;
+mod writes;

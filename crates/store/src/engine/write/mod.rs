@@ -304,7 +304,7 @@ impl Writer {
     fn reclaim(&mut self, erase: fn(&mut Appender) -> Result<(), Fault>) -> Result<(), Fault> {
         let compacted = match self.compact() {
             Err(fault) if fault.is_full() => self.force(|_| Ok(())),
-            result => result,
+            result => result.map(drop),
         };
         let erased = self.with_reserve(|writer| erase(&mut writer.appender));
         let result = erased.and(compacted).and_then(|()| self.reclaim_if_due());
@@ -315,15 +315,16 @@ impl Writer {
 
     fn reclaim_if_due(&mut self) -> Result<(), Fault> {
         for _ in 0..COMPACTION_ROUNDS_MAX {
-            if !self.storage.index.read(|view| compaction::is_due(view.meta.log)) {
+            let is_due = self.storage.index.read(|view| compaction::is_due(view.meta.log));
+            if !is_due || self.compact()? == 0 {
                 break;
             }
-            self.compact()?;
         }
         if self.appender.wants_checkpoint() { self.appender.checkpoint() } else { Ok(()) }
     }
 
-    fn compact(&mut self) -> Result<(), Fault> {
+    /// Runs one round of compaction. Returns the number of deleted segments.
+    fn compact(&mut self) -> Result<usize, Fault> {
         let (log, segments) =
             self.storage.index.read(|view| view.segments().map(|segments| (view.meta.log, segments)))?;
         let chosen =
@@ -340,7 +341,7 @@ impl Writer {
         });
         self.with_reserve(|writer| writer.appender.delete(&emptied))?;
         self.reserve.shrink(self.appender.segment_bytes());
-        result
+        result.map(|()| emptied.len())
     }
 
     /// Moves a segment's live records to the end of the log, and records any damage.
