@@ -31,8 +31,12 @@ use crate::rules::Rules;
 /// takes about 8 MiB, and replaying their records after a crash takes well under a second.
 const CHANGED_MAX: usize = 1 << 16;
 
-/// Tolerance for the size of the on-disk tree, in bytes. The index rewrites the tree only if it exceeds its
-/// disk budget by more than this.
+/// Tolerance for the size of the on-disk tree. The index rewrites the tree only if it exceeds its disk budget
+/// by more than the budget divided by this number, plus [`SLACK_BYTES`].
+///
+/// The share keeps the cost of a rewrite proportional to what it frees. The log tolerates the same share of
+/// garbage, and the retention limits count both, so together they take no larger share of a limit.
+const SLACK_SHARE: u64 = 25;
 const SLACK_BYTES: u64 = 512 << 10;
 
 /// The index of the log. It allows concurrent readers, but only one writer at a time.
@@ -154,7 +158,7 @@ impl Index {
     fn is_oversized(&self) -> bool {
         let (bytes, state) = (self.bytes(), self.state());
         let budget = state.meta.index_budget;
-        bytes > budget + budget.min(2 * state.excess_bytes) + SLACK_BYTES
+        bytes > budget + budget.min(2 * state.excess_bytes) + budget / SLACK_SHARE + SLACK_BYTES
     }
 
     /// Returns the log position of the last checkpoint, or `None` if the index stays in memory.
@@ -185,5 +189,28 @@ impl Index {
 impl State {
     const fn view(&self) -> View<'_> {
         View { meta: &self.meta, tree: self.tree.as_ref(), committed: &self.changed, uncommitted: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tree_is_rewritten_only_if_that_frees_a_share_of_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let index = Index::create(Some(folder.path().join("index"))).unwrap();
+        for number in 0..512 {
+            index.state_mut().changed.insert(META.key(&key([number])), Some(vec![1; 64 << 10].into()));
+        }
+        index.state_mut().meta.index_budget = u64::from(u32::MAX);
+        index.checkpoint(0).unwrap();
+        let bytes = index.bytes();
+        let is_rewritten = |budget| {
+            index.state_mut().meta.index_budget = budget;
+            index.wants_checkpoint()
+        };
+        assert!(!is_rewritten(bytes - 2 * SLACK_BYTES), "{bytes} bytes are rewritten to free 1 MiB");
+        assert!(is_rewritten(bytes - bytes / 16));
     }
 }
