@@ -59,6 +59,13 @@ pub(crate) struct Refuting {
     bucket: TokenBucket,
 }
 
+impl Refuting {
+    /// Returns whether this node began to refute a report less than `span` ago.
+    pub(super) fn has_refuted_within(&self, now: Time, span: Duration) -> bool {
+        self.incarnation.is_some() && now.since(self.not_before) < span
+    }
+}
+
 /// The id of the [`Rng`] stream from which `instance_of` draws this process's random instance number.
 const INSTANCE_STREAM: u64 = u64::MAX;
 

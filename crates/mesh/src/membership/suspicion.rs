@@ -5,6 +5,8 @@
 //!
 //! ```text
 //!   link lost while this node was paused ──> Excused ── if there is no neighbor ────────┐
+//!                                               └─────────┐ otherwise                   │
+//!                                                         v                             │
 //!   a doubt of others; link lost just after a pause ─> Doubted ── at the deadline ──────┤
 //!   link lost, liveness probe failed ───────────────────────────────────────────────────┤
 //!          ┌────────────────────────────────────────────────────────────────────────────┘
@@ -19,6 +21,9 @@
 //! Any new record from the suspect clears the suspicion. If the suspicion began with a failed liveness probe,
 //! one vouch clears it too. If this node was paused, all suspects except Excused ones return to Doubted until
 //! this node has read its pending input. A deadline that fires late starts another probe.
+//!
+//! This node's own outage only delays a probe. It cannot leave the probe to the suspect's other neighbors,
+//! because the same outage may have hit them all.
 //!
 //! After a crash, a neighbor that has not yet noticed its dead link still vouches. It sends its own probe
 //! once it notices, and the last neighbor to notice receives no vouch. So detecting a crash costs a few small
@@ -67,6 +72,20 @@ const VOUCHED_AGAIN: Duration = Duration::from_secs(12);
 /// probes by reporting a link to the suspect.
 const VOUCHED_LAST: Duration = Duration::from_secs(300);
 
+/// The probes for links that were lost in this node's own outage start at random times, within this duration
+/// per member. If a whole mesh wakes and each node has lost eight links, it floods 160 probes per second
+/// whatever its size, so that `PROBES_MAX` holds them for `PROBE_LIFETIME`.
+const EXCUSED_SPREAD_PER_MEMBER: Duration = Duration::from_millis(50);
+
+/// Further delay of those probes if the mesh reported this node as failed. Members that were awake have then
+/// probably reported any crash, and the probes would compete with the recovery of the nodes that woke. That
+/// takes up to 30 s in the simulator's `clock-pause` scenario.
+const EXCUSED_IF_REPORTED: Duration = Duration::from_secs(30);
+
+/// How long a refuted failure report about this node counts as a consequence of its outage. It exceeds the
+/// 4 s for which a node suspects no member after it wakes.
+const REPORTED_RECENTLY: Duration = Duration::from_secs(5);
+
 /// Time within which a suspected member must itself prove that it is alive. This node demands that proof once
 /// it has stopped trusting other members' reports of a link to the suspect.
 ///
@@ -104,8 +123,8 @@ enum Stage {
     /// The suspected member has not been probed yet. It is probed when its suspicion timer fires.
     Doubted,
     /// The link to the suspected member was lost while this node was paused or changing networks. The loss is
-    /// therefore no evidence that the member failed. When the suspicion timer fires, this node probes the
-    /// member only if this node has no neighbors left.
+    /// therefore weak evidence that the member failed. When the suspicion timer fires, this node postpones
+    /// the probe, unless it has no neighbors left.
     Excused,
     /// A probe for the suspected member is outstanding. Without a reply before the suspicion timer fires, the
     /// member is declared failed.
@@ -277,11 +296,15 @@ impl Membership {
         node: NodeId,
         within: Duration,
     ) {
-        let suspect = self.suspects.table.get(&node);
-        // Another node's doubt is evidence of failure, unlike a link lost during this node's pause.
-        let free = suspect.is_none_or(|suspect| suspect.stage == Stage::Excused);
+        let due = now + within;
+        // Another node's doubt is better evidence of failure than a link lost during this node's pause.
+        let free = self.suspects.table.get(&node).is_none_or(|suspect| match suspect.stage {
+            Stage::Excused => true,
+            Stage::Doubted => due < suspect.due,
+            Stage::Asking | Stage::Vouched | Stage::Summoned => false,
+        });
         if free && self.may_be_suspected(env, node) {
-            self.set_suspect(env.cx, node, Stage::Doubted, now + within, Asked::First);
+            self.set_suspect(env.cx, node, Stage::Doubted, due, Asked::First);
         }
     }
 
@@ -418,13 +441,25 @@ impl Membership {
             let stage = if stage == Stage::Excused { stage } else { Stage::Doubted };
             self.set_suspect(env.cx, node, stage, env.cx.suspicion_paused_until, asked);
         } else if stage == Stage::Excused && env.links.flooding().next().is_some() {
-            // If the member has failed, its other neighbors report it.
-            self.members.set_linked(node, false);
+            self.postpone_probe(env.cx, now, node);
         } else if matches!(stage, Stage::Asking | Stage::Summoned) && !late {
             self.declare_failed(env, now, node);
         } else {
             // A reply may have been missed while this node was paused.
             self.start_probe(env, now, node, asked);
+        }
+    }
+
+    /// Schedules the probe of an excused suspect. Most such suspects are alive, and many nodes may have woken
+    /// together, so the probes must not be flooded at once.
+    fn postpone_probe(&mut self, cx: &mut Context, now: Time, node: NodeId) {
+        let members = u32::try_from(self.members.alive()).unwrap_or(u32::MAX);
+        let due = now + cx.rng.within(EXCUSED_SPREAD_PER_MEMBER * members);
+        if self.refuting.has_refuted_within(now, REPORTED_RECENTLY) {
+            // Dead links have timed out by then, so one vouch is enough.
+            self.set_suspect(cx, node, Stage::Doubted, due + EXCUSED_IF_REPORTED, Asked::Last);
+        } else {
+            self.set_suspect(cx, node, Stage::Doubted, due, Asked::First);
         }
     }
 

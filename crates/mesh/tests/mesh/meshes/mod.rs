@@ -21,6 +21,7 @@ mod links;
 mod members;
 mod messages;
 mod neighborhood;
+mod outages;
 mod pauses;
 mod receipts;
 mod revocations;

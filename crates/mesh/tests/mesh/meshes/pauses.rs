@@ -24,10 +24,10 @@ fn node_that_was_paused_for_a_minute_rejoins_within_five_seconds() {
     assert_eq!(failures(&world, |i| i != 4), 0, "it accuses nobody for its own sleep");
 }
 
-/// A node that wakes from sleep has lost all its links, but must not probe its former neighbors. Otherwise a
-/// hundred nodes that wake together would flood the mesh with probes for eight hundred neighbors, twice.
+/// A node that wakes from sleep has lost all its links, but must not probe its former neighbors while it
+/// recovers. Otherwise a hundred nodes that wake together would flood the mesh with eight hundred probes.
 #[test]
-fn node_does_not_probe_the_neighbors_that_it_lost_while_asleep() {
+fn recovering_node_does_not_probe_the_neighbors_that_it_lost_while_asleep() {
     let mut world = grown(30, &Config::default());
     let gone = (0..30).find(|other| *other != 4 && world.linked(4, *other)).unwrap();
     world.stop(4);

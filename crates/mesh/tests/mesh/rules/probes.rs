@@ -146,6 +146,24 @@ fn node_defers_its_probes_by_two_seconds_after_a_long_process_pause() {
     }
 }
 
+/// Section 3.10, waking up: the probes for lost links are spread over 50 ms per member.
+#[test]
+fn node_spreads_the_probes_for_links_that_it_lost_in_a_network_change() {
+    let mut stage = linked(&no_audits(), 8, |_| ());
+    stage.run_for(MINUTE);
+    stage.mute.extend(2..=8);
+    let changed = stage.now;
+    stage.input(Input::NetworkChanged);
+    stage.run_for(10 * SECOND);
+    let probes = (2..=8).flat_map(|lost| stage.probes_sent(1, lost));
+    let mut delays: Vec<Duration> = probes.map(|at| at.since(changed)).collect();
+    delays.sort();
+    assert_eq!(delays.len(), 7);
+    let spread = 3 * SECOND..=3 * SECOND + 47 * 50 * MILLISECOND;
+    assert!(delays.iter().all(|delay| spread.contains(delay)), "{delays:?}");
+    assert!(delays[6] - delays[0] > SECOND, "{delays:?}");
+}
+
 /// Section 3.10, waking up.
 #[test]
 fn node_queries_resolvers_immediately_after_waking_or_a_network_change() {
