@@ -87,7 +87,7 @@ pub enum DialFailure {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LinkLoss {
-    /// The idle timeout expired.
+    /// The idle timeout expired, or the peer did not acknowledge the link's last frame in time.
     TimedOut,
     /// The peer reset the connection. This means that the peer has restarted and lost its connection state.
     Reset,

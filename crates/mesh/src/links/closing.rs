@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{DisconnectReason, Epoch, NodeId};
+use peerchannel_wire::{DisconnectReason, Epoch, LinkPurpose, NodeId};
 
 use super::Links;
 use super::link::LinkState;
 use crate::context::{Context, Timer};
-use crate::input::{DialId, LinkId};
+use crate::input::{DialId, LinkId, LinkLoss};
 use crate::output::NeighborLoss;
 use crate::time::Time;
 
@@ -26,6 +26,8 @@ pub(crate) struct Closed {
     pub(crate) was_present: bool,
     /// Whether the link was carrying broadcasts and broke without a Disconnect.
     pub(crate) broke: bool,
+    /// Whether this node disconnected from a neighbor that never acknowledged the Disconnect.
+    pub(crate) unacknowledged: bool,
     /// The dial that opened the link. It is set only if the peer never answered this node's Connect frame.
     pub(crate) unanswered: Option<DialId>,
 }
@@ -95,12 +97,15 @@ impl Links {
             cx.timers.set(Timer::Link(id), deadline);
             return None;
         }
+        let timed_out = loss == NeighborLoss::Lost(LinkLoss::TimedOut);
         let loss = link.verdict.get_or_insert(loss).clone();
+        let dropped = link.purpose == LinkPurpose::Neighbor && matches!(loss, NeighborLoss::Dropped(_));
         let closed = Closed {
             peer: link.peer,
             epoch: link.epoch,
             was_present: link.is_present(),
             broke: link.carries_floods() && matches!(loss, NeighborLoss::Lost(_)),
+            unacknowledged: dropped && timed_out,
             unanswered: link
                 .dial
                 .filter(|_| matches!(link.state, LinkState::Awaiting | LinkState::Connecting)),

@@ -1,5 +1,7 @@
 //! The membership state that this node holds for each neighbor, except for the gossip queue.
 
+use std::time::Duration;
+
 use peerchannel_wire::NodeId;
 
 use super::{Env, Membership};
@@ -7,6 +9,10 @@ use crate::context::TokenBucket;
 use crate::input::LinkId;
 use crate::links::{Closed, Links};
 use crate::time::Time;
+
+/// Delay before this node probes a former neighbor that did not acknowledge a Disconnect. With the 2 s for
+/// which the transport waits, it exceeds the longest pause that must not be taken for a crash (6 s).
+const UNACKNOWLEDGED_DELAY: Duration = Duration::from_secs(5);
 
 /// The state of the member table comparison with one neighbor, and the rate limits on that neighbor.
 #[derive(Debug, Default)]
@@ -92,14 +98,18 @@ impl Membership {
         }
     }
 
-    /// Handles a closed link. If the link broke rather than closing gracefully, its peer is suspected of
+    /// Handles a closed link. If the link broke or its graceful close timed out, its peer is suspected of
     /// having failed.
     pub(crate) fn on_member_unlinked(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, closed: &Closed) {
         self.peers.remove(id);
         self.gossip.remove(id);
         self.on_link_ending(env, now, id);
-        let suspected = closed.broke && self.suspect(env, now, closed.peer);
-        if !suspected && env.links.up_to(closed.peer).is_none() {
+        if closed.broke {
+            self.suspect(env, now, closed.peer);
+        } else if closed.unacknowledged {
+            self.suspect_unless_answered(env, now, closed.peer, UNACKNOWLEDGED_DELAY);
+        }
+        if self.suspects.is_unsuspected(closed.peer) && env.links.up_to(closed.peer).is_none() {
             self.members.set_linked(closed.peer, false);
         }
     }

@@ -8,6 +8,7 @@
 //!                                               └─────────┐ otherwise                   │
 //!                                                         v                             │
 //!   a doubt of others; link lost just after a pause ─> Doubted ── at the deadline ──────┤
+//!   Disconnect not acknowledged ──────────────────────────┘                             │
 //!   link lost, liveness probe failed ───────────────────────────────────────────────────┤
 //!          ┌────────────────────────────────────────────────────────────────────────────┘
 //!          v           a member has a link to it
@@ -23,7 +24,8 @@
 //! this node has read its pending input. A deadline that fires late starts another probe.
 //!
 //! This node's own outage only delays a probe. It cannot leave the probe to the suspect's other neighbors,
-//! because the same outage may have hit them all.
+//! because the same outage may have hit them all. A suspended node therefore keeps its suspects, which
+//! become Excused when it resumes.
 //!
 //! After a crash, a neighbor that has not yet noticed its dead link still vouches. It sends its own probe
 //! once it notices, and the last neighbor to notice receives no vouch. So detecting a crash costs a few small
@@ -122,9 +124,9 @@ type ProbeKey = (u64, NodeId);
 enum Stage {
     /// The suspected member has not been probed yet. It is probed when its suspicion timer fires.
     Doubted,
-    /// The link to the suspected member was lost while this node was paused or changing networks. The loss is
-    /// therefore weak evidence that the member failed. When the suspicion timer fires, this node postpones
-    /// the probe, unless it has no neighbors left.
+    /// The link to the suspected member was lost while this node was paused or changing networks, or this
+    /// node was suspended since. The evidence that the member failed is therefore weak. When the suspicion
+    /// timer fires, this node postpones the probe, unless it has no neighbors left.
     Excused,
     /// A probe for the suspected member is outstanding. Without a reply before the suspicion timer fires, the
     /// member is declared failed.
@@ -285,10 +287,9 @@ impl Membership {
             && self.members.is_inside(node)
             && env.links.up_to(node).is_none()
             && env.cx.leaving == Leaving::No
-            && !env.cx.is_suspended()
     }
 
-    /// Schedules a probe of a member that was asked to prove that it is alive, in case it does not answer.
+    /// Schedules a probe of a member, in case it shows no sign of life `within` that time.
     pub(super) fn suspect_unless_answered(
         &mut self,
         env: &mut Env<'_>,
@@ -427,12 +428,26 @@ impl Membership {
         }
     }
 
+    /// Schedules the probes of all suspects for no earlier than `from`, after this node was suspended.
+    pub(crate) fn restart_suspicions(&mut self, cx: &mut Context, from: Time) {
+        for (node, suspect) in &mut self.suspects.table {
+            suspect.stage = Stage::Excused;
+            suspect.due = suspect.due.max(from);
+            cx.timers.set(Timer::Suspect(*node), suspect.due);
+        }
+    }
+
     pub(crate) fn on_suspicion_deadline(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         let Some(suspect) = self.suspects.table.remove(&node) else { return };
         if !self.may_be_suspected(env, node) {
             if env.links.up_to(node).is_none() {
                 self.members.set_linked(node, false);
             }
+            return;
+        }
+        if env.cx.is_suspended() {
+            // It has no timer until `restart_suspicions`.
+            self.suspects.table.insert(node, suspect);
             return;
         }
         let Suspect { stage, due, asked } = suspect;

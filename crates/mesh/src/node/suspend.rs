@@ -14,6 +14,7 @@ use std::time::Duration;
 use peerchannel_wire::{DisconnectReason, Features, NodeId, RefuseReason};
 
 use super::Node;
+use super::wake::SUSPICION_DELAY;
 use crate::context::{Leaving, Suspension};
 use crate::input::LinkId;
 use crate::links::{Link, LinkState};
@@ -43,6 +44,7 @@ impl Node {
         self.membership.change_own_record(&mut self.cx, now, Duration::ZERO);
         if !self.cx.is_closing() {
             self.cx.stats.resumes += 1;
+            self.membership.restart_suspicions(&mut self.cx, now + SUSPICION_DELAY);
             self.overlay.shorten_backoff(now);
             self.overlay.start_maintaining(&mut self.cx, now);
             self.overlay.start_healing(&mut self.cx, now);

@@ -32,7 +32,7 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(6);
 
 /// Additional time for which this node suspects no member, after it has resumed from a pause and checked its
 /// links. The delay lets the node catch up on membership gossip first.
-const SUSPICION_DELAY: Duration = Duration::from_secs(2);
+pub(super) const SUSPICION_DELAY: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Detects a local pause from overdue timers. Called for every input.

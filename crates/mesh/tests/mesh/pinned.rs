@@ -23,7 +23,7 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x2d6f5b16dd94621c),
+    (1, 5, 0x02b323ec5cb5e775),
     (2, 14, 0x2ebf461f46cac527),
     (3, 20, 0xa3902a92f20ebb19),
     (4, 32, 0x52be8bf4f95fa198),

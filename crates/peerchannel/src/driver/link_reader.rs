@@ -84,11 +84,11 @@ impl Decoder {
 
 fn loss(lost: &LinkLost) -> LinkLoss {
     match lost {
-        LinkLost::Finished | LinkLost::FinishTimedOut | LinkLost::ClosedLocally(_) => LinkLoss::ClosedLocally,
+        LinkLost::Finished | LinkLost::ClosedLocally(_) => LinkLoss::ClosedLocally,
         LinkLost::FinishedByPeer => LinkLoss::ClosedByPeer(String::new()),
         LinkLost::ClosedByPeer(reason) => LinkLoss::ClosedByPeer(reason.to_string()),
         LinkLost::Violation(violation) => LinkLoss::BadFrame(violation.to_string()),
-        LinkLost::Connection(ConnectionLost::IdleTimeout) => LinkLoss::TimedOut,
+        LinkLost::FinishTimedOut | LinkLost::Connection(ConnectionLost::IdleTimeout) => LinkLoss::TimedOut,
         LinkLost::Connection(ConnectionLost::ClosedLocally(_)) => LinkLoss::ClosedLocally,
         LinkLost::Connection(ConnectionLost::Reset) => LinkLoss::Reset,
         LinkLost::Connection(ConnectionLost::ClosedByPeer(reason)) => {

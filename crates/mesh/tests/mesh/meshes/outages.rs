@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use peerchannel_mesh::Input;
+use peerchannel_mesh::{Input, Node};
 
 use crate::grown::{complete, failures, grown};
 use crate::stage::forty::no_audits;
@@ -106,6 +106,29 @@ fn crash_is_reported_if_all_members_pause_and_lose_their_links() {
     check(|world, nodes| pause(world, nodes, 60 * SECOND));
 }
 
+#[test]
+fn crash_is_reported_if_all_members_suspend() {
+    check(|world, nodes| {
+        for node in nodes {
+            world.with(*node, Node::suspend);
+        }
+        world.run_for(60 * SECOND);
+        for node in nodes {
+            world.with(*node, Node::resume);
+        }
+    });
+}
+
+#[test]
+fn crash_is_reported_if_all_members_disconnect_from_the_crashed_one() {
+    check(|world, nodes| {
+        let dead = world.members[DEAD].id;
+        for node in nodes {
+            world.with(*node, |node, now| node.ban(now, dead, SECOND).unwrap());
+        }
+    });
+}
+
 /// The members that stay awake report the sleepers, but have no link to the crashed member.
 #[test]
 fn crash_is_reported_if_only_the_neighbors_of_the_crashed_member_sleep() {
@@ -138,4 +161,18 @@ fn node_that_is_cut_off_by_a_network_change_gets_no_healthy_member_reported() {
         world.members[MOVED].events.clear();
         assert_eq!(failures(&world, |index| index != MOVED), 0, "among {count}");
     }
+}
+
+#[test]
+fn briefly_paused_member_that_misses_a_disconnect_is_not_reported() {
+    let mut world = grown(2, &no_audits());
+    let paused = world.members[1].id;
+    world.stop(1);
+    world.blackhole(0, 1);
+    world.with(0, |node, now| node.ban(now, paused, SECOND).unwrap());
+    world.run_for(SECOND * 58 / 10);
+    world.cont(1);
+    world.detect_dead_links();
+    world.run_for(30 * SECOND);
+    assert_eq!(failures(&world, |_| true), 0);
 }

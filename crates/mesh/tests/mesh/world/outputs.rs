@@ -1,5 +1,7 @@
 //! Execution of the nodes' outputs in the simulated test network, which stands in for the driver.
 
+use std::time::Duration;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -11,6 +13,9 @@ use peerchannel_wire::{
 };
 
 use super::{DELAY, End, Scheduled, Wire, World, address, sign};
+
+/// How long the transport waits for the acknowledgement of a link's last frame.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl World {
     pub(super) fn drain(&mut self, index: usize) {
@@ -77,8 +82,13 @@ impl World {
                 let to = self.other(wire, index, link);
                 self.schedule(self.arrival(wire), Scheduled::LanesFinished { wire, to });
                 self.send_control(index, link, &farewell.into());
-                self.by_link.remove(&(index, link));
-                self.input(index, Input::LinkClosed { link, loss: LinkLoss::ClosedLocally });
+                if self.wires[wire].dead {
+                    let unacknowledged = Scheduled::Gone { wire, to: 1 - to, loss: LinkLoss::TimedOut };
+                    self.schedule(self.now + FINISH_TIMEOUT, unacknowledged);
+                } else {
+                    self.by_link.remove(&(index, link));
+                    self.input(index, Input::LinkClosed { link, loss: LinkLoss::ClosedLocally });
+                }
                 let loss = LinkLoss::ClosedByPeer("finished".into());
                 self.schedule(self.arrival(wire), Scheduled::Gone { wire, to, loss });
             }
