@@ -5,6 +5,7 @@
 mod consumers;
 mod durable;
 mod oracle;
+mod outages;
 mod outcomes;
 mod permissions;
 mod schedule;

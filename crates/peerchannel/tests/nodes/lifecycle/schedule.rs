@@ -1,5 +1,5 @@
-//! A randomized test scenario with subscribers that pause, members that restart, and waves of one-shot
-//! publishers.
+//! A randomized test scenario with subscribers that pause, members that restart, waves of one-shot
+//! publishers, and outages of the whole host. It ends with a crash, which all members must report.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::oracle::{CHANNEL, Oracle, Publish, Verdict};
+use super::outages::{Outage, check_crash};
 use super::world::{World, address, ms};
 
 /// How long a publisher waits for its message to be committed. The command-line tool uses the same timeout.
@@ -45,16 +46,24 @@ pub(crate) async fn run(seed: u64) -> Verdict {
             tasks.spawn(actor(&mut rng).one_shot(at));
         }
     }
-    tasks.join_all().await;
+    tasks.spawn(actor(&mut rng).host_outages());
+    let mut survivors: Vec<Mesh> = tasks.join_all().await.into_iter().flatten().collect();
     for _ in 0..SETTLE_MAX {
         if oracle.verdict().violations.is_empty() {
             break;
         }
         sleep(ms(1000)).await;
     }
+    // A lone survivor blames its own network, and may take longer than the documented time.
+    if survivors.len() == 1 {
+        survivors.push(world.join(hosts.next().unwrap()).await.unwrap());
+    }
+    let victim = world.join_at_full_power(hosts.next().unwrap()).await.unwrap();
     // Duplicates may still be in flight.
-    sleep(ms(5000)).await;
-    oracle.verdict()
+    let (crash, ()) = tokio::join!(check_crash(&world, &mut rng, victim, &survivors), sleep(ms(5000)));
+    let mut verdict = oracle.verdict();
+    verdict.violations.extend(crash.err());
+    verdict
 }
 
 struct Actor {
@@ -64,8 +73,9 @@ struct Actor {
     rng: ChaCha8Rng,
 }
 
+/// Each role returns its node if that is still a member.
 impl Actor {
-    async fn subscriber(mut self, starts_within: u64) {
+    async fn subscriber(mut self, starts_within: u64) -> Option<Mesh> {
         self.wait(starts_within).await;
         let mesh = self.world.join(self.host).await.unwrap();
         self.oracle.subscribe(self.host, &mesh);
@@ -83,9 +93,10 @@ impl Actor {
             self.world.network.restore(address(self.host));
             mesh.resume().await.unwrap();
         }
+        Some(mesh)
     }
 
-    async fn restarting_member(mut self) {
+    async fn restarting_member(mut self) -> Option<Mesh> {
         let key = self.rng.random();
         for life in (0..self.rng.random_range(1..=3)).rev() {
             self.wait(5000).await;
@@ -99,13 +110,15 @@ impl Actor {
                 self.publish_and_commit(&mesh).await;
             }
             self.wait(4000).await;
-            if life > 0 || !subscribes || self.rng.random() {
-                let _ = mesh.leave_within(HANDOFF_TIMEOUT).await;
+            if life == 0 && subscribes && !self.rng.random::<bool>() {
+                return Some(mesh);
             }
+            let _ = mesh.leave_within(HANDOFF_TIMEOUT).await;
         }
+        None
     }
 
-    async fn one_shot(mut self, at: Duration) {
+    async fn one_shot(mut self, at: Duration) -> Option<Mesh> {
         sleep(at).await;
         self.wait(200).await;
         let join = self.world.join(self.host);
@@ -119,7 +132,7 @@ impl Actor {
             if mesh.leave_within(COMMIT_TIMEOUT).await.is_ok() {
                 self.oracle.succeeded(publishes);
             }
-            return;
+            return None;
         }
         self.publish_and_commit(&mesh).await;
         if self.rng.random_bool(0.2) {
@@ -128,6 +141,15 @@ impl Actor {
         } else {
             mesh.leave().await;
         }
+        None
+    }
+
+    async fn host_outages(mut self) -> Option<Mesh> {
+        if self.rng.random() {
+            self.wait(20_000).await;
+            Outage::of_host(&mut self.rng).inject(&self.world, &[]).await;
+        }
+        None
     }
 
     async fn publish_and_commit(&mut self, mesh: &Mesh) {

@@ -25,6 +25,8 @@ pub(crate) struct World {
     pub(crate) network: Network,
     seed: u64,
     began: Instant,
+    /// How far the wall clock has jumped forward.
+    stepped: Arc<Mutex<Duration>>,
     discovery_max: Duration,
     registered: Arc<Mutex<BTreeMap<SocketAddr, (NodeId, Instant)>>>,
 }
@@ -43,6 +45,7 @@ impl World {
             network: Network::new(seed, conditions, delay),
             seed,
             began: Instant::now(),
+            stepped: Arc::default(),
             discovery_max,
             registered: Arc::default(),
         }
@@ -64,9 +67,18 @@ impl World {
     pub(crate) fn join_without_credential(&self, host: u16) -> Join {
         let resolver = Discovery { world: self.clone(), host, since: Instant::now() };
         let join = Mesh::join("lifecycle").socket(self.network.socket(address(host)));
-        let saves_power = !self.seed.is_multiple_of(3) && (self.seed + u64::from(host)) % 3 == 2;
+        let saves_power = self.has_low_power_hosts() && (self.seed + u64::from(host)) % 3 == 2;
         let config = if saves_power { Config::low_power() } else { Config::default() };
         join.custom_resolver(resolver).wall_clock(self.clock()).config(config)
+    }
+
+    pub(crate) const fn has_low_power_hosts(&self) -> bool {
+        !self.seed.is_multiple_of(3)
+    }
+
+    /// Prepares a node on `host` that does not save power.
+    pub(crate) fn join_at_full_power(&self, host: u16) -> Join {
+        self.join(host).config(Config::default())
     }
 
     /// Makes a node intermittent, like a browser tab, if the seed is odd.
@@ -79,7 +91,13 @@ impl World {
     /// Returns an unskewed wall clock that follows virtual time.
     pub(crate) fn clock(&self) -> impl Fn() -> SystemTime + use<> {
         let began = self.began;
-        move || UNIX_EPOCH + Duration::from_secs(1_800_000_000) + began.elapsed()
+        let stepped = self.stepped.clone();
+        move || UNIX_EPOCH + Duration::from_secs(1_800_000_000) + began.elapsed() + *stepped.lock().unwrap()
+    }
+
+    /// Steps the wall clock of all hosts forward.
+    pub(crate) fn step_clock(&self, by: Duration) {
+        *self.stepped.lock().unwrap() += by;
     }
 }
 
