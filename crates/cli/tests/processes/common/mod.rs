@@ -2,7 +2,8 @@
 //!
 //! Each function that waits takes a `promised` argument, the time within which the operation should finish.
 //! The wait times out after five times that duration. `cargo xtask test --timings` checks the measured times.
-//! A panic or a logged error on a process's stderr always fails the test.
+//! A panic or a logged error on a process's stderr always fails the test. A test that fails prints the last
+//! events of each process that was still running.
 
 #[cfg(target_os = "linux")]
 pub(crate) mod cable;
@@ -15,7 +16,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,9 @@ pub(crate) const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
 /// A wait fails as hung after this multiple of its expected (`promised`) duration.
 const HANG_FACTOR: u32 = 5;
+
+/// Number of events, and of lines of stderr, that a failed test prints for each process.
+const PRINTED_MAX: usize = 60;
 
 /// Time limit for a node to join the mesh, including password key derivation. It is generous because many
 /// debug-build processes share a small machine.
@@ -521,7 +525,9 @@ impl Proc {
         for reader in self.readers.drain(..) {
             let _ = reader.join();
         }
-        if !std::thread::panicking() {
+        if std::thread::panicking() {
+            self.print_output();
+        } else {
             assert_no_panic_or_error(&self.label, &self.stderr());
             let broken = self.all("NOT JSON");
             assert!(
@@ -529,6 +535,24 @@ impl Proc {
                 "{} wrote lines that are not JSON: {broken:?}",
                 self.label
             );
+        }
+    }
+
+    /// Prints the last events with their ages, and the end of stderr. It omits the replies to `members` and
+    /// `stats`, which tests poll.
+    fn print_output(&self) {
+        // A failed wait may have poisoned the lock, and a second panic would abort all tests.
+        let events = self.log.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_polled = |seen: &Seen| seen.event["event"] == "members" || seen.event["event"] == "stats";
+        let events: Vec<&Seen> = events.iter().filter(|seen| !is_polled(seen)).collect();
+        eprintln!("{} ran for {:.1?}; its last events:", self.label, self.started.elapsed());
+        for seen in &events[events.len().saturating_sub(PRINTED_MAX)..] {
+            eprintln!("  {:7.3} s ago: {}", seen.at.elapsed().as_secs_f64(), shortened(&seen.event));
+        }
+        let stderr = self.stderr.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines: Vec<&str> = stderr.lines().collect();
+        for line in &lines[lines.len().saturating_sub(PRINTED_MAX)..] {
+            eprintln!("  stderr: {line}");
         }
     }
 }
