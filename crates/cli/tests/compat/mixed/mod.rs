@@ -1,7 +1,8 @@
 //! Tests of meshes that mix an old and a new build of the command. `cargo xtask compat mesh` runs them.
 //!
 //! Each scenario takes two builds and runs twice, with their roles swapped. `PEERCHANNEL_OLDER` names the old
-//! binary. The scenarios in this file apply to every release.
+//! binary. The scenarios in this file apply to every release. A module named `before_X` or `since_X` is
+//! skipped for the releases to which it does not apply, and so are the modules inside it.
 
 use std::fs;
 use std::ops::Range;
@@ -36,8 +37,7 @@ macro_rules! both_directions {
 }
 
 mod before_0_2;
-mod headers;
-mod rights;
+mod before_0_3;
 mod since_0_2;
 
 both_directions!(

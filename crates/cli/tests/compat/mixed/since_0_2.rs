@@ -6,6 +6,9 @@ use super::{Build, assert_exits_cleanly, assert_receives, lines};
 use crate::common::{ONLINE, Place, Proc, eventually};
 use crate::compat::{file_content, seed, succeed};
 
+#[cfg(unix)]
+mod before_0_3;
+
 both_directions!(
     archive_confirms_and_replays,
     archive_copies_from_another,
@@ -14,7 +17,7 @@ both_directions!(
     topology_has_data,
 );
 #[cfg(unix)]
-both_directions!(request_is_answered, private_folder_with_a_link_is_transferred);
+both_directions!(request_is_answered);
 
 fn archive_confirms_and_replays(archive: Build, client: Build) {
     let place = Place::open();
@@ -84,30 +87,6 @@ fn folder_is_transferred(sender: Build, receiver: Build) {
     assert_exits_cleanly(&mut bob);
     assert!(fs::read(place.path("inbox/album/file.bin")).unwrap() == content, "the copy differs");
     assert!(place.path("inbox/album/empty").is_dir());
-}
-
-#[cfg(unix)]
-fn private_folder_with_a_link_is_transferred(sender: Build, receiver: Build) {
-    let place = Place::open();
-    fs::create_dir(place.path("keys")).unwrap();
-    let key = place.secret("keys/key", "secret");
-    std::os::unix::fs::symlink("key", place.path("keys/current")).unwrap();
-    let node = receiver.node("ann", "none");
-    let mut receive = receiver.open("receive-files m --count 1", &seed(&node));
-    receive.arg("--dir").arg(place.path("inbox"));
-    let mut bob = Proc::start_unread("bob", receive);
-    let mut send = sender.open("send-file m", &seed(&node));
-    send.arg(place.path("keys"));
-    let sent = crate::common::run(send, "", ONLINE);
-    assert_exits_cleanly(&mut bob);
-    assert_eq!(fs::read(place.path("inbox/keys/key")).unwrap(), fs::read(key).unwrap());
-    match sender {
-        Build::Old => sent.expect(0, &["current is a symbolic link and is not sent"]),
-        Build::New => {
-            sent.expect(0, &["stores each symbolic link as a file"]);
-            assert_eq!(fs::read_to_string(place.path("inbox/keys/current")).unwrap(), "key");
-        }
-    }
 }
 
 fn topology_has_data(member: Build, observer: Build) {

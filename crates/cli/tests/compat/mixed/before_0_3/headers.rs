@@ -4,8 +4,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::{Build, wait_for_registrations};
 use crate::common::{ONLINE, Place};
+use crate::compat::mixed::{Build, wait_for_registrations};
 use crate::compat::{seed, succeed};
 
 #[test]

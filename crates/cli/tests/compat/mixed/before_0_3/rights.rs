@@ -1,7 +1,7 @@
 //! Tests of how a release without rights treats certificates that have them.
 
-use super::Build;
 use crate::common::{ONLINE, Place, Proc, peerchannel};
+use crate::compat::mixed::Build;
 use crate::compat::{seed, succeed};
 
 #[test]
