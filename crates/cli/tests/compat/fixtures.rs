@@ -86,6 +86,20 @@ impl Fixtures {
         succeed(self.command(args), "")
     }
 
+    /// Asserts that the effective configuration has every value of `file`. Later releases may add keys.
+    pub(super) fn assert_config_is_kept(&self, file: &str) {
+        fn assert_contains(effective: &toml::Table, stored: &toml::Table) {
+            for (key, value) in stored {
+                match value.as_table() {
+                    Some(table) => assert_contains(effective[key].as_table().unwrap(), table),
+                    None => assert_eq!(effective.get(key), Some(value), "{key}"),
+                }
+            }
+        }
+        let effective = self.run(&format!("config show --config {file}"));
+        assert_contains(&effective.parse().unwrap(), &self.read(file).parse().unwrap());
+    }
+
     /// Corrupts the last byte of a file that the sender has already hashed. The sender then cannot serve the
     /// file's last piece. The transfer therefore succeeds only if the receiver reuses that piece from the
     /// partial download in the fixtures.

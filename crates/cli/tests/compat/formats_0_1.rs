@@ -216,19 +216,9 @@ fn old_ca_folder_still_supports_every_operation() {
 
 #[test]
 fn old_config_file_keeps_every_value() {
-    // Later releases may add keys.
-    fn assert_contains(effective: &toml::Table, stored: &toml::Table) {
-        for (key, value) in stored {
-            match value.as_table() {
-                Some(table) => assert_contains(effective[key].as_table().unwrap(), table),
-                None => assert_eq!(effective.get(key), Some(value), "{key}"),
-            }
-        }
-    }
     let fixtures = Fixtures::copy("0.1.0");
     for file in ["password.toml", "certificate.toml"] {
-        let effective = fixtures.run(&format!("config show --config {file}"));
-        assert_contains(&effective.parse().unwrap(), &fixtures.read(file).parse().unwrap());
+        fixtures.assert_config_is_kept(file);
     }
 }
 

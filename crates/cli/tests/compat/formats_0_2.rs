@@ -10,7 +10,7 @@ use peerchannel_wire::RelayAddress;
 use serde_json::{Value, json};
 
 use super::fixtures::{ANN, BOB, CY, Fixtures, WRITTEN_MS, password_admission};
-use super::{seed, succeed};
+use super::{seed, sorted_lines, succeed};
 use crate::common::{ONLINE, Proc};
 
 /// Number of streams in `sensors.cursor`: one more than cursor version 1 allows.
@@ -157,10 +157,4 @@ impl Archive {
 /// Returns the channel, key and payload of each message that `reader` received.
 fn entries(reader: &Proc) -> Vec<Value> {
     reader.all("message").iter().map(|it| json!([it["channel"], it["key"], it["payload"]])).collect()
-}
-
-fn sorted_lines(text: &str) -> Vec<&str> {
-    let mut lines: Vec<_> = text.lines().collect();
-    lines.sort_unstable();
-    lines
 }

@@ -3,8 +3,12 @@
 mod fixtures;
 mod formats_0_1;
 mod formats_0_2;
+mod formats_0_3;
 mod mixed;
+mod mqtt_client;
 
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use crate::common::{ONLINE, Proc, run};
@@ -29,4 +33,21 @@ fn directory_uri(directory: &Proc) -> String {
 /// Returns file content that contains no zero bytes, so that it differs from the holes in a partial download.
 fn file_content(size: usize) -> Vec<u8> {
     (1..=251).cycle().take(size).collect()
+}
+
+/// Returns whether any file below `folder` contains `text`.
+fn any_file_contains(folder: &Path, text: &str) -> bool {
+    fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).any(|path| {
+        if path.is_dir() {
+            any_file_contains(&path, text)
+        } else {
+            fs::read(path).unwrap().windows(text.len()).any(|bytes| bytes == text.as_bytes())
+        }
+    })
+}
+
+fn sorted_lines(text: &str) -> Vec<&str> {
+    let mut lines: Vec<_> = text.lines().collect();
+    lines.sort_unstable();
+    lines
 }
