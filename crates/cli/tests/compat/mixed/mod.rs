@@ -39,6 +39,7 @@ macro_rules! both_directions {
 mod before_0_2;
 mod before_0_3;
 mod since_0_2;
+mod since_0_3;
 
 both_directions!(
     nodes_exchange_messages,
