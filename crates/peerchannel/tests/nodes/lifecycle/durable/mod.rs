@@ -65,12 +65,12 @@ struct Site {
 }
 
 pub(crate) async fn run(seed: u64) -> Verdict {
-    run_with(seed, None).await
+    Box::pin(run_with(seed, None)).await
 }
 
 /// Runs the scenario in a mesh with rights, in which every channel is sealed.
 pub(crate) async fn run_sealed(seed: u64) -> Verdict {
-    run_with(seed, Some(Members::new())).await
+    Box::pin(run_with(seed, Some(Members::new()))).await
 }
 
 async fn run_with(seed: u64, members: Option<Members>) -> Verdict {
