@@ -21,6 +21,7 @@ mod members;
 mod own_record;
 mod peer;
 mod presence;
+mod probes;
 mod range_sums;
 mod rumor;
 mod snapshot;

@@ -38,9 +38,9 @@ use std::time::Duration;
 use peerchannel_wire::{ControlFrame, Member, MemberMark, MemberStatus, NodeId};
 
 use super::members::is_present;
+use super::probes::{PROBES_MAX, Probes};
 use super::vouches::VouchCounts;
 use super::{Env, Membership, MembershipEvent};
-use crate::config::NEIGHBORS_MAX;
 use crate::context::{Context, LATE, Leaving, Timer};
 use crate::input::LinkId;
 use crate::links::Link;
@@ -99,26 +99,9 @@ const SUMMONS_TIMEOUT: Duration = Duration::from_secs(10);
 /// sender.
 const PROBE_LIFETIME: Duration = Duration::from_secs(5);
 
-/// Maximum number of failure detection probes from other nodes that this node tracks at once.
-///
-/// The limit suffices even if a third of a thousand members crash together. At the limit, this node does not
-/// forward new probes. At worst, a live member is then declared failed and has to refute the report.
-///
-/// There is one exception, for fairness. If a new probe comes from a neighbor with few tracked probes, it
-/// replaces a probe from the neighbor with the most.
-const PROBES_MAX: usize = 1024;
-
 /// Time in which a neighbor's token bucket for probes refills completely. The bucket holds `PROBES_MAX`
 /// tokens. Probes are rate limited because each one reaches the whole mesh.
 const PROBES_WINDOW: Duration = Duration::from_secs(60);
-
-/// Maximum number of neighbors that can wait for this node's reply to one probe. Probes are flooded, so the
-/// same probe may arrive from every neighbor.
-const ASKERS_MAX: usize = NEIGHBORS_MAX;
-
-/// Identifies a probe by its nonce and target. Including the target stops a peer from suppressing a probe by
-/// reusing its nonce for another target.
-type ProbeKey = (u64, NodeId);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -157,62 +140,16 @@ struct Suspect {
     asked: Asked,
 }
 
-#[derive(Debug)]
-struct PendingProbe {
-    // The links that wait for a reply.
-    askers: Vec<LinkId>,
-    /// The link on which the probe first arrived, or `None` for this node's own probe.
-    first: Option<LinkId>,
-    since: Time,
-    /// Whether a member has replied that it has a link to the probed member.
-    answered: bool,
-}
-
 /// The suspected members and the probes in flight. There is at most one suspect per member, and one local
 /// probe per suspect. `PROBES_MAX` limits the probes of other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
     table: BTreeMap<NodeId, Suspect>,
     vouches: VouchCounts,
-    probes: BTreeMap<ProbeKey, PendingProbe>,
-    // Invariant: the number of probes that first arrived on each link; no entry is zero.
-    shares: BTreeMap<LinkId, usize>,
+    probes: Probes,
 }
 
 impl Suspects {
-    fn remember(&mut self, key: ProbeKey, probe: PendingProbe) {
-        if let Some(link) = probe.first {
-            *self.shares.entry(link).or_default() += 1;
-        }
-        self.probes.insert(key, probe);
-    }
-
-    fn forget(&mut self, key: ProbeKey) {
-        let Some(PendingProbe { first: Some(link), .. }) = self.probes.remove(&key) else { return };
-        if let Some(share) = self.shares.get_mut(&link) {
-            *share -= 1;
-            if *share == 0 {
-                self.shares.remove(&link);
-            }
-        }
-    }
-
-    /// Returns whether another probe from `link` can be tracked. If another probe must be evicted to make
-    /// space, also returns the key of that probe.
-    fn room_for(&self, link: LinkId) -> (bool, Option<ProbeKey>) {
-        if self.shares.values().sum::<usize>() < PROBES_MAX {
-            return (true, None);
-        }
-        let own = self.shares.get(&link).copied().unwrap_or(0);
-        let loudest = self.shares.iter().max_by_key(|(_, share)| **share);
-        let Some((loudest, _)) = loudest.filter(|(_, share)| **share > own + 1) else {
-            return (false, None);
-        };
-        let of_loudest = self.probes.iter().filter(|(_, probe)| probe.first == Some(*loudest));
-        let oldest = of_loudest.min_by_key(|(key, probe)| (probe.since, **key));
-        (oldest.is_some(), oldest.map(|(key, _)| *key))
-    }
-
     /// Returns the number of suspects.
     pub(super) fn len(&self) -> usize {
         self.table.len()
@@ -224,32 +161,16 @@ impl Suspects {
 
     /// Returns whether this node is tracking the probe of `node` with the given nonce.
     pub(super) fn asks(&self, nonce: u64, node: NodeId) -> bool {
-        self.probes.contains_key(&(nonce, node))
-    }
-
-    /// Returns the probes with this nonce: one, unless a peer reused the nonce.
-    fn probes_with_nonce(&self, nonce: u64) -> Vec<ProbeKey> {
-        let ids = [NodeId::from_bytes([0; 32]), NodeId::from_bytes([0xff; 32])];
-        self.probes.range((nonce, ids[0])..=(nonce, ids[1])).map(|(key, _)| *key).collect()
+        self.probes.contains((nonce, node))
     }
 
     /// Asserts the invariants in debug builds.
     pub(super) fn check(&self) {
-        let others = self.probes.values().filter(|probe| probe.first.is_some()).count();
-        debug_assert!(others <= PROBES_MAX, "{others} questions of others");
-        debug_assert!(others == self.shares.values().sum(), "the shares are not as counted");
-        let askers = self.probes.values().map(|probe| probe.askers.len()).max();
-        debug_assert!(askers.unwrap_or(0) <= ASKERS_MAX, "{askers:?} ask one question");
+        self.probes.check();
     }
 
     pub(super) fn clear(&mut self, node: NodeId) -> bool {
         self.table.remove(&node).is_some()
-    }
-
-    /// Returns the nonce of this node's own probe of `node`.
-    fn own_probe(&self, node: NodeId) -> Option<u64> {
-        let own = |key: &ProbeKey, probe: &PendingProbe| key.1 == node && probe.first.is_none();
-        self.probes.iter().find(|(key, probe)| own(key, probe)).map(|(key, _)| key.0)
     }
 }
 
@@ -355,7 +276,7 @@ impl Membership {
         // Local probes are exempt from the limit. There is only one per suspect, and dropping it would
         // declare a failure without probing.
         if let Some((from, _)) = asker {
-            let (room, instead) = self.suspects.room_for(from);
+            let (room, instead) = self.suspects.probes.room_for(from);
             if !room {
                 return env.cx.overloaded("probes");
             }
@@ -365,13 +286,7 @@ impl Membership {
         }
         // A probe keeps its nonce on every hop, so that duplicates are recognized.
         let nonce = asker.map_or_else(|| env.cx.rng.number(), |(_, nonce)| nonce);
-        let probe = PendingProbe {
-            askers: asker.into_iter().map(|(link, _)| link).collect(),
-            first: asker.map(|(link, _)| link),
-            since: now,
-            answered: false,
-        };
-        self.suspects.remember((nonce, node), probe);
+        self.suspects.probes.remember((nonce, node), asker.map(|(link, _)| link), now);
         env.cx.timers.set(Timer::Probe(nonce, node), now + PROBE_LIFETIME);
         for id in links {
             let Some(link) = env.links.get(id) else { continue };
@@ -382,16 +297,15 @@ impl Membership {
 
     /// Handles a duplicate of a probe that was already forwarded.
     fn on_duplicate_probe(&mut self, env: &mut Env<'_>, node: NodeId, nonce: u64, from: LinkId) {
-        let Some(probe) = self.suspects.probes.get_mut(&(nonce, node)) else { return };
-        if probe.answered {
+        if self.suspects.probes.is_answered((nonce, node)) {
             self.answer_probe(env, from, nonce, true);
-        } else if probe.askers.len() < ASKERS_MAX && !probe.askers.contains(&from) {
-            probe.askers.push(from);
+        } else {
+            self.suspects.probes.add_asker((nonce, node), from);
         }
     }
 
     pub(crate) fn expire_probe(&mut self, cx: &mut Context, nonce: u64, node: NodeId) {
-        self.suspects.forget((nonce, node));
+        self.suspects.probes.forget((nonce, node));
         cx.timers.cancel(&Timer::Probe(nonce, node));
     }
 
@@ -406,9 +320,7 @@ impl Membership {
         }
         if env.links.flooding().count() == 1 {
             // All probed neighbors are gone, so start over with new probes.
-            let own = self.suspects.probes.iter().filter(|(_, probe)| probe.first.is_none());
-            let own: Vec<ProbeKey> = own.map(|(key, _)| *key).collect();
-            for (nonce, node) in own {
+            for (nonce, node) in self.suspects.probes.own() {
                 self.expire_probe(env.cx, nonce, node);
             }
             for node in suspects {
@@ -419,7 +331,7 @@ impl Membership {
         let spread = env.links.get(new).is_some_and(Link::compares);
         let until = now + self.probe_timeout(env, now);
         for node in suspects {
-            let Some(nonce) = self.suspects.own_probe(node) else { continue };
+            let Some(nonce) = self.suspects.probes.own_nonce(node) else { continue };
             env.cx.send_control(new, ControlFrame::Probe { node, nonce, spread });
             if let Some(suspect) = self.suspects.table.get(&node) {
                 let (due, asked) = (suspect.due.max(until), suspect.asked);
@@ -490,12 +402,9 @@ impl Membership {
         if !answers {
             return; // having no link to the target is no evidence of failure
         }
-        for key in self.suspects.probes_with_nonce(nonce) {
-            let Some(probe) = self.suspects.probes.get_mut(&key) else { continue };
-            probe.answered = true;
-            let own = probe.first.is_none();
-            let askers = std::mem::take(&mut probe.askers);
-            for link in askers {
+        for key in self.suspects.probes.with_nonce(nonce) {
+            let own = self.suspects.probes.is_own(key);
+            for link in self.suspects.probes.answer(key) {
                 self.answer_probe(env, link, nonce, true);
             }
             if own {
@@ -506,10 +415,7 @@ impl Membership {
 
     /// Answers the pending probes whose target is `node`, now that this node has a link to it.
     pub(super) fn answer_pending_probes(&mut self, env: &mut Env<'_>, node: NodeId) {
-        let of_node = self.suspects.probes.iter_mut().filter(|(key, _)| key.1 == node);
-        let waiting: Vec<(u64, Vec<LinkId>)> =
-            of_node.map(|(key, probe)| (key.0, std::mem::take(&mut probe.askers))).collect();
-        for (nonce, askers) in waiting {
+        for (nonce, askers) in self.suspects.probes.take_askers(node) {
             for link in askers {
                 self.answer_probe(env, link, nonce, true);
             }
@@ -631,48 +537,5 @@ impl Membership {
         if env.links.get(to).is_some_and(Link::is_up) {
             env.cx.send_control(to, ControlFrame::ProbeResult { nonce, answers });
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn key(nonce: u64) -> ProbeKey {
-        (nonce, NodeId::from_bytes([1; 32]))
-    }
-
-    fn probe(first: u64, millis: u64) -> PendingProbe {
-        PendingProbe {
-            askers: Vec::new(),
-            first: Some(LinkId(first)),
-            since: Time::ZERO + Duration::from_millis(millis),
-            answered: false,
-        }
-    }
-
-    #[test]
-    fn probe_flood_by_one_neighbor_does_not_starve_others() {
-        let mut suspects = Suspects::default();
-        for nonce in 0..PROBES_MAX as u64 {
-            assert_eq!(suspects.room_for(LinkId(1)), (true, None));
-            suspects.remember(key(nonce), probe(1, 5000 - nonce));
-        }
-        assert_eq!(suspects.room_for(LinkId(1)), (false, None), "as many as there may be");
-        // Other neighbors evict the first one's probes, oldest first, until the shares are equal.
-        for nonce in 5000..9000 {
-            let (room, instead) = suspects.room_for(LinkId(2));
-            if !room {
-                break;
-            }
-            assert_eq!(instead, Some(key(PROBES_MAX as u64 - 1 - (nonce - 5000))));
-            suspects.forget(instead.unwrap());
-            suspects.remember(key(nonce), probe(2, 0));
-            suspects.check();
-        }
-        let half = PROBES_MAX / 2;
-        assert_eq!(suspects.shares.values().copied().collect::<Vec<_>>(), [half, half]);
-        let (room, instead) = suspects.room_for(LinkId(3));
-        assert!(room && instead.is_some());
     }
 }
