@@ -13,6 +13,10 @@ use crate::failure::Failure;
 use crate::host;
 use crate::objects::{self, Id};
 
+/// The size limit of a call's task. Tens of thousands of calls may wait at once, each with the size of the
+/// largest command that is not boxed, and the module never returns memory.
+const CALL_BYTES_MAX: usize = 1536;
+
 thread_local! {
     /// Dropping a sender cancels its call. The caller limits the number of calls.
     static RUNNING: RefCell<BTreeMap<Id, oneshot::Sender<()>>> = const { RefCell::new(BTreeMap::new()) };
@@ -34,7 +38,7 @@ impl From<Value> for Reply {
 #[wasm_bindgen]
 pub fn call(id: f64, command: &str, payload: Vec<u8>) {
     let command = serde_json::from_str::<Command>(command).map_err(Failure::invalid);
-    peerchannel_runtime::spawn(async move {
+    spawn_call(async move {
         let (cancel, cancelled) = oneshot::channel();
         RUNNING.with_borrow_mut(|running| running.insert(id as Id, cancel));
         let result = tokio::select! {
@@ -48,6 +52,11 @@ pub fn call(id: f64, command: &str, payload: Vec<u8>) {
             Err(failure) => host::reject(id, &failure.to_json()),
         }
     });
+}
+
+fn spawn_call<F: Future<Output = ()> + Send + 'static>(task: F) {
+    const { assert!(size_of::<F>() <= CALL_BYTES_MAX, "box the large futures in `Command::run`") };
+    peerchannel_runtime::spawn(task);
 }
 
 /// Cancels a call if it is still running, and drops the object that it created.

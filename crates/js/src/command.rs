@@ -27,7 +27,7 @@ impl From<Millis> for Duration {
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Command {
     MeshName(String),
-    Join(join::Options),
+    Join(Box<join::Options>),
     Leave(Millis),
     Refresh,
     Members,
@@ -59,7 +59,7 @@ impl Command {
         let done = |()| Value::Null;
         let value = match self {
             Self::MeshName(mesh) => json!(join::mesh_name(&mesh)?),
-            Self::Join(options) => options.join().await?,
+            Self::Join(options) => Box::pin(options.join()).await?,
             Self::Leave(timeout) => done(mesh()?.leave_within(timeout.into()).await?),
             Self::Refresh => done(mesh()?.refresh().await?),
             Self::Members => mesh()?.members().await?.iter().map(values::member).collect(),
@@ -72,7 +72,7 @@ impl Command {
             Self::AdmitByTicket(lifetime, uses) => {
                 json!(mesh()?.admit_by_ticket(lifetime.into(), uses).await?)
             }
-            Self::RevokeTicket(ticket) => done(mesh()?.revoke_ticket(&ticket).await?),
+            Self::RevokeTicket(ticket) => done(Box::pin(mesh()?.revoke_ticket(&ticket)).await?),
             Self::Publish(options) => options.publish(id, payload).await?,
             Self::Committed(receipt) => done(find::<Published>(receipt)?.committed().await?),
             Self::Delivered(receipt, timeout) => {
@@ -80,13 +80,13 @@ impl Command {
                 json!({ "members": reached.members, "of": reached.of })
             }
             Self::Stored(receipt, copies, timeout) => {
-                done(find::<Published>(receipt)?.stored_within(copies, timeout.into()).await?)
+                done(Box::pin(find::<Published>(receipt)?.stored_within(copies, timeout.into())).await?)
             }
-            Self::Subscribe(options) => done(options.subscribe(id).await?),
+            Self::Subscribe(options) => done(Box::pin(options.subscribe(id)).await?),
             Self::ReadMessages(reader) => return subscription::read_messages(reader).await,
             Self::Events => done(subscription::events(id)?),
             Self::ReadEvents(reader) => subscription::read_events(reader).await?,
-            Self::Request(options) => return options.request(payload).await,
+            Self::Request(options) => return Box::pin(options.request(payload)).await,
             Self::Serve(channel, concurrency) => done(request::serve(id, &channel, concurrency)?),
             Self::Accept(server) => return request::accept(id, server).await,
             Self::Answer(request, error) => {

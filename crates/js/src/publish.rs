@@ -40,7 +40,7 @@ impl Options {
         let mesh = objects::mesh()?;
         let channel = mesh.try_channel(&self.channel).map_err(Failure::invalid)?;
         if self.volatile {
-            channel.publish_volatile(self.key, payload).await?;
+            Box::pin(channel.publish_volatile(self.key, payload)).await?;
             return Ok(Value::Null);
         }
         let mut message = channel.message(payload).key(self.key);

@@ -47,6 +47,17 @@ h.test("two pages and a native member exchange messages", async (t) => {
   assert.deepEqual(received, expected);
 });
 
+h.test("thousands of publishes without await all arrive in order", async (t) => {
+  const { native, page } = await pair(t);
+  const texts = h.numbered("n", 8000);
+  await page.evaluate(async (all) => {
+    const chat = mesh.channel("chat");
+    await Promise.all(all.map((text) => chat.publish(text)));
+  }, texts);
+  await native.event({ event: "message", payload: texts.at(-1) });
+  assert.deepEqual(native.received("chat"), texts);
+});
+
 for (const source of ["memory", "an archive"]) {
   h.test(`history, patterns and latest values come from ${source}`, async (t) => {
     const isArchive = source === "an archive";
