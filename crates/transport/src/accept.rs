@@ -75,6 +75,11 @@ async fn handshake(
     share: NetworkShare,
     ready: mpsc::Sender<Connection>,
 ) {
+    let Some(accepting_from) = endpoint.routes.begin_accept(incoming.remote_address()) else {
+        // The client retransmits, and that packet arrives through the tunnel.
+        incoming.ignore();
+        return;
+    };
     let windows = endpoint.windows.grant(&endpoint.config, remote);
     let config = quic::for_peer(&endpoint.server, &endpoint.config, incoming.remote_address(), &windows);
     let watchdog = Arc::<Watchdog>::default();
@@ -91,6 +96,7 @@ async fn handshake(
         }
     };
     drop(share);
+    drop(accepting_from);
     match connection {
         Some(connection) => {
             endpoint.counters.accepted.add(1);

@@ -5,6 +5,8 @@
 //! * A real address maps to (is an *alias* of) at most one tunnel.
 //! * An address that a direct connection or dial uses is *pinned*, and never becomes an alias. The reason is
 //!   that a QUIC client drops packets that do not come from the address that it dialed.
+//! * An address does not become an alias during an incoming handshake from it either. The connection would
+//!   migrate to the tunnel, and its client would drop the packets that then arrive through the relay.
 //! * The table holds no socket. A connection that references the table therefore does not keep the UDP port
 //!   bound.
 
@@ -76,6 +78,9 @@ pub(crate) struct Table {
     /// Number of direct connections and dials that use each real address. No tunnel may claim these
     /// addresses.
     pinned: HashMap<SocketAddr, usize>,
+    /// The source of each incoming handshake in progress. No tunnel may claim these addresses, but unlike
+    /// pinned ones, they are not validated and do not count as contacted.
+    accepting: Vec<SocketAddr>,
     contacted: LruCache<IpAddr, Instant>,
     interceptors: Vec<(&'static [u8], mpsc::Sender<Received>)>,
 }
@@ -96,6 +101,7 @@ impl Routes {
             tunnels_opened: 0,
             aliases: HashMap::new(),
             pinned: HashMap::new(),
+            accepting: Vec::new(),
             contacted: LruCache::sparse(CONTACTED_MAX),
             interceptors: Vec::new(),
         };
@@ -126,11 +132,11 @@ impl Routes {
     }
 
     /// Makes the real address `alias` belong to `tunnel`, so that QUIC sees its datagrams as coming from the
-    /// tunnel. Removes the address from any other tunnel. Returns `false` if a direct connection or dial is
-    /// using the address.
+    /// tunnel. Removes the address from any other tunnel. Returns `false` if a direct connection or handshake
+    /// is using the address.
     pub(crate) fn add_alias(&self, alias: SocketAddr, tunnel: &Arc<TunnelState>) -> bool {
         let (table, alias) = (&mut *self.lock(), canonical(alias));
-        if table.pinned.contains_key(&alias) {
+        if table.pinned.contains_key(&alias) || table.accepting.contains(&alias) {
             return false;
         }
         if let Some(former) = table.aliases.insert(alias, tunnel.clone())
@@ -158,6 +164,19 @@ impl Routes {
             Some(tunnel) => (tunnel.address(), None),
             None => (address, Some(self.pin_in(&mut table, address))),
         }
+    }
+
+    /// Keeps tunnels from claiming `address` during an incoming handshake from it.
+    ///
+    /// Returns `None` if a tunnel has claimed the address since the handshake's first packet arrived. QUIC
+    /// would see the handshake's other packets come from that tunnel.
+    pub(crate) fn begin_accept(self: &Arc<Self>, address: SocketAddr) -> Option<Accepting> {
+        let (mut table, address) = (self.lock(), canonical(address));
+        if table.aliases.contains_key(&address) {
+            return None;
+        }
+        table.accepting.push(address);
+        Some(Accepting { routes: self.clone(), address })
     }
 
     /// Marks a real address as in direct use. No tunnel can claim the address until the guard is dropped.
@@ -255,6 +274,22 @@ impl Drop for Pinned {
     }
 }
 
+/// A guard that marks an address as the source of an incoming handshake.
+#[derive(Debug)]
+pub(crate) struct Accepting {
+    routes: Arc<Routes>,
+    address: SocketAddr,
+}
+
+impl Drop for Accepting {
+    fn drop(&mut self) {
+        let accepting = &mut self.routes.lock().accepting;
+        if let Some(index) = accepting.iter().position(|other| *other == self.address) {
+            accepting.swap_remove(index);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -276,6 +311,19 @@ mod tests {
         drop(pinned);
         assert!(tunnel.accept_direct(at(1)));
         assert_eq!(routes.begin_dial(at(1)).0, tunnel.address(), "a later dial goes through the tunnel");
+    }
+
+    #[test]
+    fn address_serves_either_an_incoming_handshake_or_a_tunnel() {
+        let (routes, _) = Routes::new();
+        let tunnel = routes.open_tunnel(at(1));
+        let (first, second) = (routes.begin_accept(at(1)), routes.begin_accept(at(1)));
+        drop(first);
+        assert!(!tunnel.accept_direct(at(1)));
+        drop(second);
+        assert!(!routes.lock().has_contacted(at(1)));
+        assert!(tunnel.accept_direct(at(1)));
+        assert!(routes.begin_accept(at(1)).is_none());
     }
 
     #[test]

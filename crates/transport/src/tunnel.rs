@@ -80,7 +80,7 @@ impl Tunnel {
     /// Makes this tunnel accept UDP datagrams from `address` as coming from its peer. The caller must have
     /// verified that the peer receives datagrams at `address`.
     ///
-    /// Returns `false` if a connection or a dial is using `address` directly, without a tunnel.
+    /// Returns `false` if a connection or a handshake is using `address` directly, without a tunnel.
     #[must_use]
     pub fn accept_direct(&self, address: SocketAddr) -> bool {
         self.routes.add_alias(address, &self.state)

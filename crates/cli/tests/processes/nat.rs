@@ -82,7 +82,9 @@ fn ticket_works_behind_nat_after_the_nodes_it_lists_have_left() {
     let [first, second, third] =
         [Access::Home, Access::Home, Access::Symmetric].map(|access| lab.host(access).unwrap());
     let mut gone = node(&first, &uri);
-    let ticket = run(on(&first, &format!("invite m --open --resolver {uri}")), "", ONLINE).stdout;
+    let invite = run(on(&first, &format!("invite m --open --resolver {uri}")), "", ONLINE);
+    invite.expect(0, &[]);
+    let ticket = invite.stdout;
     gone.send(&json!({ "cmd": "leave" }));
     gone.wait_end(ONLINE);
     let ann = node(&first, &uri);

@@ -1,12 +1,14 @@
 //! Tests of endpoints and connections: authentication, dial errors and closing.
 
 use std::net::Ipv4Addr;
+use std::pin::pin;
 use std::time::Duration;
 
 use peerchannel_security::Identity;
 use peerchannel_transport::{
     BindError, CloseReason, ConnectError, ConnectionLost, Endpoint, EndpointConfig, StreamError,
 };
+use tokio::net::UdpSocket;
 
 use crate::support::*;
 
@@ -98,7 +100,7 @@ async fn default_config_listens_on_all_addresses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dial_to_silent_or_invalid_address_fails() {
-    let silent = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let mut hasty = config();
     hasty.handshake_timeout = Duration::from_millis(200);
     let a = Endpoint::bind(&Identity::generate(), hasty).unwrap();
@@ -231,4 +233,24 @@ async fn close_ends_once_the_peer_has_confirmed_despite_a_cancelled_dial() {
     pair.a.close().await;
     assert!(pair.at_b.is_closed());
     assert!(start.elapsed() < timeout, "waited for the dial to drain");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tunnel_cannot_claim_the_source_of_an_incoming_handshake() {
+    let a = Endpoint::bind(&Identity::generate(), config()).unwrap();
+    let b = Endpoint::bind(&Identity::generate(), config()).unwrap();
+    // The test forwards only what the dialer sends, so the handshake stays in progress.
+    let near = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let far = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let mut dial = pin!(a.connect(near.local_addr().unwrap(), None));
+    let (mut from_a, mut from_b) = ([0; 2048], [0; 2048]);
+    loop {
+        tokio::select! {
+            ended = &mut dial => panic!("the dial ended before the server answered: {ended:?}"),
+            Ok(length) = near.recv(&mut from_a) => far.send_to(&from_a[..length], b.local_address()).await.unwrap(),
+            _ = far.recv(&mut from_b) => break,
+        };
+    }
+    let source = far.local_addr().unwrap();
+    assert!(!b.open_tunnel(source).accept_direct(source));
 }
