@@ -4,11 +4,11 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chacha20::ChaCha8Rng;
 use peerchannel_resolver_service::{Answer, Registry, RegistryConfig};
 use peerchannel_wire::{
     DhtEntry, DhtSlot, MeshKey, NodeAddress, NodeId, RegistrationId, ResolverReply, ResolverRequest, limits,
 };
-use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng as _;
 
 use crate::steps::{push, steps};

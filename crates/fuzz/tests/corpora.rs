@@ -6,8 +6,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use chacha20::ChaCha8Rng;
 use peerchannel_fuzz::Target;
-use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
 /// Runs a target's known inputs and `mutants` mutated copies. The seed is fixed, so failures are

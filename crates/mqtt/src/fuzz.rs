@@ -285,7 +285,7 @@ mod tests {
     #[test]
     fn random_scripts_keep_the_invariants() {
         for seed in 0..300 {
-            let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
+            let mut rng = chacha20::ChaCha8Rng::seed_from_u64(seed);
             let input: Vec<u8> = (0..200)
                 .flat_map(|_| [rng.random_range(0..3) << 4 | rng.random_range(1..16), rng.random()])
                 .collect();

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel_transport::DatagramSocket;
-use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand_chacha::ChaCha8Rng;
+use chacha20::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
 /// A random number generator that is derived from the node's seed and serves a single purpose.

@@ -12,9 +12,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use chacha20::ChaCha8Rng;
 use peerchannel_mesh::{Config, DeliveryLane, Event, History, Node, Past, PastItem, Role};
 use peerchannel_wire::{Features, MemberName};
-use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
 use crate::world::{World, channel, node_id};

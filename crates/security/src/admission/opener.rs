@@ -5,11 +5,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chacha20::ChaCha20Rng;
 use peerchannel_wire::{
     AdmissionFrame, AdmissionRefusal, Features, Hello, HelloCredential, HelloReply, MemberCertificate,
     MemberName, MeshId, NodeId, ReplyCredential,
 };
-use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng as _;
 use zeroize::Zeroizing;
 

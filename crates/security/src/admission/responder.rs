@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chacha20::ChaCha20Rng;
 use peerchannel_wire::{
     AdmissionFrame, AdmissionRefusal, FormerProof, GrantTerms, Hello, HelloCredential, HelloReply,
     MemberCertificate, MemberName, MeshId, NodeId, PasswordKey, ReplyCredential,
 };
-use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng as _;
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;

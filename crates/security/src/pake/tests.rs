@@ -13,11 +13,11 @@
 
 use std::convert::Infallible;
 
+use chacha20::ChaCha20Rng;
 use pakery_core::crypto::CpaceGroup as _;
 use pakery_cpace::generator::{calculate_generator, generator_string};
 use pakery_cpace::transcript::{derive_isk, transcript_ir};
 use proptest::prelude::*;
-use rand_chacha::ChaCha20Rng;
 use rand_core::{SeedableRng as _, TryCryptoRng, TryRng};
 
 use super::*;

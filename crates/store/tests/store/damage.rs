@@ -6,12 +6,12 @@ use std::fs;
 use std::num::NonZeroU64;
 use std::time::{Duration, UNIX_EPOCH};
 
+use chacha20::ChaCha8Rng;
 use peerchannel_store::{Answer, Changes, Limits, Log as _, Loss, Store, StoreFolder};
 use peerchannel_wire::{
     Channels, DamagedBatch, DamagedValue, LoggedBatch, ReplayQuery, ReplayReply, Scan, StreamRange,
 };
 use rand::{RngExt as _, SeedableRng as _};
-use rand_chacha::ChaCha8Rng;
 use tempfile::TempDir;
 
 use crate::common::{

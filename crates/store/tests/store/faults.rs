@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel_store::{ClockReading, Disk as _, Limits, Log as _, SimulatedDisk, Store, StoreError};
 use peerchannel_wire::{Channels, MeshId, ReplayQuery, Scan};
 use rand::{RngExt as _, SeedableRng as _};
-use rand_chacha::ChaCha8Rng;
 
 use crate::common::{
     MESH, batch, changes, contents, copy_of, entry, everything, files, history, keep, on, open, scrub,

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel_store::{
     Changes, Disk as _, Limits, Log as _, OutboxEntry, Rules, SimulatedDisk, Store, StoreError,
 };
@@ -13,7 +14,6 @@ use peerchannel_wire::{
     Channels, GrantId, MemberFacts, MemberName, PublisherRecord, ReplayQuery, Revocation, Scan, Signature,
 };
 use rand::{RngExt as _, SeedableRng as _};
-use rand_chacha::ChaCha8Rng;
 
 use crate::common::{
     MESH, batch, changes, contents, copy_of, find, flip, history, on, open, seq, stream, values,

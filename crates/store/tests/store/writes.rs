@@ -8,9 +8,9 @@ use std::fs;
 use std::ops::Range;
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel_store::{Changes, ClockReading, Limits, Rules, Store};
 use rand::{RngExt as _, SeedableRng as _};
-use rand_chacha::ChaCha8Rng;
 use tempfile::TempDir;
 
 use crate::common::{batch, changes, files, keep, open, stream};

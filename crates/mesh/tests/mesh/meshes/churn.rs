@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel_mesh::{Config, Event};
-use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
 use crate::world::{World, node_id};

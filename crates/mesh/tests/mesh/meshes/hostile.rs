@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chacha20::ChaCha8Rng;
 use peerchannel_mesh::{Config, Event, Input, LinkId, LinkOpened, Output};
 use peerchannel_wire::limits::{CHUNK_BYTES, SEQUENCE_MAX};
 use peerchannel_wire::{
@@ -15,7 +16,6 @@ use peerchannel_wire::{
     RefuseReason, RollCall, Route, Sequence, Signature, StreamId, StreamRange, StreamTimeline, Supply, Tree,
     TreeProbe, UnsignedBatch, Welcome,
 };
-use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
 use crate::world::{World, address, node_id, sign, through_codec};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel_mesh::{Candidate, Config, Event, Input, Node, Role};
-use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
 use crate::grown::grown;

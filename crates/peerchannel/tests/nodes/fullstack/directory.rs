@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel::NodeId;
 use peerchannel::resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError};
 use rand::seq::IteratorRandom;
-use rand_chacha::ChaCha8Rng;
 
 /// Maximum number of nodes in one response.
 pub(crate) const ANSWERS: usize = 8;

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chacha20::ChaCha8Rng;
 use peerchannel::{Config, Identity, Incoming, MemberLoss, Mesh, MeshEvent, Node, NodeId};
 use peerchannel_simnet::{Conditions, Network, Traffic};
 use rand::RngExt;
 use rand::{SeedableRng, seq::IteratorRandom};
-use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel::{MemberStatus, Mesh, MeshEvent, NodeId};
 use rand::RngExt;
-use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, advance, sleep};
 
 use super::world::{World, ms};

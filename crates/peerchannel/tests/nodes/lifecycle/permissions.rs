@@ -10,10 +10,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use chacha20::ChaCha8Rng;
 use peerchannel::security::{MemberCredential, create_sealed_mesh};
 use peerchannel::{Cursor, History, Incoming, Join, Mesh, PublishError, SimulatedDisk, StoreOptions};
 use rand::{RngExt as _, SeedableRng as _};
-use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::oracle::Verdict;

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel::{Identity, Mesh, Role};
 use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 

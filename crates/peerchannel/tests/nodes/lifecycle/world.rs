@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use chacha20::ChaCha8Rng;
 use peerchannel::resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError};
 use peerchannel::{Config, Join, Mesh, NodeId};
 use peerchannel_simnet::{Conditions, Network};
 use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha8Rng;
 use tokio::time::Instant;
 
 pub(crate) const fn ms(count: u64) -> Duration {

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+use chacha20::ChaCha8Rng;
 use peerchannel::Mesh;
 use peerchannel::channel::MESSAGE_ID_WINDOW;
 use peerchannel_work::{Consumer, ConsumerEvent, Group, Job};
 use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha8Rng;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep};

@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel::{History, Join};
 use peerchannel_simnet::Conditions;
 use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep};
 
 use self::faults::Archives;

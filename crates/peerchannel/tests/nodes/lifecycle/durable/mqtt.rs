@@ -12,12 +12,12 @@ mod client;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use chacha20::ChaCha8Rng;
 use mqtt_proto::QoS;
 use mqtt_proto::v5::{ConnectReasonCode, Packet, Publish};
 use peerchannel::{Limits, Mesh, SimulatedDisk, StoreOptions};
 use peerchannel_mqtt::{Broker, BrokerOptions};
 use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::client::{Client, clean, persistent, text};

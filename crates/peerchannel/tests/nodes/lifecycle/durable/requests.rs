@@ -9,10 +9,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chacha20::ChaCha8Rng;
 use peerchannel::request::Outcome;
 use peerchannel::{Mesh, NodeId, RequestError};
 use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
