@@ -381,13 +381,18 @@ impl Membership {
     /// together, so the probes must not be flooded at once.
     fn postpone_probe(&mut self, cx: &mut Context, now: Time, node: NodeId) {
         let members = u32::try_from(self.members.alive()).unwrap_or(u32::MAX);
-        let due = now + cx.rng.within(EXCUSED_SPREAD_PER_MEMBER * members);
-        if self.refuting.has_refuted_within(now, REPORTED_RECENTLY) {
-            // Dead links have timed out by then, so one vouch is enough.
-            self.set_suspect(cx, node, Stage::Doubted, due + EXCUSED_IF_REPORTED, Asked::Last);
+        let spread = EXCUSED_SPREAD_PER_MEMBER * members;
+        // After either delay, dead links have timed out, so one vouch is enough.
+        let (delay, asked) = if self.refuting.has_refuted_within(now, REPORTED_RECENTLY) {
+            (EXCUSED_IF_REPORTED, Asked::Last)
+        } else if spread > VOUCHED_AGAIN {
+            // Second probes would overlap with the first ones, and double their rate.
+            (VOUCHED_AGAIN, Asked::Last)
         } else {
-            self.set_suspect(cx, node, Stage::Doubted, due, Asked::First);
-        }
+            (Duration::ZERO, Asked::First)
+        };
+        let due = now + delay + cx.rng.within(spread);
+        self.set_suspect(cx, node, Stage::Doubted, due, asked);
     }
 
     fn declare_failed(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {

@@ -164,6 +164,26 @@ fn node_spreads_the_probes_for_links_that_it_lost_in_a_network_change() {
     assert!(delays[6] - delays[0] > SECOND, "{delays:?}");
 }
 
+/// Section 3.10, waking up: a large mesh that wakes together could not carry repeated probes.
+#[test]
+fn node_in_a_large_mesh_probes_once_for_each_link_that_it_lost_in_a_network_change() {
+    let mut stage = linked(&no_audits(), 8, |_| ());
+    for first in (200..500).step_by(50) {
+        stage.report_alive(1, first..first + 50);
+    }
+    stage.run_for(MINUTE);
+    stage.mute.extend(2..=8);
+    let changed = stage.now;
+    stage.input(Input::NetworkChanged);
+    stage.run_for(MINUTE);
+    for lost in 2..=8 {
+        let probes = stage.probes_sent(1, lost);
+        assert_eq!(probes.len(), 1, "{probes:?}");
+        assert!(probes[0].since(changed) >= 15 * SECOND, "{probes:?}");
+        assert!(!stage.reported_failed(lost));
+    }
+}
+
 /// Section 3.10, waking up.
 #[test]
 fn node_queries_resolvers_immediately_after_waking_or_a_network_change() {
