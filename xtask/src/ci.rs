@@ -5,40 +5,76 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::process::{self, cargo, target_dir, xtask};
-use crate::{codegen, compat, cross, js, lint, npm, python, test, tidy, web};
+use crate::{codegen, compat, cross, js, lint, python, test, tidy, web};
 
-/// The name and function of a step.
-type Step = (&'static str, fn() -> Result<(), String>);
+/// A check, and what it needs.
+#[derive(Clone, Copy)]
+struct Step {
+    name: &'static str,
+    /// Returns the reason to skip the check on this machine, if any.
+    missing: fn() -> Result<Option<String>, String>,
+    check: fn() -> Result<(), String>,
+}
+
+/// Returns a step that fails if a tool is missing.
+const fn step(name: &'static str, check: fn() -> Result<(), String>) -> Step {
+    Step { name, missing: || Ok(None), check }
+}
+
+impl Step {
+    const fn skipped_if(self, missing: fn() -> Result<Option<String>, String>) -> Self {
+        Self { missing, ..self }
+    }
+
+    fn run(self) -> Outcome {
+        let result = (self.missing)().and_then(|missing| match missing {
+            Some(reason) => Ok(Outcome::Skipped(reason)),
+            None => (self.check)().map(|()| Outcome::Passed),
+        });
+        result.unwrap_or_else(|why| {
+            eprintln!("{}: {why}", self.name);
+            Outcome::Failed
+        })
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Outcome {
+    Passed,
+    Skipped(String),
+    Failed,
+}
 
 const LINTS: &[Step] = &[
-    ("fmt", lint::format),
-    ("tidy", tidy::run),
-    ("codegen --check", || codegen::run(codegen::Mode::Check)),
-    ("python lint", || unless(python::missing(), python::lint)),
-    ("web lint", || unless(npm::missing(), web::lint)),
-    ("js lint", || unless(npm::missing(), js::lint)),
-    ("deny", || unless(lint::missing_for_deny(), lint::deny)),
-    ("clippy", lint::clippy),
-    ("clippy for wasm32", || unless(cross::missing(&[cross::WASM])?, || cross::lint_wasm(&target_dir()?))),
-    ("clippy of benches", lint::benchmarks),
+    step("fmt", lint::format),
+    step("tidy", tidy::run),
+    step("codegen --check", || codegen::run(codegen::Mode::Check)),
+    step("python lint", python::lint),
+    step("web lint", web::lint),
+    step("js lint", js::lint),
+    step("deny", lint::deny).skipped_if(|| Ok(lint::missing_for_deny())),
+    step("clippy", lint::clippy),
+    step("clippy for wasm32", || cross::lint_wasm(&target_dir()?))
+        .skipped_if(|| cross::missing(&[cross::WASM])),
+    step("clippy of benches", lint::benchmarks),
 ];
 
 /// The steps of `ci` that follow the lints.
 const QUICK: &[Step] = &[
-    ("test", || test::run(&[])),
+    step("test", || test::run(&[])),
     // Each release had the whole API of the one before, so the newest stands for all.
-    ("compat api", || unless(compat::missing(), || compat::run(&["api", "--release", "latest"]))),
+    step("compat api", || compat::run(&["api", "--release", "latest"])),
 ];
 
 /// The steps of `ci --full` that follow the lints.
 const FULL: &[Step] = &[
-    ("docs", lint::docs),
-    ("cross", || unless(cross::missing(&cross::SYSTEMS)?, || cross::lint_systems(&target_dir()?))),
-    ("test --full", test_full),
-    ("js test --fresh", || unless(js::missing_for_fresh_test()?, test_fresh_package)),
-    ("fresh seeds", test_fresh_seeds),
-    ("compat mesh", || compat::run(&["mesh"])),
-    ("compat api", || unless(compat::missing(), || compat::run(&["api"]))),
+    step("docs", lint::docs),
+    step("cross", || cross::lint_systems(&target_dir()?)).skipped_if(|| cross::missing(&cross::SYSTEMS)),
+    step("test --full", test_full),
+    step("js test --fresh", test_fresh_package).skipped_if(js::missing_for_fresh_test),
+    step("fresh seeds", test_fresh_seeds),
+    step("compat mesh", || compat::run(&["mesh"])),
+    step("compat api", || compat::run(&["api"])),
 ];
 
 /// The lifecycle tests, and the number of fresh seeds that each gets.
@@ -65,32 +101,27 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
 
 /// Runs every step even if one fails, so that one run reports all failures.
 fn run_steps(steps: &[Step]) -> Result<(), String> {
-    let mut outcomes: Vec<(&str, Duration, bool)> = Vec::new();
-    for (name, step) in steps {
-        eprintln!("\n== {name}");
+    let mut outcomes: Vec<(&str, Duration, Outcome)> = Vec::new();
+    for step in steps {
+        eprintln!("\n== {}", step.name);
         let begun = Instant::now();
-        let outcome = step();
-        if let Err(why) = &outcome {
-            eprintln!("{name}: {why}");
-        }
-        outcomes.push((name, begun.elapsed(), outcome.is_ok()));
+        let outcome = step.run();
+        outcomes.push((step.name, begun.elapsed(), outcome));
     }
     println!("\n{:<18}{:>9}  outcome", "step", "seconds");
     let mut failed = Vec::new();
-    for (name, took, passed) in outcomes {
-        println!("{name:<18}{:>9.1}  {}", took.as_secs_f64(), if passed { "ok" } else { "FAILED" });
-        if !passed {
-            failed.push(name);
+    for (name, took, outcome) in outcomes {
+        print!("{name:<18}{:>9.1}  ", took.as_secs_f64());
+        match outcome {
+            Outcome::Passed => println!("ok"),
+            Outcome::Skipped(reason) => println!("SKIPPED: {reason}"),
+            Outcome::Failed => {
+                println!("FAILED");
+                failed.push(name);
+            }
         }
     }
     if failed.is_empty() { Ok(()) } else { Err(format!("{} failed", failed.join(", "))) }
-}
-
-/// Runs a step, or skips it if a prerequisite is `missing`.
-fn unless(missing: Option<String>, step: fn() -> Result<(), String>) -> Result<(), String> {
-    let Some(reason) = missing else { return step() };
-    eprintln!("skipped: {reason}");
-    Ok(())
 }
 
 /// Runs all tests. If a fresh build of the npm package follows, the embedded one gets only the tests of what
@@ -133,9 +164,15 @@ mod tests {
             RAN.store(true, Ordering::Relaxed);
             Ok(())
         };
-        let outcome = run_steps(&[("first", || Err("broken".into())), ("last", last)]);
+        let outcome = run_steps(&[step("first", || Err("broken".into())), step("last", last)]);
         assert_eq!(outcome.unwrap_err(), "first failed");
         assert!(RAN.load(Ordering::Relaxed));
+    }
+
+    #[test]
+    fn step_without_its_tool_is_skipped_instead_of_passed() {
+        let step = step("check", || Err("it ran".into())).skipped_if(|| Ok(Some("no tool".into())));
+        assert_eq!(step.run(), Outcome::Skipped("no tool".into()));
     }
 
     #[test]

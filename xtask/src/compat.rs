@@ -11,7 +11,7 @@ use std::path::{self, Path};
 
 use self::release::{PINS, Pin, Release};
 use crate::process::{self, at};
-use crate::{js, npm, python, test};
+use crate::{js, python, test};
 
 /// Environment variable that sets the cache directory for release builds. The default is `target/compat`.
 const CACHE: &str = "PEERCHANNEL_COMPAT_CACHE";
@@ -89,11 +89,6 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     }
     println!("compat: passed against {}", versions(options.pins));
     Ok(())
-}
-
-/// Returns the reason why this machine cannot run the `api` check, if any.
-pub(crate) fn missing() -> Option<String> {
-    api::missing().or_else(python::missing).or_else(npm::missing)
 }
 
 fn versions(pins: &[Pin]) -> String {

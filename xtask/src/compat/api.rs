@@ -45,7 +45,7 @@ pub(super) fn check(releases: &[Release], target_dir: &Path) -> Result<(), Strin
 }
 
 /// Returns the reason why this machine cannot run the check, if any.
-pub(super) fn missing() -> Option<String> {
+fn missing() -> Option<String> {
     let is_installed = cargo(&["semver-checks", "--version"]).output().is_ok_and(|ran| ran.status.success());
     (!is_installed)
         .then(|| "cargo-semver-checks is missing: run `cargo install --locked cargo-semver-checks`".into())
