@@ -355,6 +355,26 @@ async fn new_group_can_skip_old_messages_and_remembers_its_start() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn close_waits_for_a_slow_archive_to_save_the_start_of_a_new_group() {
+    let mut world = World::new().await;
+    let mut consumer = billing(&world.join().await).start(Start::New).until_caught_up().join().unwrap();
+    assert!(consumer.next().await.is_none());
+    world.network.hold(address(0));
+    assert!(timeout(5 * SECOND, consumer.close()).await.is_err());
+    world.network.restore(address(0));
+    consumer.close().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_reports_a_start_that_no_archive_has_stored() {
+    let mut world = World::new().await;
+    let mut consumer = billing(&world.join().await).start(Start::New).until_caught_up().join().unwrap();
+    assert!(consumer.next().await.is_none());
+    world.network.silence(address(0));
+    assert_eq!(consumer.close().await, Err(GroupError::StartUnsaved));
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_group_gets_messages_published_before_its_election() {
     let mut world = World::new().await;
     world.publish(0..1).await;

@@ -146,7 +146,8 @@ impl Consumer {
     /// Call it before leaving the mesh. Cancel safe: a later call continues.
     ///
     /// # Errors
-    /// [`GroupError::Unsaved`], [`GroupError::Incomplete`], or the error that had already stopped the worker.
+    /// [`GroupError::Unsaved`], [`GroupError::StartUnsaved`], [`GroupError::Incomplete`], or the error that had
+    /// already stopped the worker.
     pub async fn close(&mut self) -> Result<(), GroupError> {
         if self.stop.is_some() {
             self.worker.drain();

@@ -183,6 +183,12 @@ pub enum GroupError {
     /// This member may not read the group's channels, or use the channels that coordinate the group.
     #[error(transparent)]
     Forbidden(#[from] peerchannel::error::MissingRight),
+    /// The worker of a new group with a later [`Start`] than the oldest message has stopped, and no archive has
+    /// confirmed where the group starts. The next run may choose a later start, and skip the messages in between.
+    #[error(
+        "the start of the new group was not saved, so its next run may start later: an archive must be running and have free disk space"
+    )]
+    StartUnsaved,
 }
 
 /// The validated options of a worker.

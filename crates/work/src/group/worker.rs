@@ -43,6 +43,8 @@ struct State {
     expects_jobs: bool,
     /// Whether the worker stopped as caught up although messages may be missing.
     may_have_missed: bool,
+    /// Whether this node's dispatcher has stopped without saving where a new group starts.
+    is_start_unsaved: bool,
     /// Why the worker has stopped, unless the application closed it.
     failure: Option<GroupError>,
     recorder: Recorder,
@@ -60,6 +62,7 @@ impl Worker {
             link: None,
             expects_jobs: false,
             may_have_missed: false,
+            is_start_unsaved: false,
             failure: None,
             recorder,
         };
@@ -113,6 +116,7 @@ impl Worker {
         match (state.failure.clone(), state.reports.unsaved()) {
             (Some(failure), _) => Err(failure),
             (None, 0) if state.may_have_missed => Err(GroupError::Incomplete),
+            (None, 0) if state.is_start_unsaved => Err(GroupError::StartUnsaved),
             (None, 0) => Ok(()),
             (None, unsaved) => Err(GroupError::Unsaved(unsaved)),
         }
@@ -178,6 +182,10 @@ impl Worker {
 
     pub(super) fn emit(&self, event: ConsumerEvent) {
         self.update(|state| state.push_event(event));
+    }
+
+    pub(super) fn note_start_unsaved(&self) {
+        self.update(|state| state.is_start_unsaved = true);
     }
 
     pub(super) fn note_dead_letter(&self, DeadLetter { job, reason }: &DeadLetter, to: &ChannelName) {

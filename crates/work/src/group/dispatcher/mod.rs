@@ -26,7 +26,7 @@ use super::progress::{CONFIRM_TIMEOUT, Progress};
 use super::reader::{Read, Reader};
 use super::schedule::{JOBS_MAX, Schedule};
 use super::worker::Worker;
-use super::{ConsumerEvent, GroupError, Settings, dead_letter};
+use super::{ConsumerEvent, GroupError, Settings, Start, dead_letter};
 use crate::ledger::LEASE;
 
 /// Time for which a new dispatcher waits for a member that only the checkpoint lists as a worker (a guess).
@@ -38,6 +38,10 @@ const DEAD_LETTERS_MAX: usize = 64;
 
 /// Maximum number of messages read before the dispatcher serves its links again.
 const READ_BURST: usize = 512;
+
+/// Number of attempts to save the final checkpoint of a group whose start is not saved yet. They take about as
+/// long as a worker waits for its results to be saved.
+const START_SAVE_ATTEMPTS: usize = 10;
 
 /// The longest sleep. It keeps a deadline within the range of `Instant`.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
@@ -67,6 +71,8 @@ struct Dispatcher {
     announced: BTreeSet<NodeId>,
     /// Whether every known worker has attached or timed out, so that jobs can be assigned.
     has_started: bool,
+    /// Whether the group starts at a time that no checkpoint records yet. The next run would choose a later one.
+    is_start_unsaved: bool,
     /// The place from which a new reader must start.
     restart: Option<Place>,
 }
@@ -107,6 +113,7 @@ impl Dispatcher {
             }
         }
         let saver = Saver::new(checkpoints.iter().any(|checkpoint| !checkpoint.is_final));
+        let is_start_unsaved = checkpoints.is_empty() && settings.start != Start::Oldest;
         Ok(Self {
             settings,
             worker,
@@ -119,6 +126,7 @@ impl Dispatcher {
             dead_letters: JoinSet::new(),
             announced: BTreeSet::new(),
             has_started: false,
+            is_start_unsaved,
             restart: None,
         })
     }
@@ -154,11 +162,12 @@ impl Dispatcher {
                     self.on_link_ended(worker);
                     self.links.open(worker, stream);
                 }
-                saved = self.saver.saved() => {
-                    if let Err(problem) = saved {
+                saved = self.saver.saved() => match saved {
+                    Ok(()) => self.is_start_unsaved = false,
+                    Err(problem) => {
                         self.worker.emit(ConsumerEvent::Warning(format!("progress is not saved: {problem}")));
                     }
-                }
+                },
                 checkpoint = self.progress.next() => self.merge(&checkpoint.ok_or(GroupError::Left)?),
                 Some(Ok(position)) = self.dead_letters.join_next() => {
                     self.schedule.on_dead_letter_stored(position);
@@ -379,14 +388,24 @@ impl Dispatcher {
             }
             self.schedule.remove_worker(self.began.elapsed(), self.settings.mesh.node_id());
             if let Some(checkpoint) = self.checkpoint() {
-                let last = Checkpoint { is_final: true, ..checkpoint };
-                let saving = self.progress.save(&last, self.needs_archive());
-                if timeout(2 * CONFIRM_TIMEOUT, saving).await.is_ok_and(|saved| saved.is_ok()) {
-                    self.links.receipts().send();
-                }
+                self.save_final(&Checkpoint { is_final: true, ..checkpoint }).await;
             }
         }
         let _ = timeout(CONFIRM_TIMEOUT, self.links.finish()).await;
         self.checkpoint()
+    }
+
+    async fn save_final(&mut self, checkpoint: &Checkpoint) {
+        let attempts = if self.is_start_unsaved { START_SAVE_ATTEMPTS } else { 1 };
+        for _ in 0..attempts {
+            let saving = self.progress.save(checkpoint, self.needs_archive());
+            if timeout(2 * CONFIRM_TIMEOUT, saving).await.is_ok_and(|saved| saved.is_ok()) {
+                self.links.receipts().send();
+                return;
+            }
+        }
+        if self.is_start_unsaved {
+            self.worker.note_start_unsaved();
+        }
     }
 }
