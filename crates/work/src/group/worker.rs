@@ -115,8 +115,8 @@ impl Worker {
         let state = self.lock();
         match (state.failure.clone(), state.reports.unsaved()) {
             (Some(failure), _) => Err(failure),
-            (None, 0) if state.may_have_missed => Err(GroupError::Incomplete),
             (None, 0) if state.is_start_unsaved => Err(GroupError::StartUnsaved),
+            (None, 0) if state.may_have_missed => Err(GroupError::Incomplete),
             (None, 0) => Ok(()),
             (None, unsaved) => Err(GroupError::Unsaved(unsaved)),
         }

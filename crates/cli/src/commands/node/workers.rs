@@ -30,10 +30,9 @@ pub(super) struct Workers {
     // The name of each running worker's group, and a sender whose drop stops the worker.
     running: Vec<(String, oneshot::Sender<()>)>,
     is_leaving: watch::Sender<bool>,
-    // Each task returns the number of its worker's results that were not saved.
-    tasks: JoinSet<usize>,
-    // The sum of those numbers for the tasks that were joined.
-    unsaved: usize,
+    tasks: JoinSet<Unsaved>,
+    // The sum for the tasks that were joined.
+    unsaved: Unsaved,
     last_id: u64,
     jobs: Jobs,
     lines: Lines,
@@ -45,7 +44,7 @@ impl Workers {
             running: Vec::new(),
             is_leaving: watch::Sender::new(false),
             tasks: JoinSet::new(),
-            unsaved: 0,
+            unsaved: Unsaved::default(),
             last_id: 0,
             jobs: Jobs::default(),
             lines,
@@ -101,13 +100,13 @@ impl Workers {
     /// Stops all workers, fails their unfinished jobs, and waits until their results are saved.
     ///
     /// # Errors
-    /// Fails if any worker of this process has not saved a result.
+    /// Fails if any worker of this process has not saved a result, or the start of a new group.
     pub(super) async fn close(&mut self) -> Result<(), Failure> {
         self.running.clear();
         self.is_leaving.send_replace(true);
         let join_all = async {
             while let Some(ended) = self.tasks.join_next().await {
-                self.unsaved += ended.unwrap_or_default();
+                self.unsaved.add(ended.unwrap_or_default());
             }
         };
         if timeout(CLOSE_TIMEOUT, join_all).await.is_err() {
@@ -116,17 +115,38 @@ impl Workers {
                 "stdout is not being read: left without saving the results of jobs",
             ));
         }
-        match self.unsaved {
-            0 => Ok(()),
-            jobs => Err(Failure::runtime(GroupError::Unsaved(jobs).to_string())),
-        }
+        self.unsaved.check().map_err(|error| Failure::runtime(error.to_string()))
     }
 
     fn remove_ended(&mut self) {
         while let Some(ended) = self.tasks.try_join_next() {
-            self.unsaved += ended.unwrap_or_default();
+            self.unsaved.add(ended.unwrap_or_default());
         }
         self.running.retain(|(_, stop)| !stop.is_closed());
+    }
+}
+
+/// What stopped workers have failed to save.
+#[derive(Clone, Copy, Default)]
+struct Unsaved {
+    results: usize,
+    group_start: bool,
+}
+
+impl Unsaved {
+    fn add(&mut self, other: Self) {
+        self.results += other.results;
+        self.group_start |= other.group_start;
+    }
+
+    fn check(self) -> Result<(), GroupError> {
+        if self.results > 0 {
+            return Err(GroupError::Unsaved(self.results));
+        }
+        if self.group_start {
+            return Err(GroupError::StartUnsaved);
+        }
+        Ok(())
     }
 }
 
@@ -166,13 +186,13 @@ struct Worker {
 }
 
 impl Worker {
-    /// Reports jobs until the worker is stopped, and then closes it. Returns the number of unsaved results.
+    /// Reports jobs until the worker is stopped, and then closes it.
     async fn run(
         mut self,
         reference: Option<Value>,
         mut stopped: oneshot::Receiver<()>,
         mut is_leaving: watch::Receiver<bool>,
-    ) -> usize {
+    ) -> Unsaved {
         if let Some(reference) = reference.clone() {
             let _ = self.lines.line(Line::Ok { reference, cmd: "consume" }.text()).await;
         }
@@ -192,13 +212,14 @@ impl Worker {
             _ = is_leaving.wait_for(|is_leaving| *is_leaving) => {}
         }
         self.fail_unfinished();
-        let detail = self.consumer.close().await.err().map(|error| error.to_string());
+        let error = self.consumer.close().await.err();
         while let Some(event) = self.consumer.next().await {
             self.report(event).await;
         }
         let stats = self.consumer.stats();
+        let detail = error.as_ref().map(GroupError::to_string);
         let _ = self.lines.line(GroupLine::stopped(reference, &self.group, stats, detail).text()).await;
-        stats.unsaved
+        Unsaved { results: stats.unsaved, group_start: error == Some(GroupError::StartUnsaved) }
     }
 
     async fn report(&self, event: ConsumerEvent) {

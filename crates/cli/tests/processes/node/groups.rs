@@ -84,3 +84,17 @@ fn leaving_saves_acknowledgements_and_fails_unfinished_jobs() {
     let invalid = json!({ "cmd": "consume", "group": "a/b", "channel": "c" });
     assert_eq!(error_reason(&mut second, invalid), "consume");
 }
+
+#[test]
+fn leaving_fails_if_the_start_of_a_new_group_is_not_saved() {
+    let place = Place::open();
+    let store = place.path("archive");
+    let without_room_for_progress = ["--store", store.to_str().unwrap(), "--keep", "$groups/#,bytes=1"];
+    let archive = place.node_with("archive", &[], &without_room_for_progress);
+    let mut worker = place.node("worker", &[&archive.addr()]);
+    worker.send(&json!({ "cmd": "consume", "group": "g", "channel": "c", "start": "new" }));
+    worker.wait("group_warning", ONLINE);
+    worker.send(&json!({ "cmd": "leave" }));
+    assert_eq!(worker.wait_end(ONLINE * 10).0.code(), Some(1));
+    assert!(worker.stderr().contains("the start of the new group was not saved"), "{}", worker.stderr());
+}
