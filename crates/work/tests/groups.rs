@@ -375,6 +375,44 @@ async fn close_reports_a_start_that_no_archive_has_stored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn close_before_the_election_saves_the_start_of_a_new_group() {
+    let mut world = World::new().await;
+    world.publish(0..1).await;
+    sleep(100 * SECOND).await;
+    let mesh = world.join().await;
+    billing(&mesh).start(Start::New).join().unwrap().close().await.unwrap();
+    mesh.leave().await;
+    world.publish(1..2).await;
+    sleep(100 * SECOND).await;
+    let mut second = billing(&world.join().await).start(Start::New).join().unwrap();
+    assert_eq!(job(&mut second).await.text(), "1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_warns_if_it_cannot_learn_whether_the_group_is_new() {
+    let mut world = World::new().await;
+    world.network.silence(address(0));
+    let mut consumer = billing(&world.join().await).start(Start::New).join().unwrap();
+    timeout(5 * SECOND, consumer.close()).await.unwrap().unwrap();
+    assert!(consumer.next().await.unwrap().to_string().contains("its start is not saved"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_waits_once_for_results_and_the_start_of_a_new_group() {
+    let mut world = World::new().await;
+    world.stop_archive().await;
+    let without_room = Limits::default().bytes(1);
+    let store = StoreOptions::on_disk(world.disk.clone()).keep("$groups/#".parse().unwrap(), without_room);
+    let store = store.keep("orders".parse().unwrap(), Limits::default());
+    world.archive = Some(world.on_host(0).resolver("none").store_with(store).await.unwrap());
+    let mut consumer = billing(&world.join().await).start(Start::New).join().unwrap();
+    sleep(SECOND).await;
+    world.publish(0..1).await;
+    job(&mut consumer).await.ack();
+    assert_eq!(timeout(25 * SECOND, consumer.close()).await.unwrap(), Err(GroupError::Unsaved(1)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_group_gets_messages_published_before_its_election() {
     let mut world = World::new().await;
     world.publish(0..1).await;

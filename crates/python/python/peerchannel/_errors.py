@@ -43,7 +43,7 @@ class TaskFailed(WorkError):
 
 
 class GroupError(Error):
-    """A consumer's results were not saved, it was replaced, or the groups cannot be listed."""
+    """A consumer's progress was not saved, it was replaced, or the groups cannot be listed."""
 
 
 class TicketError(Error):

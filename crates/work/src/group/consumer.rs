@@ -19,6 +19,10 @@ use super::{GroupError, Job, Settings};
 /// dispatcher after a lease has expired.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The part of [`CLOSE_TIMEOUT`] for which a worker waits to learn whether its group is new (a guess). It covers
+/// the first election and the loading of the group's progress.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// A running worker of a consumer group, created by [`Group::join`](super::Group::join). Like every handle, it
 /// keeps this node in the mesh.
 ///
@@ -60,7 +64,8 @@ pub enum ConsumerEvent {
 
 impl Consumer {
     pub(super) fn start(settings: Settings, concurrency: usize, until_caught_up: bool) -> Self {
-        let worker = Arc::new(Worker::new(concurrency, until_caught_up, Recorder::new(&settings)));
+        let worker =
+            Arc::new(Worker::new(concurrency, settings.start, until_caught_up, Recorder::new(&settings)));
         let (stop, stopped) = oneshot::channel();
         let supervisor = tokio::spawn(Supervisor::start(settings, worker.clone(), stopped));
         Self { worker, stop: Some(stop), supervisor: Some(supervisor) }
@@ -141,7 +146,7 @@ impl Consumer {
     }
 
     /// Stops the worker without repeating any job. Takes no more jobs, waits for the results of those that the
-    /// application holds, and then waits up to 20 s until the results are saved.
+    /// application holds, and then waits up to 20 s until the results and the start of a new group are saved.
     ///
     /// Call it before leaving the mesh. Cancel safe: a later call continues.
     ///
@@ -152,7 +157,7 @@ impl Consumer {
         if self.stop.is_some() {
             self.worker.drain();
             self.worker.idle().await;
-            let _ = timeout(CLOSE_TIMEOUT, self.worker.settled()).await;
+            let _ = timeout(CLOSE_TIMEOUT, self.saved()).await;
             self.stop.take().map(|stop| stop.send(()));
         }
         if let Some(supervisor) = &mut self.supervisor {
@@ -165,6 +170,15 @@ impl Consumer {
             }
         }
         self.worker.outcome()
+    }
+
+    /// Waits until the results and the start of a new group are saved.
+    async fn saved(&self) {
+        if timeout(LOAD_TIMEOUT, self.worker.start_known()).await.is_err() {
+            let warning = "stopping before the group's progress was loaded: if the group is new, its start is not saved";
+            self.worker.emit(ConsumerEvent::Warning(warning.into()));
+        }
+        self.worker.settled().await;
     }
 
     /// Returns this worker's counters.

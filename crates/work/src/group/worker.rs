@@ -14,7 +14,7 @@ use super::position::Position;
 use super::reports::Reports;
 use super::schedule::{DeadLetter, JOBS_MAX};
 use super::stats::{ConsumerStats, Recorder};
-use super::{ConsumerEvent, GroupError, Job};
+use super::{ConsumerEvent, GroupError, Job, Start};
 
 /// Maximum number of events other than jobs that wait for the application. Further ones are dropped, and then
 /// reported by their number.
@@ -25,6 +25,18 @@ pub(super) struct Worker {
     until_caught_up: bool,
     state: Mutex<State>,
     changed: Notify,
+}
+
+/// Whether the group's next run would start where this one did. It would not if the group is new, starts at a
+/// time such as "now", and has no checkpoint yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StartState {
+    /// The worker has not learned yet whether the group is new.
+    Unknown,
+    /// The dispatcher on this node has yet to save the first checkpoint.
+    Unsaved,
+    /// The start is saved, needs no saving, or is up to the dispatcher on another node.
+    Settled,
 }
 
 #[derive(Debug)]
@@ -43,15 +55,14 @@ struct State {
     expects_jobs: bool,
     /// Whether the worker stopped as caught up although messages may be missing.
     may_have_missed: bool,
-    /// Whether this node's dispatcher has stopped without saving where a new group starts.
-    is_start_unsaved: bool,
+    start: StartState,
     /// Why the worker has stopped, unless the application closed it.
     failure: Option<GroupError>,
     recorder: Recorder,
 }
 
 impl Worker {
-    pub(super) fn new(slots: usize, until_caught_up: bool, recorder: Recorder) -> Self {
+    pub(super) fn new(slots: usize, start: Start, until_caught_up: bool, recorder: Recorder) -> Self {
         let state = State {
             slots,
             jobs: VecDeque::new(),
@@ -62,7 +73,7 @@ impl Worker {
             link: None,
             expects_jobs: false,
             may_have_missed: false,
-            is_start_unsaved: false,
+            start: if start == Start::Oldest { StartState::Settled } else { StartState::Unknown },
             failure: None,
             recorder,
         };
@@ -104,9 +115,17 @@ impl Worker {
         self.wait_for(|state| (state.reports.running() == 0 || state.failure.is_some()).then_some(())).await;
     }
 
-    /// Waits until all results are saved, and no job is on its way to this worker.
+    /// Waits until the worker knows whether it must save the group's start.
+    pub(super) async fn start_known(&self) {
+        self.wait_for(|state| (state.start != StartState::Unknown || state.failure.is_some()).then_some(()))
+            .await;
+    }
+
+    /// Waits until all results and the start of a new group are saved, and no job is on its way to this worker.
     pub(super) async fn settled(&self) {
-        let is_settled = |state: &State| state.reports.unsaved() == 0 && !state.expects_jobs;
+        let is_settled = |state: &State| {
+            state.reports.unsaved() == 0 && state.start != StartState::Unsaved && !state.expects_jobs
+        };
         self.wait_for(|state| (is_settled(state) || state.failure.is_some()).then_some(())).await;
     }
 
@@ -115,7 +134,7 @@ impl Worker {
         let state = self.lock();
         match (state.failure.clone(), state.reports.unsaved()) {
             (Some(failure), _) => Err(failure),
-            (None, 0) if state.is_start_unsaved => Err(GroupError::StartUnsaved),
+            (None, 0) if state.start == StartState::Unsaved => Err(GroupError::StartUnsaved),
             (None, 0) if state.may_have_missed => Err(GroupError::Incomplete),
             (None, 0) => Ok(()),
             (None, unsaved) => Err(GroupError::Unsaved(unsaved)),
@@ -184,8 +203,8 @@ impl Worker {
         self.update(|state| state.push_event(event));
     }
 
-    pub(super) fn note_start_unsaved(&self) {
-        self.update(|state| state.is_start_unsaved = true);
+    pub(super) fn set_start(&self, start: StartState) {
+        self.update(|state| state.start = start);
     }
 
     pub(super) fn note_dead_letter(&self, DeadLetter { job, reason }: &DeadLetter, to: &ChannelName) {

@@ -93,8 +93,9 @@ fn leaving_fails_if_the_start_of_a_new_group_is_not_saved() {
     let archive = place.node_with("archive", &[], &without_room_for_progress);
     let mut worker = place.node("worker", &[&archive.addr()]);
     worker.send(&json!({ "cmd": "consume", "group": "g", "channel": "c", "start": "new" }));
-    worker.wait("group_warning", ONLINE);
+    let is_failed_save = |warning: &Value| warning["detail"].as_str().unwrap().contains("not saved");
+    worker.wait_from(0, "group_warning", ONLINE, is_failed_save);
     worker.send(&json!({ "cmd": "leave" }));
-    assert_eq!(worker.wait_end(ONLINE * 10).0.code(), Some(1));
+    assert_eq!(worker.wait_end(ONLINE * 3).0.code(), Some(1));
     assert!(worker.stderr().contains("the start of the new group was not saved"), "{}", worker.stderr());
 }

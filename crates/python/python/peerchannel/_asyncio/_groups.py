@@ -202,8 +202,9 @@ class Consumer:
         3 s for the results. During any exception it logs its own error instead of raising it.
 
         Raises:
-            GroupError: Results were not saved, so those jobs may run again. Or a later consumer of
-                the same group on this node has replaced this one.
+            GroupError: Results were not saved, so those jobs may run again. Or the start of a new
+                group was not saved, or a later consumer of the same group on this node has replaced
+                this one.
         """
         await self.__aexit__(None, None, None)
 

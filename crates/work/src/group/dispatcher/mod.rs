@@ -25,7 +25,7 @@ use super::position::Position;
 use super::progress::{CONFIRM_TIMEOUT, Progress};
 use super::reader::{Read, Reader};
 use super::schedule::{JOBS_MAX, Schedule};
-use super::worker::Worker;
+use super::worker::{StartState, Worker};
 use super::{ConsumerEvent, GroupError, Settings, Start, dead_letter};
 use crate::ledger::LEASE;
 
@@ -38,10 +38,6 @@ const DEAD_LETTERS_MAX: usize = 64;
 
 /// Maximum number of messages read before the dispatcher serves its links again.
 const READ_BURST: usize = 512;
-
-/// Number of attempts to save the final checkpoint of a group whose start is not saved yet. They take about as
-/// long as a worker waits for its results to be saved.
-const START_SAVE_ATTEMPTS: usize = 10;
 
 /// The longest sleep. It keeps a deadline within the range of `Instant`.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
@@ -71,8 +67,6 @@ struct Dispatcher {
     announced: BTreeSet<NodeId>,
     /// Whether every known worker has attached or timed out, so that jobs can be assigned.
     has_started: bool,
-    /// Whether the group starts at a time that no checkpoint records yet. The next run would choose a later one.
-    is_start_unsaved: bool,
     /// The place from which a new reader must start.
     restart: Option<Place>,
 }
@@ -98,6 +92,8 @@ pub(super) async fn run(
 impl Dispatcher {
     async fn load(settings: Arc<Settings>, worker: Arc<Worker>) -> Result<Self, GroupError> {
         let (progress, mut checkpoints) = Progress::load(&settings, &worker).await?;
+        let is_start_new = checkpoints.is_empty() && settings.start != Start::Oldest;
+        worker.set_start(if is_start_new { StartState::Unsaved } else { StartState::Settled });
         checkpoints.sort_by_key(|checkpoint| std::cmp::Reverse(checkpoint.place.preference()));
         let place = checkpoints.first().map(|checkpoint| &checkpoint.place);
         let reader = Reader::open(&settings, place).await?;
@@ -113,7 +109,6 @@ impl Dispatcher {
             }
         }
         let saver = Saver::new(checkpoints.iter().any(|checkpoint| !checkpoint.is_final));
-        let is_start_unsaved = checkpoints.is_empty() && settings.start != Start::Oldest;
         Ok(Self {
             settings,
             worker,
@@ -126,7 +121,6 @@ impl Dispatcher {
             dead_letters: JoinSet::new(),
             announced: BTreeSet::new(),
             has_started: false,
-            is_start_unsaved,
             restart: None,
         })
     }
@@ -163,7 +157,7 @@ impl Dispatcher {
                     self.links.open(worker, stream);
                 }
                 saved = self.saver.saved() => match saved {
-                    Ok(()) => self.is_start_unsaved = false,
+                    Ok(()) => self.worker.set_start(StartState::Settled),
                     Err(problem) => {
                         self.worker.emit(ConsumerEvent::Warning(format!("progress is not saved: {problem}")));
                     }
@@ -388,24 +382,15 @@ impl Dispatcher {
             }
             self.schedule.remove_worker(self.began.elapsed(), self.settings.mesh.node_id());
             if let Some(checkpoint) = self.checkpoint() {
-                self.save_final(&Checkpoint { is_final: true, ..checkpoint }).await;
+                let last = Checkpoint { is_final: true, ..checkpoint };
+                let saving = self.progress.save(&last, self.needs_archive());
+                if timeout(2 * CONFIRM_TIMEOUT, saving).await.is_ok_and(|saved| saved.is_ok()) {
+                    self.links.receipts().send();
+                    self.worker.set_start(StartState::Settled);
+                }
             }
         }
         let _ = timeout(CONFIRM_TIMEOUT, self.links.finish()).await;
         self.checkpoint()
-    }
-
-    async fn save_final(&mut self, checkpoint: &Checkpoint) {
-        let attempts = if self.is_start_unsaved { START_SAVE_ATTEMPTS } else { 1 };
-        for _ in 0..attempts {
-            let saving = self.progress.save(checkpoint, self.needs_archive());
-            if timeout(2 * CONFIRM_TIMEOUT, saving).await.is_ok_and(|saved| saved.is_ok()) {
-                self.links.receipts().send();
-                return;
-            }
-        }
-        if self.is_start_unsaved {
-            self.worker.note_start_unsaved();
-        }
     }
 }
