@@ -73,6 +73,15 @@ impl World {
         self.archive.take().unwrap().leave().await;
     }
 
+    /// Restarts the archive with a limit that no checkpoint fits.
+    async fn refuse_progress(&mut self) {
+        self.stop_archive().await;
+        let without_room = Limits::default().bytes(1);
+        let store = StoreOptions::on_disk(self.disk.clone()).keep("$groups/#".parse().unwrap(), without_room);
+        let store = store.keep("orders".parse().unwrap(), Limits::default());
+        self.archive = Some(self.on_host(0).resolver("none").store_with(store).await.unwrap());
+    }
+
     fn prepare(&mut self) -> Join {
         self.hosts += 1;
         self.on_host(self.hosts).resolver(format!("static:{}", address(0)))
@@ -389,27 +398,36 @@ async fn close_before_the_election_saves_the_start_of_a_new_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn close_warns_if_it_cannot_learn_whether_the_group_is_new() {
+async fn close_reports_an_unsaved_start_if_the_mesh_is_unreachable() {
     let mut world = World::new().await;
     world.network.silence(address(0));
     let mut consumer = billing(&world.join().await).start(Start::New).join().unwrap();
-    timeout(5 * SECOND, consumer.close()).await.unwrap().unwrap();
-    assert!(consumer.next().await.unwrap().to_string().contains("its start is not saved"));
+    assert_eq!(consumer.close().await, Err(GroupError::StartUnsaved));
 }
 
 #[tokio::test(start_paused = true)]
 async fn close_waits_once_for_results_and_the_start_of_a_new_group() {
     let mut world = World::new().await;
-    world.stop_archive().await;
-    let without_room = Limits::default().bytes(1);
-    let store = StoreOptions::on_disk(world.disk.clone()).keep("$groups/#".parse().unwrap(), without_room);
-    let store = store.keep("orders".parse().unwrap(), Limits::default());
-    world.archive = Some(world.on_host(0).resolver("none").store_with(store).await.unwrap());
+    world.refuse_progress().await;
     let mut consumer = billing(&world.join().await).start(Start::New).join().unwrap();
     sleep(SECOND).await;
     world.publish(0..1).await;
     job(&mut consumer).await.ack();
     assert_eq!(timeout(25 * SECOND, consumer.close()).await.unwrap(), Err(GroupError::Unsaved(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_worker_of_a_new_group_reports_its_unsaved_start() {
+    let mut world = World::new().await;
+    world.refuse_progress().await;
+    let mut dispatcher = billing(&world.join().await).start(Start::New).join().unwrap();
+    sleep(5 * SECOND).await;
+    let mut follower = billing(&world.join().await).start(Start::New).join().unwrap();
+    let mut successor = billing(&world.join().await).start(Start::New).join().unwrap();
+    sleep(5 * SECOND).await;
+    for worker in [&mut follower, &mut dispatcher, &mut successor] {
+        assert_eq!(worker.close().await, Err(GroupError::StartUnsaved));
+    }
 }
 
 #[tokio::test(start_paused = true)]

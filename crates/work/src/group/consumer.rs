@@ -19,10 +19,6 @@ use super::{GroupError, Job, Settings};
 /// dispatcher after a lease has expired.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The part of [`CLOSE_TIMEOUT`] for which a worker waits to learn whether its group is new (a guess). It covers
-/// the first election and the loading of the group's progress.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// A running worker of a consumer group, created by [`Group::join`](super::Group::join). Like every handle, it
 /// keeps this node in the mesh.
 ///
@@ -146,7 +142,7 @@ impl Consumer {
     }
 
     /// Stops the worker without repeating any job. Takes no more jobs, waits for the results of those that the
-    /// application holds, and then waits up to 20 s until the results and the start of a new group are saved.
+    /// application holds, and then waits up to 20 s until the results and the group's start are saved.
     ///
     /// Call it before leaving the mesh. Cancel safe: a later call continues.
     ///
@@ -157,7 +153,7 @@ impl Consumer {
         if self.stop.is_some() {
             self.worker.drain();
             self.worker.idle().await;
-            let _ = timeout(CLOSE_TIMEOUT, self.saved()).await;
+            let _ = timeout(CLOSE_TIMEOUT, self.worker.settled()).await;
             self.stop.take().map(|stop| stop.send(()));
         }
         if let Some(supervisor) = &mut self.supervisor {
@@ -170,15 +166,6 @@ impl Consumer {
             }
         }
         self.worker.outcome()
-    }
-
-    /// Waits until the results and the start of a new group are saved.
-    async fn saved(&self) {
-        if timeout(LOAD_TIMEOUT, self.worker.start_known()).await.is_err() {
-            let warning = "stopping before the group's progress was loaded: if the group is new, its start is not saved";
-            self.worker.emit(ConsumerEvent::Warning(warning.into()));
-        }
-        self.worker.settled().await;
     }
 
     /// Returns this worker's counters.

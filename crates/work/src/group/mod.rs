@@ -183,10 +183,11 @@ pub enum GroupError {
     /// This member may not read the group's channels, or use the channels that coordinate the group.
     #[error(transparent)]
     Forbidden(#[from] peerchannel::error::MissingRight),
-    /// The worker of a new group with a later [`Start`] than the oldest message has stopped, and no archive has
-    /// confirmed where the group starts. The next run may choose a later start, and skip the messages in between.
+    /// A worker with a later [`Start`] than the oldest message has stopped before any of the group's progress was
+    /// confirmed. If the group is new, its next run would choose a later start and skip the messages in between,
+    /// unless that run uses [`Start::Since`].
     #[error(
-        "the start of the new group was not saved, so its next run may start later: an archive must be running and have free disk space"
+        "the group's start was not saved: an archive must be running and have free disk space; if the group is new, its next run skips messages unless it starts since the time of this one"
     )]
     StartUnsaved,
 }

@@ -20,7 +20,7 @@ use super::dispatcher::{self, Arrival, Ending};
 use super::election::{self, Election, Roster, has_departed};
 use super::link::{self, Duplex, JOB_FRAME_MAX};
 use super::names::Names;
-use super::worker::{StartState, Worker};
+use super::worker::Worker;
 use super::{GroupError, Settings};
 
 /// The first and the longest delay before a worker connects to its dispatcher again (a guess).
@@ -184,7 +184,6 @@ impl Connector {
         loop {
             match channel.open_stream(dispatcher).await {
                 Ok(stream) if self.settings.names.check_worker(stream.rights()).is_ok() => {
-                    self.worker.set_start(StartState::Settled);
                     self.serve(stream).await;
                 }
                 Ok(_) => _ = self.absent.try_send(dispatcher),

@@ -27,18 +27,6 @@ pub(super) struct Worker {
     changed: Notify,
 }
 
-/// Whether the group's next run would start where this one did. It would not if the group is new, starts at a
-/// time such as "now", and has no checkpoint yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StartState {
-    /// The worker has not learned yet whether the group is new.
-    Unknown,
-    /// The dispatcher on this node has yet to save the first checkpoint.
-    Unsaved,
-    /// The start is saved, needs no saving, or is up to the dispatcher on another node.
-    Settled,
-}
-
 #[derive(Debug)]
 struct State {
     /// The worker's concurrency, or 0 once it takes no more jobs.
@@ -55,7 +43,9 @@ struct State {
     expects_jobs: bool,
     /// Whether the worker stopped as caught up although messages may be missing.
     may_have_missed: bool,
-    start: StartState,
+    /// Whether the group's next run could start later than this one. That lasts until a dispatcher confirms a
+    /// checkpoint: one that it has only loaded may come from a member's memory.
+    is_start_unsaved: bool,
     /// Why the worker has stopped, unless the application closed it.
     failure: Option<GroupError>,
     recorder: Recorder,
@@ -73,7 +63,7 @@ impl Worker {
             link: None,
             expects_jobs: false,
             may_have_missed: false,
-            start: if start == Start::Oldest { StartState::Settled } else { StartState::Unknown },
+            is_start_unsaved: start != Start::Oldest,
             failure: None,
             recorder,
         };
@@ -115,17 +105,10 @@ impl Worker {
         self.wait_for(|state| (state.reports.running() == 0 || state.failure.is_some()).then_some(())).await;
     }
 
-    /// Waits until the worker knows whether it must save the group's start.
-    pub(super) async fn start_known(&self) {
-        self.wait_for(|state| (state.start != StartState::Unknown || state.failure.is_some()).then_some(()))
-            .await;
-    }
-
-    /// Waits until all results and the start of a new group are saved, and no job is on its way to this worker.
+    /// Waits until all results and the group's start are saved, and no job is on its way to this worker.
     pub(super) async fn settled(&self) {
-        let is_settled = |state: &State| {
-            state.reports.unsaved() == 0 && state.start != StartState::Unsaved && !state.expects_jobs
-        };
+        let is_settled =
+            |state: &State| state.reports.unsaved() == 0 && !state.is_start_unsaved && !state.expects_jobs;
         self.wait_for(|state| (is_settled(state) || state.failure.is_some()).then_some(())).await;
     }
 
@@ -134,7 +117,7 @@ impl Worker {
         let state = self.lock();
         match (state.failure.clone(), state.reports.unsaved()) {
             (Some(failure), _) => Err(failure),
-            (None, 0) if state.start == StartState::Unsaved => Err(GroupError::StartUnsaved),
+            (None, 0) if state.is_start_unsaved => Err(GroupError::StartUnsaved),
             (None, 0) if state.may_have_missed => Err(GroupError::Incomplete),
             (None, 0) => Ok(()),
             (None, unsaved) => Err(GroupError::Unsaved(unsaved)),
@@ -176,6 +159,7 @@ impl Worker {
                     Frame::Job(job) => state.on_job(job),
                     Frame::Saved(count) => {
                         state.reports.on_saved(count);
+                        state.is_start_unsaved = false;
                         state.warning.clear();
                     }
                     Frame::Drained(_) => state.expects_jobs = false,
@@ -201,10 +185,6 @@ impl Worker {
 
     pub(super) fn emit(&self, event: ConsumerEvent) {
         self.update(|state| state.push_event(event));
-    }
-
-    pub(super) fn set_start(&self, start: StartState) {
-        self.update(|state| state.start = start);
     }
 
     pub(super) fn note_dead_letter(&self, DeadLetter { job, reason }: &DeadLetter, to: &ChannelName) {

@@ -97,5 +97,5 @@ fn leaving_fails_if_the_start_of_a_new_group_is_not_saved() {
     worker.wait_from(0, "group_warning", ONLINE, is_failed_save);
     worker.send(&json!({ "cmd": "leave" }));
     assert_eq!(worker.wait_end(ONLINE * 3).0.code(), Some(1));
-    assert!(worker.stderr().contains("the start of the new group was not saved"), "{}", worker.stderr());
+    assert!(worker.stderr().contains("the group's start was not saved"), "{}", worker.stderr());
 }

@@ -25,8 +25,8 @@ use super::position::Position;
 use super::progress::{CONFIRM_TIMEOUT, Progress};
 use super::reader::{Read, Reader};
 use super::schedule::{JOBS_MAX, Schedule};
-use super::worker::{StartState, Worker};
-use super::{ConsumerEvent, GroupError, Settings, Start, dead_letter};
+use super::worker::Worker;
+use super::{ConsumerEvent, GroupError, Settings, dead_letter};
 use crate::ledger::LEASE;
 
 /// Time for which a new dispatcher waits for a member that only the checkpoint lists as a worker (a guess).
@@ -92,8 +92,6 @@ pub(super) async fn run(
 impl Dispatcher {
     async fn load(settings: Arc<Settings>, worker: Arc<Worker>) -> Result<Self, GroupError> {
         let (progress, mut checkpoints) = Progress::load(&settings, &worker).await?;
-        let is_start_new = checkpoints.is_empty() && settings.start != Start::Oldest;
-        worker.set_start(if is_start_new { StartState::Unsaved } else { StartState::Settled });
         checkpoints.sort_by_key(|checkpoint| std::cmp::Reverse(checkpoint.place.preference()));
         let place = checkpoints.first().map(|checkpoint| &checkpoint.place);
         let reader = Reader::open(&settings, place).await?;
@@ -156,12 +154,11 @@ impl Dispatcher {
                     self.on_link_ended(worker);
                     self.links.open(worker, stream);
                 }
-                saved = self.saver.saved() => match saved {
-                    Ok(()) => self.worker.set_start(StartState::Settled),
-                    Err(problem) => {
+                saved = self.saver.saved() => {
+                    if let Err(problem) = saved {
                         self.worker.emit(ConsumerEvent::Warning(format!("progress is not saved: {problem}")));
                     }
-                },
+                }
                 checkpoint = self.progress.next() => self.merge(&checkpoint.ok_or(GroupError::Left)?),
                 Some(Ok(position)) = self.dead_letters.join_next() => {
                     self.schedule.on_dead_letter_stored(position);
@@ -386,7 +383,6 @@ impl Dispatcher {
                 let saving = self.progress.save(&last, self.needs_archive());
                 if timeout(2 * CONFIRM_TIMEOUT, saving).await.is_ok_and(|saved| saved.is_ok()) {
                     self.links.receipts().send();
-                    self.worker.set_start(StartState::Settled);
                 }
             }
         }
