@@ -404,12 +404,16 @@ impl<U: Uplink> Engine<U> {
     pub(crate) fn on_retained(&mut self, message: Message, date_ms: u64) {
         let message = Arc::new(message);
         if !self.publisher.retained().update(message.clone(), date_ms, self.cx.now.ms) {
-            self.cx.report(
-                Incident::Lost(1),
-                &message.topic,
-                format_args!("there are too many retained messages"),
-            );
+            self.report_unretained(&message);
         }
+    }
+
+    fn report_unretained(&mut self, message: &Message) {
+        self.cx.report(
+            Incident::Lost(1),
+            &message.topic,
+            format_args!("there are too many retained messages"),
+        );
     }
 
     pub(crate) fn on_loss(&mut self, count: u64, cause: &dyn std::fmt::Display) {
@@ -557,6 +561,9 @@ impl<U: Uplink> Engine<U> {
                 id,
                 Fault::new(DisconnectReasonCode::KeepAliveTimeout, "the client has exceeded its keep-alive"),
             );
+        }
+        for message in self.publisher.retained().settle(now.ms) {
+            self.report_unretained(&message);
         }
         self.sessions.expire(&mut self.cx);
         self.sessions.hub_mut().compact(&mut self.cx);

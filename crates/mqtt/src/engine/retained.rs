@@ -1,7 +1,8 @@
 //! This listener's copy of the retained messages, which the mesh keeps as latest values.
 //!
 //! The mesh decides which of two values wins. A local publish applies at once, though, so that a client that
-//! subscribes after its acknowledgement gets it. Until the mesh echoes that publish, what the mesh yields is older.
+//! subscribes after its acknowledgement gets it. What the mesh yields before it echoes that publish is usually older,
+//! and is set aside. It applies if the echo does not come, because the mesh does not yield a superseded value.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -32,6 +33,8 @@ struct Value {
 #[derive(Debug, Default)]
 pub(super) struct Retained {
     values: BTreeMap<Box<str>, Value>,
+    /// For a value that awaits its echo, the last one that the mesh has yielded instead, with its date.
+    rivals: BTreeMap<Box<str>, (Arc<Message>, u64)>,
     bytes: usize,
 }
 
@@ -46,18 +49,27 @@ impl Retained {
     /// Applies a publish of this listener.
     pub(super) fn set_local(&mut self, message: Arc<Message>, now_ms: u64) {
         let date_ms = self.values.get(&*message.topic).map_or(0, |old| old.date_ms);
+        self.rivals.remove(&*message.topic);
         self.insert(Value { message, awaits_echo_until_ms: now_ms + ECHO_TIMEOUT_MS, date_ms });
     }
 
     /// Applies a latest value of the mesh, unless its date is older, as it can be at the start of a new listing.
     /// Returns `false` if there is no room for it.
     pub(super) fn update(&mut self, message: Arc<Message>, date_ms: u64, now_ms: u64) -> bool {
-        let is_outdated = |value: &Value| {
-            let is_echo = value.message.id.zip(message.id).is_some_and(|(own, id)| own.is_up_to(id));
-            date_ms < value.date_ms || (now_ms < value.awaits_echo_until_ms && !is_echo)
-        };
-        if self.values.get(&*message.topic).is_some_and(is_outdated) {
-            return true;
+        if let Some(value) = self.values.get(&*message.topic) {
+            if date_ms < value.date_ms {
+                return true;
+            }
+            self.rivals.remove(&*message.topic);
+            match value.message.id.zip(message.id) {
+                Some((current, id)) if current.is_up_to(id) => {}
+                Some((current, id)) if id.is_up_to(current) => return true,
+                _ if now_ms < value.awaits_echo_until_ms => {
+                    self.rivals.insert((*message.topic).into(), (message, date_ms));
+                    return true;
+                }
+                _ => {}
+            }
         }
         let has_room = self.has_room(&message.topic, message.payload.len());
         if message.payload.is_empty() || !has_room {
@@ -66,6 +78,18 @@ impl Retained {
             self.insert(Value { message, awaits_echo_until_ms: 0, date_ms });
         }
         has_room
+    }
+
+    /// Applies the values that the mesh has yielded in place of an echo that is now overdue. Returns those for which
+    /// there is no room.
+    pub(super) fn settle(&mut self, now_ms: u64) -> Vec<Arc<Message>> {
+        let mut dropped = Vec::new();
+        for (message, date_ms) in std::mem::take(&mut self.rivals).into_values() {
+            if !self.update(message.clone(), date_ms, now_ms) {
+                dropped.push(message);
+            }
+        }
+        dropped
     }
 
     fn insert(&mut self, value: Value) {
@@ -114,14 +138,64 @@ mod tests {
     use mqtt_proto::v5::Publish;
 
     use super::*;
+    use crate::message::Position;
+
+    const OWN: u64 = 1;
+    const OTHER: u64 = 2;
+
+    fn message(payload: &'static str, series: u64, number: u64) -> Arc<Message> {
+        let packet = Publish::new(QosPid::Level0, "t".try_into().unwrap(), payload.into());
+        Arc::new(Message { id: Some(Position { series, number }), ..Message::new(packet, 0) })
+    }
+
+    fn payloads(retained: &Retained) -> Vec<&[u8]> {
+        retained.matching("t").map(|message| &*message.payload).collect()
+    }
 
     #[test]
     fn value_with_an_older_date_does_not_replace_a_newer_one() {
         let mut retained = Retained::default();
-        for (payload, date_ms, expected) in [("b", 2, "b"), ("a", 1, "b"), ("c", 3, "c")] {
-            let packet = Publish::new(QosPid::Level0, "t".try_into().unwrap(), payload.into());
-            retained.update(Arc::new(Message::new(packet, 0)), date_ms, 0);
-            assert_eq!(retained.matching("t").next().unwrap().payload, expected);
+        for (payload, date_ms, expected) in [("b", 2, b"b"), ("a", 1, b"b"), ("c", 3, b"c")] {
+            retained.update(message(payload, OTHER, date_ms), date_ms, 0);
+            assert_eq!(payloads(&retained), [expected]);
         }
+    }
+
+    #[test]
+    fn value_that_arrives_instead_of_the_echo_applies_after_the_timeout() {
+        for (payload, expected) in [("won", vec![b"won"]), ("", vec![])] {
+            let mut retained = Retained::default();
+            retained.set_local(message("own", OWN, 1), 0);
+            retained.update(message(payload, OTHER, 1), 2, 10);
+            retained.settle(ECHO_TIMEOUT_MS - 1);
+            assert_eq!(payloads(&retained), [b"own"]);
+            retained.settle(ECHO_TIMEOUT_MS);
+            assert_eq!(payloads(&retained), expected);
+        }
+    }
+
+    #[test]
+    fn value_that_a_local_publish_has_superseded_never_applies() {
+        let followers: [fn(&mut Retained); 3] = [
+            |retained| _ = retained.update(message("own", OWN, 2), 3, 20),
+            |retained| _ = retained.update(message("earlier", OWN, 1), 3, 20),
+            |retained| retained.set_local(message("own", OWN, 3), 20),
+        ];
+        for follow in followers {
+            let mut retained = Retained::default();
+            retained.set_local(message("own", OWN, 2), 0);
+            retained.update(message("lost", OTHER, 1), 2, 10);
+            follow(&mut retained);
+            retained.settle(2 * ECHO_TIMEOUT_MS);
+            assert_eq!(payloads(&retained), [b"own"]);
+        }
+    }
+
+    #[test]
+    fn late_echo_of_an_earlier_publish_does_not_replace_a_later_one() {
+        let mut retained = Retained::default();
+        retained.set_local(message("later", OWN, 2), 0);
+        retained.update(message("earlier", OWN, 1), 1, 2 * ECHO_TIMEOUT_MS);
+        assert_eq!(payloads(&retained), [b"later"]);
     }
 }

@@ -4,7 +4,7 @@
 //! requires that:
 //! * the subscriber's persistent session is present whenever a listener accepts it;
 //! * it gets every acknowledged message at least once;
-//! * in the end, both listeners retain the same message.
+//! * in the end, both listeners retain the same messages.
 
 #[path = "../../../../../mqtt/tests/broker/client.rs"]
 mod client;
@@ -90,9 +90,12 @@ impl Clients {
             client.packet().await;
             for _ in 0..self.below(8) {
                 number += 1;
-                let publish =
-                    client.message(&format!("mqtt/{}", number % 3), number.to_string(), QoS::Level1);
-                if client.try_publish(Publish { retain: number % 3 == 0, ..publish }).await == Some(0) {
+                // Each retained topic is written only a few times, so that no later write hides a disagreement.
+                let retain = number % 3 == 0;
+                let topic =
+                    if retain { format!("mqtt/0/{:02}", number / 9) } else { format!("mqtt/{}", number % 3) };
+                let publish = client.message(&topic, number.to_string(), QoS::Level1);
+                if client.try_publish(Publish { retain, ..publish }).await == Some(0) {
                     tracing::info!(number, "an MQTT message was acknowledged");
                     self.acknowledged.borrow_mut().insert(number.to_string());
                 }
@@ -152,8 +155,11 @@ impl Clients {
         client.send(clean("")).await;
         client.packet().await;
         client.subscribe("mqtt/#", mqtt_proto::v5::SubscriptionOptions::new(QoS::Level0)).await;
-        let message = timeout(ms(1000), client.peek()).await.ok().flatten();
-        message.iter().map(text).collect()
+        let mut texts = Vec::new();
+        while let Ok(Some(message)) = timeout(ms(1000), client.peek()).await {
+            texts.push(text(&message));
+        }
+        texts
     }
 
     fn open(&self) -> Client {
