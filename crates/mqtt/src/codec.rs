@@ -2,8 +2,17 @@
 //!
 //! The rest of the crate sees only packets of MQTT 5. This module translates those of MQTT 3.1 and 3.1.1.
 
+use std::borrow::Cow;
+
 use mqtt_proto::v5::{self, ConnectReasonCode, DisconnectReasonCode, ErrorV5, Packet, SubscribeReasonCode};
-use mqtt_proto::{Error, Pid, PollHeader, Protocol, QoS, v3};
+use mqtt_proto::{Error, Pid, PollHeader, QoS, v3};
+
+/// The bit that a Mosquitto bridge sets in the protocol level.
+const BRIDGE: u8 = 0x80;
+
+/// The flags of a CONNECT packet for a will, and for Will Retain.
+const WILL: u8 = 0x04;
+const WILL_RETAIN: u8 = 0x20;
 
 /// The protocol version of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,18 +113,40 @@ impl Frame {
 
     /// Returns the version that a CONNECT packet names, or `None` if it is unknown or not in `bytes` yet.
     pub(crate) fn version(self, bytes: &[u8]) -> Option<Version> {
-        match Protocol::decode(bytes.get(self.header_len..)?, &mut 0).ok()? {
-            Protocol::V500 => Some(Version::V5),
-            Protocol::V310 | Protocol::V311 => Some(Version::V3),
+        let (name, level) = self.protocol(bytes)?;
+        match (name, level) {
+            (b"MQTT", 5) => Some(Version::V5),
+            _ if matches!((name, level & !BRIDGE), (b"MQTT", 4) | (b"MQIsdp", 3)) => Some(Version::V3),
+            _ => None,
         }
+    }
+
+    pub(crate) fn is_from_bridge(self, bytes: &[u8]) -> bool {
+        self.protocol(bytes).is_some_and(|(_, level)| level & BRIDGE != 0)
+    }
+
+    /// Returns the protocol name and level of a CONNECT packet.
+    fn protocol(self, bytes: &[u8]) -> Option<(&[u8], u8)> {
+        let (len, rest) = bytes.get(self.header_len..)?.split_first_chunk()?;
+        let (name, rest) = rest.split_at_checked(u16::from_be_bytes(*len).into())?;
+        Some((name, *rest.first()?))
     }
 
     /// Decodes the packet, which must be complete in `bytes`.
     pub(crate) fn decode(self, bytes: &[u8], version: Version) -> Result<Packet, Fault> {
-        let body = bytes.get(self.header_len..self.len).ok_or(Fault::MALFORMED)?;
+        let mut body = Cow::from(bytes.get(self.header_len..self.len).ok_or(Fault::MALFORMED)?);
+        if self.is_connect()
+            && let Some((name, _)) = self.protocol(bytes)
+            && let Some([level, flags, ..]) = body.to_mut().get_mut(2 + name.len()..)
+        {
+            *level &= !BRIDGE;
+            if *flags & (WILL | WILL_RETAIN) == WILL_RETAIN {
+                return Err(Fault::new(DisconnectReasonCode::MalformedPacket, "Will Retain needs a will"));
+            }
+        }
         match version {
-            Version::V5 => self.decode_as::<v5::Header>(body),
-            Version::V3 => self.decode_as::<v3::Header>(body).and_then(upgrade),
+            Version::V5 => self.decode_as::<v5::Header>(&body).and_then(check_strings),
+            Version::V3 => self.decode_as::<v3::Header>(&body).and_then(upgrade),
         }
     }
 
@@ -132,6 +163,34 @@ impl Frame {
         };
         if offset == body.len() { Ok(packet) } else { Err(Fault::MALFORMED) }
     }
+}
+
+/// Rejects NUL in the text of a property (MQTT-1.5.4-2), which the codec checks only in topics.
+fn check_strings(packet: Packet) -> Result<Packet, Fault> {
+    let has_nul = |pairs: &[v5::UserProperty], text: Option<&str>| {
+        text.is_some_and(|text| text.contains('\0'))
+            || pairs.iter().any(|pair| pair.name.contains('\0') || pair.value.contains('\0'))
+    };
+    let is_invalid = match &packet {
+        Packet::Connect(v5::Connect { properties, last_will, .. }) => {
+            let will = last_will.as_ref().map(|will| &will.properties);
+            has_nul(&properties.user_properties, None)
+                || will.is_some_and(|will| has_nul(&will.user_properties, will.content_type.as_deref()))
+        }
+        Packet::Publish(v5::Publish { properties, .. }) => {
+            has_nul(&properties.user_properties, properties.content_type.as_deref())
+        }
+        Packet::Subscribe(packet) => has_nul(&packet.properties.user_properties, None),
+        Packet::Unsubscribe(packet) => has_nul(&packet.properties.user_properties, None),
+        Packet::Disconnect(v5::Disconnect { properties, .. }) => {
+            has_nul(&properties.user_properties, properties.reason_string.as_deref())
+        }
+        _ => false,
+    };
+    if is_invalid {
+        return Err(Fault::new(DisconnectReasonCode::MalformedPacket, "a property contains NUL"));
+    }
+    Ok(packet)
 }
 
 fn upgrade(packet: v3::Packet) -> Result<Packet, Fault> {

@@ -156,10 +156,17 @@ pub(crate) struct Message {
     /// The position in its stream, or `None` if the mesh cannot replay it.
     pub(crate) id: Option<Position>,
     pub(crate) message_id: Option<MessageId>,
-    /// In a replay, the hash that names the publisher.
-    pub(crate) publisher: Option<u64>,
-    /// In a replay, [`Publication::order`], or 0 without one. `None` if the publisher is a native member.
+    pub(crate) replayed: Option<Replayed>,
+}
+
+/// The origin of a message in a replay.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Replayed {
+    /// The hash that names the publisher.
+    pub(crate) publisher: u64,
+    /// [`Publication::order`], or 0 without one. `None` if the publisher is a native member.
     pub(crate) order: Option<u64>,
+    pub(crate) published_ms: u64,
 }
 
 /// The fields that a message of the mesh and a job of a consumer group have in common.
@@ -189,8 +196,7 @@ impl Message {
             client: None,
             id: None,
             message_id: None,
-            publisher: None,
-            order: None,
+            replayed: None,
         }
     }
 
@@ -214,16 +220,12 @@ impl Message {
     /// Like [`from_mesh`](Self::from_mesh), with the fields that a replay needs.
     pub(crate) fn from_history(message: &peerchannel::Message) -> Option<Self> {
         let number = || message.headers.get(ORDER).and_then(|order| order.parse().ok()).unwrap_or(0);
-        let (publisher, order) =
-            (Some(series(message.from, message.epoch, "")), message.headers.get(QOS).map(|_| number()));
-        Some(Self { publisher, order, ..Self::from_mesh(message)? })
-    }
-
-    /// Returns whether a replayed message is known to precede a publish of a listener, or to be that one.
-    pub(crate) fn is_up_to(&self, publish: Position) -> bool {
-        self.publisher
-            .zip(self.order)
-            .is_some_and(|(series, number)| Position { series, number }.is_up_to(publish))
+        let replayed = Replayed {
+            publisher: series(message.from, message.epoch, ""),
+            order: message.headers.get(QOS).map(|_| number()),
+            published_ms: unix_ms(message.published),
+        };
+        Some(Self { replayed: Some(replayed), ..Self::from_mesh(message)? })
     }
 
     /// Like [`from_mesh`](Self::from_mesh), but the result has no position.

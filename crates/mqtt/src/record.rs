@@ -166,6 +166,9 @@ pub(crate) struct SubscriptionRecord {
     pub(crate) since_number: u64,
     #[prost(uint64, tag = "8")]
     pub(crate) since_ms: u64,
+    /// The publish time before which a replay skips the messages of others, or 0.
+    #[prost(uint64, tag = "9")]
+    pub(crate) skips_before_ms: u64,
 }
 
 /// What a session has received.

@@ -142,10 +142,10 @@ async fn deliver(shared: &Shared, replay: &Replay, messages: Vec<Message>) -> Op
 fn restore_order(messages: Vec<Message>) -> Vec<Message> {
     let (mut places, mut stream_numbers) = (HashMap::<u64, Vec<(u64, usize)>>::new(), HashMap::new());
     for (place, message) in messages.iter().enumerate() {
-        let (Some(id), Some(publisher)) = (message.id, message.publisher) else { continue };
+        let (Some(id), Some(replayed)) = (message.id, message.replayed) else { continue };
         let number = stream_numbers.entry(id.series).or_insert(0);
-        *number = message.order.unwrap_or(0).max(*number);
-        places.entry(publisher).or_default().push((*number, place));
+        *number = replayed.order.unwrap_or(0).max(*number);
+        places.entry(replayed.publisher).or_default().push((*number, place));
     }
     let mut sources: Vec<usize> = (0..messages.len()).collect();
     for places in places.into_values() {

@@ -205,6 +205,10 @@ impl Uplink for MeshUplink {
             || (filter.starts_with('$') && overlaps(&topic::pattern_of(filter)))
     }
 
+    fn is_alone(&self) -> bool {
+        !self.mesh.is_online()
+    }
+
     fn series(&self) -> u64 {
         self.series
     }

@@ -10,7 +10,7 @@ use super::hub::SessionId;
 use crate::codec::{self, Fault, Version};
 
 /// Maximum number of QoS 1 and 2 messages that are unacknowledged in each direction. It fills a link with a
-/// round trip of 25 ms at 10,000 messages per second.
+/// round trip of 25 ms at 10,000 messages per second. A client that sends more is limited by [`REPLIES_MAX`].
 pub(super) const WINDOW: u16 = 256;
 
 /// Maximum number of topic aliases that a client may define (a guess).
@@ -42,19 +42,31 @@ pub(super) struct Peer {
     pub(super) wants_reasons: bool,
 }
 
+impl Peer {
+    /// Appends a reply to `out`, unless it is too large for the client (MQTT-3.1.2-25).
+    fn encode(self, packet: Packet, out: &mut Vec<u8>) {
+        let start = out.len();
+        codec::encode(packet, self.version, out);
+        if out.len() - start > self.packet_max as usize {
+            out.truncate(start);
+        }
+    }
+}
+
 /// Encoded replies that wait for one ticket.
 #[derive(Debug)]
 struct Held {
     ticket: Ticket,
     bytes: Vec<u8>,
-    /// The number of the client's QoS 1 and 2 exchanges that these replies complete.
-    completes: u16,
+    has_suback: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) phase: Phase,
     pub(super) peer: Peer,
+    /// Whether the client is a Mosquitto bridge with MQTT 3, which has no subscription options to ask for.
+    pub(super) is_bridge: bool,
     /// The remote address, for the log.
     pub(super) address: Box<str>,
     /// Bytes that were received but not processed.
@@ -73,8 +85,6 @@ pub(super) struct Connection {
     held: VecDeque<Held>,
     /// The oldest and the newest ticket that this connection waits for.
     awaited: Option<(Ticket, Ticket)>,
-    /// The client's QoS 1 and 2 exchanges that are not complete.
-    exchanges: u16,
     aliases: Vec<Option<TopicName>>,
 }
 
@@ -83,6 +93,7 @@ impl Connection {
         Self {
             phase: Phase::Opened,
             peer: Peer { version: Version::V3, window: WINDOW, packet_max: u32::MAX, wants_reasons: false },
+            is_bridge: false,
             address: address.into(),
             input: Vec::new(),
             blocked_by: None,
@@ -94,7 +105,6 @@ impl Connection {
             ready: Vec::new(),
             held: VecDeque::new(),
             awaited: None,
-            exchanges: 0,
             aliases: Vec::new(),
         }
     }
@@ -127,45 +137,29 @@ impl Connection {
         self.ready.len() >= REPLIES_MAX || self.is_window_full()
     }
 
-    /// MQTT 3 has no flow control, so its clients are limited by their held replies.
+    /// MQTT 3 has no flow control, and some clients of MQTT 5 ignore it, so clients are limited by their held replies.
     fn is_window_full(&self) -> bool {
         self.held.iter().map(|held| held.bytes.len()).sum::<usize>() >= REPLIES_MAX
     }
 
     /// Queues a packet ahead of the held replies.
     pub(super) fn send(&mut self, packet: impl Into<Packet>) {
-        codec::encode(packet.into(), self.peer.version, &mut self.ready);
+        self.peer.encode(packet.into(), &mut self.ready);
     }
 
     /// Queues a reply behind all earlier ones, until `ticket` is confirmed.
     pub(super) fn reply(&mut self, packet: Packet, ticket: Ticket) {
-        let completes = u16::from(match &packet {
-            Packet::Puback(_) | Packet::Pubcomp(_) => true,
-            Packet::Pubrec(pubrec) => pubrec.reason_code as u8 >= 0x80,
-            _ => false,
-        });
         if ticket > self.held.back().map_or(0, |held| held.ticket) {
-            self.held.push_back(Held { ticket, bytes: Vec::new(), completes: 0 });
+            self.held.push_back(Held { ticket, bytes: Vec::new(), has_suback: false });
         }
-        let Some(held) = self.held.back_mut() else {
-            self.exchanges = self.exchanges.saturating_sub(completes);
-            return self.send(packet);
-        };
-        codec::encode(packet, self.peer.version, &mut held.bytes);
-        held.completes = held.completes.saturating_add(completes);
+        let Some(held) = self.held.back_mut() else { return self.send(packet) };
+        held.has_suback |= matches!(packet, Packet::Suback(_));
+        self.peer.encode(packet, &mut held.bytes);
     }
 
-    /// Counts a new QoS 1 or 2 message against this listener's Receive Maximum.
-    pub(super) fn begin_exchange(&mut self) {
-        self.exchanges = self.exchanges.saturating_add(1);
-    }
-
-    pub(super) fn check_window(&self) -> Result<(), Fault> {
-        if self.exchanges >= WINDOW && self.peer.version == Version::V5 {
-            let code = DisconnectReasonCode::ReceiveMaximumExceeded;
-            return Err(Fault::new(code, "more unacknowledged messages than the Receive Maximum"));
-        }
-        Ok(())
+    /// Returns whether messages must wait, because small clients discard those that precede their SUBACK.
+    pub(super) fn owes_suback(&self) -> bool {
+        self.held.iter().any(|held| held.has_suback)
     }
 
     /// Records that the connection waits for a ticket. Returns `false` if it already did.
@@ -187,7 +181,6 @@ impl Connection {
         out.extend(std::mem::take(&mut self.ready));
         while let Some(held) = self.held.pop_front_if(|held| cx.is_confirmed(held.ticket)) {
             out.extend(held.bytes);
-            self.exchanges = self.exchanges.saturating_sub(held.completes);
         }
     }
 

@@ -6,12 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use mqtt_proto::v5::Publish;
 use prost::Message as _;
 
 use super::context::{Context, Effect, Now};
+use super::late_wills::LateWill;
 use super::session::has_passed;
 use crate::record::{
-    CheckpointRecord, ClientKey, Key, ListenerRecord, Owner, Run, SessionRecord, WillRecord,
+    CheckpointRecord, ClientKey, Key, ListenerRecord, Owner, Run, SessionRecord, WillRecord, decode_will,
 };
 
 /// Maximum bytes of all records. It is twice what an archive keeps by default.
@@ -286,13 +288,14 @@ impl Directory {
             .for_each(|run| run.counts = false);
     }
 
-    /// Deletes expired records if it is this listener's turn, and returns the packets of the wills that are due.
-    pub(super) fn clean_up(&mut self, cx: &mut Context) -> Vec<Bytes> {
+    /// Deletes expired records if it is this listener's turn, and returns the wills that are due.
+    pub(super) fn clean_up(&mut self, cx: &mut Context) -> Vec<LateWill> {
         let (now, mut wills) = (cx.now, Vec::new());
         if !self.is_responsible(now) {
             return wills;
         }
         let (mut obsolete, mut used) = (Vec::new(), BTreeSet::new());
+        let mut last_seen = BTreeMap::<Run, u64>::new();
         // Sessions precede floors and listeners, but follow pins.
         let pins_last = || {
             self.records
@@ -301,6 +304,11 @@ impl Directory {
         };
         for (key, Stored { record, run, wall_ms, .. }) in pins_last() {
             let Some(stopped_ms) = self.stopped_ms(*run, now) else { continue };
+            // A published will was written by another listener.
+            if !matches!(record, Record::Will(will) if will.packet.is_empty()) {
+                let last_seen_ms = last_seen.entry(*run).or_default();
+                *last_seen_ms = *wall_ms.max(last_seen_ms);
+            }
             let is_old = now.wall_ms > wall_ms.saturating_add(GARBAGE_AGE_MS)
                 && now.ms > stopped_ms + GARBAGE_DELAY_MS;
             let is_obsolete = match record {
@@ -318,14 +326,36 @@ impl Directory {
         for key in obsolete {
             match self.records.get_mut(&key) {
                 Some(Stored { record: Record::Will(will), wall_ms, .. }) if !will.packet.is_empty() => {
-                    wills.push(std::mem::take(&mut will.packet));
+                    let packet = std::mem::take(&mut will.packet);
+                    let Owner { generation, run } = will.owner;
                     *wall_ms = now.wall_ms;
+                    wills.extend(decode_will(&packet).map(|packet| LateWill {
+                        packet,
+                        connected_ms: generation,
+                        last_seen_ms: last_seen.get(&run).copied().unwrap_or_default(),
+                        listener: self.listener(run).cloned(),
+                    }));
                 }
                 _ => _ = self.remove(key),
             }
             cx.save(key);
         }
         wills
+    }
+
+    /// Returns the wills that are not published, each with the time of its client's CONNECT.
+    pub(super) fn wills(&self) -> impl Iterator<Item = (Publish, u64)> {
+        self.records.values().filter_map(|stored| match &stored.record {
+            Record::Will(will) => Some((decode_will(&will.packet)?, will.owner.generation)),
+            _ => None,
+        })
+    }
+
+    fn listener(&self, run: Run) -> Option<&ListenerRecord> {
+        match &self.records.get(&Key::Listener(run))?.record {
+            Record::Listener(listener) => Some(listener),
+            _ => None,
+        }
     }
 
     /// Forgets the runs that have no record left.

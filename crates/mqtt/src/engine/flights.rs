@@ -20,6 +20,10 @@ use crate::record::FlightRecord;
 /// identifiers, so that these can be assigned in turn.
 const FLIGHTS_MAX: usize = 1024;
 
+/// Maximum number of flights in a session's record. An inherited exchange takes two, for its message and its PUBREL,
+/// and the inherited ones can be joined by as many new ones.
+const RECORDS_MAX: usize = 4 * FLIGHTS_MAX;
+
 /// ```text
 /// Publish ─ PUBACK ──────────────────────► Complete
 ///    └───── PUBREC ─► Release ─ PUBCOMP ──────┘
@@ -60,11 +64,13 @@ pub(super) struct Flights {
 
 impl Flights {
     pub(super) fn restore(mut records: Vec<FlightRecord>) -> Self {
-        records.truncate(FLIGHTS_MAX);
+        records.truncate(RECORDS_MAX);
         let mut flights = Self { has_foreign_pids: true, ..Self::default() };
         for record in records.iter_mut().filter(|record| record.is_received) {
             flights.release(std::mem::take(&mut record.pid));
         }
+        // A record with neither a packet identifier nor a message was an earlier owner's PUBREL.
+        records.retain(|record| record.pid != 0 || record.stream != 0);
         flights.inherited = records;
         flights
     }
@@ -284,4 +290,23 @@ pub(super) fn send(
         );
     }
     fits
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exchanges_survive_any_number_of_owners() {
+        for count in [200, FLIGHTS_MAX as u32] {
+            let record = |pid| FlightRecord { pid, stream: 7, sequence: pid.into(), is_received: pid > 1 };
+            let mut records: Vec<_> = (1..=count).map(record).collect();
+            for _ in 0..20 {
+                records = Flights::restore(records).records();
+            }
+            let messages = records.iter().filter(|record| record.stream == 7).count();
+            let pids = records.iter().filter(|record| record.pid > 0).count();
+            assert_eq!((messages, pids), (count as usize, count as usize));
+        }
+    }
 }

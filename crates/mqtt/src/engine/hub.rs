@@ -33,7 +33,8 @@ pub(crate) type SessionId = usize;
 pub(super) enum Origin {
     /// It is new, and follows the checkpoint in this slot.
     Live(Slot),
-    Replay(ReplayId),
+    /// It is from a replay that began at a checkpoint of this time.
+    Replay(ReplayId, u64),
 }
 
 #[derive(Debug, Default)]
@@ -153,10 +154,10 @@ impl Hub {
                 Origin::Live(_) => {
                     session.connection().is_some() || options.qos.min(message.qos) > QoS::Level0
                 }
-                Origin::Replay(replay) => {
+                Origin::Replay(replay, checkpoint_ms) => {
                     session.outbound.slot_in(replay).is_some()
                         && options.qos.min(message.qos) > QoS::Level0
-                        && !message.is_up_to(options.since)
+                        && !options.start.follows(message, checkpoint_ms)
                 }
             };
             is_wanted
@@ -169,7 +170,7 @@ impl Hub {
             let (id, options) = (group[0].0, || group.iter().map(|(_, options)| options));
             let slot = match origin {
                 Origin::Live(slot) => slot,
-                Origin::Replay(replay) => self.sessions[id].outbound.slot_in(replay).unwrap_or_default(),
+                Origin::Replay(replay, _) => self.sessions[id].outbound.slot_in(replay).unwrap_or_default(),
             };
             let entry = Entry {
                 message: message.clone(),
@@ -379,7 +380,7 @@ fn index(
     options: Options,
 ) {
     if filter.is_shared() {
-        shares.join(filter, id, options.since_ms);
+        shares.join(filter, id, options.start.wall_ms);
     } else {
         router.insert(filter, id, options);
     }

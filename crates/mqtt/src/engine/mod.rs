@@ -34,6 +34,7 @@ mod queue;
 
 mod checkpoints;
 mod directory;
+mod late_wills;
 mod sessions;
 
 use std::sync::Arc;
@@ -246,6 +247,7 @@ impl<U: Uplink> Engine<U> {
         let refusal = match version.map(|version| frame.decode(bytes, version)).transpose()? {
             Some(Packet::Connect(connect)) => {
                 connection.configure(&connect);
+                connection.is_bridge = frame.is_from_bridge(bytes);
                 let Some(refusal) = handshake::check(&connect) else {
                     let flow = Flow::Authenticate {
                         user: connect.username.clone(),
@@ -276,9 +278,13 @@ impl<U: Uplink> Engine<U> {
             connect.client_id = format!("auto-{:016x}-{}", self.run, self.cx.stats.connects).into();
             connect.client_id.clone()
         });
+        let resumes = !connect.clean_start && assigned_id.is_none();
+        let Some(mut connack) = handshake::connack(&connect, assigned_id, self.packet_max) else {
+            let text = "the Maximum Packet Size has no room for a CONNACK";
+            return self.connections.refuse(&mut self.cx, id, Some(ConnectReasonCode::PacketTooLarge), text);
+        };
         let key = ClientKey::of(&connect.client_id);
         let existing = self.sessions.hub().find(key);
-        let resumes = !connect.clean_start && assigned_id.is_none();
         let login = match login {
             Ok(_) if existing.is_none() && self.sessions.hub().len() >= self.sessions_max => {
                 let text = format!("the listener has its maximum of {} sessions", self.sessions_max);
@@ -301,7 +307,8 @@ impl<U: Uplink> Engine<U> {
         tracing::debug!(client = ?connect.client_id, user = ?login.user(), "an MQTT client connected");
         let (session, is_present) = self.sessions.connect(&mut self.cx, id, *connect, login);
         self.connections.accept(&mut self.cx, id, session);
-        self.connections.get(id).send(handshake::connack(is_present, assigned_id, self.packet_max));
+        connack.session_present = is_present;
+        self.connections.get(id).send(connack);
     }
 
     /// Appends what a connection should send to `out`. Returns `false` if it should be closed after that.
@@ -311,6 +318,9 @@ impl<U: Uplink> Engine<U> {
         let Phase::Connected(session) = connection.phase else {
             return !matches!(connection.phase, Phase::Closed);
         };
+        if connection.owes_suback() {
+            return true;
+        }
         let session = &mut self.sessions.hub_mut()[session];
         let (client, key) = ((&*session.client_id, connection.peer), session.record_key());
         if let Some(ticket) = session.outbound.transmit(&mut self.cx, client, key, out) {
@@ -468,7 +478,8 @@ impl<U: Uplink> Engine<U> {
     }
 
     pub(crate) fn on_replayed(&mut self, replay: &Replay, message: Message) {
-        self.sessions.hub_mut().route(&mut self.cx, &Arc::new(message), Origin::Replay(replay.id));
+        let origin = Origin::Replay(replay.id, replay.from.record().wall_ms);
+        self.sessions.hub_mut().route(&mut self.cx, &Arc::new(message), origin);
     }
 
     pub(crate) fn end_replay(&mut self, replay: &Replay, is_complete: bool) {
@@ -489,7 +500,7 @@ impl<U: Uplink> Engine<U> {
     pub(crate) fn review(&mut self, liveness: impl Fn(&[u8]) -> Liveness) {
         self.sessions.directory().review(self.cx.now, self.status.record(), liveness);
         if !self.status.record().is_stopped {
-            self.sessions.clean_up(&mut self.cx);
+            self.sessions.clean_up(&mut self.cx, self.publisher.retained());
         }
     }
 }

@@ -226,6 +226,11 @@ impl Progress {
         matches!(self.backlog, Backlog::Live)
     }
 
+    /// Returns whether the session's checkpoint is older than the listener's floor, or may be.
+    pub(super) const fn is_lagging(&self) -> bool {
+        self.pin.is_some() || !self.is_live()
+    }
+
     pub(super) const fn is_behind(&self) -> bool {
         matches!(self.backlog, Backlog::Behind(_))
     }

@@ -16,7 +16,10 @@ use super::retained::Retained;
 use super::sessions::Sessions;
 use crate::message::{Exchange, Message, MessageId, Position, Publication};
 use crate::record::Key;
-use crate::topic::TOPIC_MAX;
+use crate::topic::{TOPIC_MAX, covers};
+
+/// The only topics of `$SYS` that clients may write. A Mosquitto bridge reports there whether it is connected.
+const BRIDGE_STATES: &str = "$SYS/broker/connection/+/state";
 
 /// Number of QoS 2 messages that are recognized when their client sends them again.
 const RETRY_IDS_MAX: usize = 65_536;
@@ -38,6 +41,11 @@ pub(crate) trait Uplink {
     /// Returns whether the mesh lets this listener supply a subscription.
     fn may_subscribe(&self, _filter: &TopicFilter) -> bool {
         true
+    }
+
+    /// Returns whether the node has no neighbor.
+    fn is_alone(&self) -> bool {
+        false
     }
 
     /// Returns the hash that names this listener's publishes.
@@ -151,7 +159,7 @@ impl<U: Uplink> Publisher<U> {
     fn check(&self, Publish { topic_name: topic, retain, payload, .. }: &Publish) -> Result<(), Rejection> {
         let (code, problem) = if topic.len() > TOPIC_MAX {
             (PubackReasonCode::TopicNameInvalid, format!("a topic may have at most {TOPIC_MAX} bytes"))
-        } else if topic.is_sys() || topic.is_shared() {
+        } else if topic.is_shared() || (topic.is_sys() && !covers(BRIDGE_STATES, topic)) {
             (PubackReasonCode::NotAuthorized, "clients cannot publish below $SYS/ or $share/".to_owned())
         } else if *retain && !self.retained.has_room(topic, payload.len()) {
             (PubackReasonCode::QuotaExceeded, "there are too many retained messages: delete some".to_owned())

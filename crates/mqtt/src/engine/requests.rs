@@ -12,8 +12,9 @@ use mqtt_proto::{Pid, QoS, QosPid, TopicFilter};
 use super::connection::Connection;
 use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
+use super::progress::Progress;
 use super::publisher::{Published, Publisher, Rejection, Uplink};
-use super::session::{Options, Session};
+use super::session::{Options, Session, Start};
 use super::sessions::Sessions;
 use crate::auth::Access;
 use crate::codec::{Fault, Version};
@@ -26,6 +27,9 @@ const RETRY_WAIT_MS: u64 = 5000;
 /// Number of retained messages that a client's filters are compared with before its input pauses, so that others get
 /// the engine's lock.
 const SCANNED_MAX: usize = 20_000;
+
+/// How far another member's clock may be behind, without a new subscription skipping its messages as old.
+const CLOCK_MARGIN_MS: u64 = 2000;
 
 /// What became of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,9 +114,8 @@ impl<U: Uplink> Request<'_, U> {
                     return Ok(Outcome::Deferred);
                 }
                 retry = Some(((session.key, pid.value()), session.inbound.retry_id(pid.value(), &packet)));
-                self.connection.check_window()?;
             }
-            _ => self.connection.check_window()?,
+            QosPid::Level1(_) | QosPid::Level2(_) => {}
         }
         let (topic, client) = (
             packet.topic_name.clone(),
@@ -146,7 +149,6 @@ impl<U: Uplink> Request<'_, U> {
 
     fn acknowledge(&mut self, qos_pid: QosPid, ticket: Ticket) -> Outcome {
         let Some(pid) = qos_pid.pid() else { return Outcome::Handled(0) };
-        self.connection.begin_exchange();
         if qos_pid.qos() == QoS::Level1 {
             return self.reply(Puback::new_success(pid), ticket);
         }
@@ -168,7 +170,6 @@ impl<U: Uplink> Request<'_, U> {
             };
         }
         let reason: Option<Arc<str>> = self.connection.peer.wants_reasons.then(|| problem.into());
-        self.connection.begin_exchange();
         Ok(if qos_pid.qos() == QoS::Level1 {
             let mut puback = Puback::new(pid, code);
             puback.properties.reason_string = reason;
@@ -216,14 +217,18 @@ impl<U: Uplink> Request<'_, U> {
             );
             return code;
         }
+        // What a subscription with QoS 0 has matched was not queued, and must not be replayed now.
+        let start = match earlier {
+            Some(earlier) if earlier.qos > QoS::Level0 || filter.is_shared() => earlier.start,
+            _ => self.start_now(),
+        };
         let options = Options {
             // A consumer group delivers at least once.
             qos: if filter.is_shared() { asked.max_qos.min(QoS::Level1) } else { asked.max_qos },
-            no_local: asked.no_local,
-            retain_as_published: asked.retain_as_published,
+            no_local: asked.no_local || self.connection.is_bridge,
+            retain_as_published: asked.retain_as_published || self.connection.is_bridge,
             id,
-            since: earlier.map_or_else(|| self.publisher.position(), |earlier| earlier.since),
-            since_ms: earlier.map_or(self.cx.now.wall_ms, |earlier| earlier.since_ms),
+            start,
         };
         self.sessions.subscribe(self.cx, self.id, filter, options);
         let wants_retained = match asked.retain_handling {
@@ -239,6 +244,14 @@ impl<U: Uplink> Request<'_, U> {
         }
         [SubscribeReasonCode::GrantedQoS0, SubscribeReasonCode::GrantedQoS1, SubscribeReasonCode::GrantedQoS2]
             [options.qos as usize]
+    }
+
+    fn start_now(&mut self) -> Start {
+        let wall_ms = self.cx.now.wall_ms;
+        let margin_ms = if self.publisher.uplink().is_alone() { 0 } else { CLOCK_MARGIN_MS };
+        let is_lagging = self.session().outbound.progress().is_some_and(Progress::is_lagging);
+        let skips_before_ms = if is_lagging { wall_ms.saturating_sub(margin_ms) } else { 0 };
+        Start { last_publish: self.publisher.position(), wall_ms, skips_before_ms }
     }
 
     fn check_filter(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::message::Message;
+use crate::message::{Message, Position};
 use crate::topic;
 
 /// Maximum number of retained messages. All of them fit into one client's queue.
@@ -98,6 +98,12 @@ impl Retained {
             self.values.insert((*value.message.topic).into(), value).map_or(0, |old| old.message.size());
     }
 
+    /// Returns the id and the date of a topic's value. One that awaits its echo counts as newer than any other.
+    pub(super) fn origin(&self, topic: &str) -> Option<(Position, u64)> {
+        let value = self.values.get(topic)?;
+        Some((value.message.id?, if value.awaits_echo_until_ms > 0 { u64::MAX } else { value.date_ms }))
+    }
+
     /// Returns the messages whose topics match a filter, in the order of their topics.
     pub(super) fn matching<'a>(&'a self, filter: &'a str) -> impl Iterator<Item = &'a Arc<Message>> {
         self.candidates(filter)
@@ -138,7 +144,6 @@ mod tests {
     use mqtt_proto::v5::Publish;
 
     use super::*;
-    use crate::message::Position;
 
     const OWN: u64 = 1;
     const OTHER: u64 = 2;

@@ -134,15 +134,9 @@ mod tests {
         };
         let filters: Vec<_> =
             paths(&["a", "", "$a", "+", "#"]).into_iter().filter(|it| topic::is_well_formed(it)).collect();
-        let since = Default::default();
-        let options = Options {
-            qos: QoS::Level0,
-            no_local: false,
-            retain_as_published: false,
-            id: None,
-            since,
-            since_ms: 0,
-        };
+        let start = Default::default();
+        let options =
+            Options { qos: QoS::Level0, no_local: false, retain_as_published: false, id: None, start };
         let (mut router, mut matches) = (Router::default(), Vec::new());
         filters.iter().enumerate().for_each(|(session, filter)| router.insert(filter, session, options));
         for topic in paths(&["a", "b", "", "$a"]) {

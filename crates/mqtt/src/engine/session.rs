@@ -14,7 +14,7 @@ use super::flights::Flights;
 use super::outbound::Outbound;
 use super::progress::Progress;
 use crate::auth::{Client, Login};
-use crate::message::{Position, hash};
+use crate::message::{Message, Position, Replayed, hash};
 use crate::record::{ClientKey, Key, Owner, SessionRecord, SubscriptionRecord, WillRecord};
 use crate::topic;
 
@@ -30,9 +30,29 @@ pub(super) struct Options {
     pub(super) no_local: bool,
     pub(super) retain_as_published: bool,
     pub(super) id: Option<u32>,
-    /// The listener's last publish before the subscription, by which a replay skips earlier ones.
-    pub(super) since: Position,
-    pub(super) since_ms: u64,
+    pub(super) start: Start,
+}
+
+/// When a subscription was made. A replay can begin earlier, and must skip what precedes the subscription.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Start {
+    /// The listener's last publish before it.
+    pub(super) last_publish: Position,
+    pub(super) wall_ms: u64,
+    /// The publish time before which the messages of others are old, or 0 if the session's checkpoint was recent.
+    /// Clocks can differ, so this is only for a session that lagged.
+    pub(super) skips_before_ms: u64,
+}
+
+impl Start {
+    /// Returns whether a message is older than the subscription, in a replay from a checkpoint of `checkpoint_ms`.
+    pub(super) fn follows(self, message: &Message, checkpoint_ms: u64) -> bool {
+        let Some(Replayed { publisher, order, published_ms }) = message.replayed else { return false };
+        match order {
+            Some(number) if publisher == self.last_publish.series => number <= self.last_publish.number,
+            _ => checkpoint_ms < self.wall_ms && published_ms < self.skips_before_ms,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -127,9 +147,10 @@ impl Session {
             no_local: options.no_local,
             retain_as_published: options.retain_as_published,
             id: options.id,
-            since_series: options.since.series,
-            since_number: options.since.number,
-            since_ms: options.since_ms,
+            since_series: options.start.last_publish.series,
+            since_number: options.start.last_publish.number,
+            since_ms: options.start.wall_ms,
+            skips_before_ms: options.start.skips_before_ms,
         };
         SessionRecord {
             owner: self.owner,
@@ -191,8 +212,11 @@ fn parse_subscription(record: &SubscriptionRecord) -> Option<(TopicFilter, Optio
         no_local: record.no_local,
         retain_as_published: record.retain_as_published,
         id: record.id.filter(|id| (1..1 << 28).contains(id)),
-        since: Position { series: record.since_series, number: record.since_number },
-        since_ms: record.since_ms,
+        start: Start {
+            last_publish: Position { series: record.since_series, number: record.since_number },
+            wall_ms: record.since_ms,
+            skips_before_ms: record.skips_before_ms,
+        },
     };
     (topic::is_well_formed(&filter) && topic::is_within_limits(&filter)).then_some((filter, options))
 }

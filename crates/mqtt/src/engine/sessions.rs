@@ -16,14 +16,14 @@ use super::connection::ConnectionId;
 use super::context::{Context, Effect, Incident, ShareChange, Ticket};
 use super::directory::{Directory, Written};
 use super::hub::{Hub, Origin, SessionId};
+use super::late_wills;
 use super::progress::ReplayId;
+use super::retained::Retained;
 use super::session::{Options, Session, Will};
 use crate::auth::{Access, Login};
 use crate::codec::Fault;
 use crate::message::Message;
-use crate::record::{
-    CheckpointRecord, Claim, ClientKey, Key, Owner, Run, SessionRecord, WillRecord, decode_will,
-};
+use crate::record::{CheckpointRecord, Claim, ClientKey, Key, Owner, Run, SessionRecord, WillRecord};
 use crate::topic;
 
 /// Maximum number of claims that wait for the mesh. Without its claim, a client id can stay connected twice.
@@ -217,7 +217,8 @@ impl Sessions {
         if filter.is_shared() {
             self.reset_if_unused(cx, filter);
             let others = self.directory.shares().filter(|(other, _)| *other == &**filter);
-            options.since_ms = others.map(|(_, since_ms)| since_ms).fold(options.since_ms, u64::min);
+            options.start.wall_ms =
+                others.map(|(_, since_ms)| since_ms).fold(options.start.wall_ms, u64::min);
         }
         self.hub.subscribe(cx, id, filter, options);
     }
@@ -466,8 +467,16 @@ impl Sessions {
     }
 
     /// Does what is left of stopped listeners.
-    pub(super) fn clean_up(&mut self, cx: &mut Context) {
-        self.due_wills.extend(self.directory.clean_up(cx).iter().filter_map(|packet| decode_will(packet)));
+    pub(super) fn clean_up(&mut self, cx: &mut Context, retained: &Retained) {
+        let wills = self.directory.clean_up(cx);
+        if wills.is_empty() {
+            return;
+        }
+        let will_of = |(_, session): (_, &Session)| {
+            Some((session.will.as_ref()?.packet.clone(), session.owner.generation))
+        };
+        let current = self.hub.sessions().filter_map(will_of).chain(self.directory.wills());
+        self.due_wills.extend(late_wills::select(wills, current, retained));
     }
 
     pub(super) fn next_will(&mut self) -> Option<Publish> {

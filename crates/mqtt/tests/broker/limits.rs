@@ -15,11 +15,14 @@ use crate::site::{Site, alone, wait};
 async fn invalid_packet_closes_its_connection_with_the_reason() {
     let listener = alone().await;
     let mut bystander = Client::subscriber(&listener, clean("bystander"), "#", Level0).await;
-    let cases: [(&[u8], u8); 10] = [
+    let cases: [(&[u8], u8); 12] = [
         (&[0x00, 0], 0x81),
         (&[0x36, 4, 0, 1, b'a', 0], 0x81),
         (&[0x30, 4, 0, 1, 0xff, 0], 0x81),
         (&[0x30, 0xff, 0xff, 0xff, 0xff], 0x81),
+        // A user property with NUL, in a PUBLISH and in a SUBSCRIBE.
+        (&[0x30, 10, 0, 1, b'a', 6, 0x26, 0, 1, 0, 0, 0], 0x81),
+        (&[0x82, 13, 0, 1, 6, 0x26, 0, 0, 0, 1, 0, 0, 1, b'a', 0], 0x81),
         (&[0x30, 3, 0, 0, 0], 0x82),
         (&[0x20, 3, 0, 0, 0], 0x82),
         (&[0x30, 4, 0, 1, b'#', 0], 0x90),
@@ -46,6 +49,10 @@ async fn connection_without_a_valid_connect_is_refused() {
         (b"GET / HTTP/1.1\r\n", b""),
         (b"\x10\x0c\0\x04MQTT\x06\x02\0\0\0\0", b"\x20\x02\0\x01"),
         (b"\x10\x0c\0\x04MQTT\x04\x00\0\0\0\0", b"\x20\x02\0\x02"),
+        // A password without a user, and Will Retain without a will.
+        (b"\x10\x0f\0\x04MQTT\x04\x42\0\0\0\0\0\x01p", b""),
+        (b"\x10\x0c\0\x04MQTT\x04\x22\0\0\0\0", b""),
+        (b"\x10\x0d\0\x04MQTT\x05\x22\0\0\0\0\0", b"\x20\x03\0\x81\0"),
         (b"\x10\xff\xff\x7f\0\x04MQTT\x05", b"\x20\x03\0\x95\0"),
     ] {
         let (mut client, began) = (Client::open(&listener), Instant::now());
@@ -53,7 +60,7 @@ async fn connection_without_a_valid_connect_is_refused() {
         assert_eq!(client.bytes().await, reply, "{bytes:x?}");
         assert!(began.elapsed().as_secs() <= 10);
     }
-    assert_eq!(listener.stats().refused, 6);
+    assert_eq!(listener.stats().refused, 9);
 }
 
 #[tokio::test(start_paused = true)]
@@ -160,17 +167,34 @@ async fn persistent_session_gets_what_its_queue_cannot_hold_from_history() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_that_exceeds_the_receive_maximum_is_disconnected() {
+async fn burst_beyond_the_receive_maximum_is_acknowledged() {
+    let listener = Site::new().stored().await;
+    for qos in [Level1, Level2] {
+        let mut client = Client::connect(&listener, clean("client")).await;
+        for _ in 0..1000 {
+            let publish = client.message("a", "", qos);
+            client.send(publish).await;
+        }
+        for _ in 0..1000 {
+            assert!(matches!(client.reply().await, Some(Packet::Puback(_) | Packet::Pubrec(_))));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connack_respects_the_maximum_packet_size() {
     let listener = alone().await;
-    let mut client = Client::connect(&listener, clean("client")).await;
-    for _ in 0..257 {
-        let publish = client.message("a", "", Level2);
-        client.send(publish).await;
+    for (id, limit, expected) in [
+        ("client", 5, ConnectReasonCode::Success),
+        ("client", 12, ConnectReasonCode::Success),
+        ("", 12, ConnectReasonCode::PacketTooLarge),
+    ] {
+        let mut connect = clean(id);
+        connect.properties.max_packet_size = Some(limit);
+        let (_, connack) = Client::try_connect(&listener, connect).await;
+        assert_eq!(connack.reason_code, expected);
+        assert!(Packet::from(connack).encode_len().unwrap() <= limit as usize);
     }
-    for _ in 0..256 {
-        client.reply().await;
-    }
-    assert_eq!(client.dismissal().await, 0x93);
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,3 +8,4 @@ mod cluster;
 mod limits;
 mod protocol;
 mod recovery;
+mod wills;

@@ -224,3 +224,32 @@ async fn status_topics_are_retained_and_read_only() {
     let publish = client.message("$SYS/broker/clients/connected", "9", Level1);
     assert_eq!(client.try_publish(publish).await, Some(v5::PubackReasonCode::NotAuthorized as u8));
 }
+
+#[tokio::test(start_paused = true)]
+async fn suback_precedes_the_retained_messages() {
+    let listener = crate::site::Site::new().stored().await;
+    let mut client = Client::connect(&listener, persistent("client")).await;
+    client.retain("a", "1").await;
+    let filters = vec![("a".try_into().unwrap(), SubscriptionOptions::new(Level0))];
+    let subscribe = v5::Subscribe::new(client.pid(), filters);
+    client.send(subscribe).await;
+    assert!(matches!(client.packet().await, Some(Packet::Suback(_))));
+    assert_eq!(client.rest().await, ["1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn mosquitto_bridge_gets_the_retain_flag_and_no_echo() {
+    let listener = alone().await;
+    let mut local = Client::subscriber(&listener, clean("local"), "$SYS/broker/connection/#", Level0).await;
+    let mut bridge = Client::open(&listener);
+    // MQTT 3.1.1 with the bridge bit, a subscription to `#`, a message, and the bridge's state.
+    bridge.send_bytes(b"\x10\x0d\0\x04MQTT\x84\x02\0\0\0\x01b").await;
+    bridge.send_bytes(b"\x82\x06\0\x01\0\x01#\0").await;
+    bridge.send_bytes(b"\x30\x04\0\x01ab").await;
+    bridge.send_bytes(b"\x31\x21\0\x1e$SYS/broker/connection/b/state1").await;
+    assert_eq!(local.texts(1).await, ["1"]);
+    local.retain("a", "l").await;
+    wait(1).await;
+    bridge.send_bytes(b"\xe0\0").await;
+    assert_eq!(bridge.bytes().await, b"\x20\x02\0\0\x90\x03\0\x01\0\x31\x04\0\x01al");
+}

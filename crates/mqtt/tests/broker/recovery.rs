@@ -347,6 +347,37 @@ async fn message_that_no_archive_keeps_is_refused_if_copies_are_required() {
     client.publish("kept", "", Level1).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn new_subscription_of_a_lagging_session_gets_no_older_messages() {
+    for earlier_qos in [None, Some(Level0)] {
+        let mut site = Site::new();
+        let listener = site.stored().await;
+        let mut panel = Client::subscriber(&listener, persistent("panel"), "news", Level1).await;
+        if let Some(qos) = earlier_qos {
+            panel.subscribe("door", v5::SubscriptionOptions::new(qos)).await;
+        }
+        panel.disconnect().await;
+        let mut publisher = Client::connect(&listener, clean("publisher")).await;
+        publisher.publish("news", "news", Level1).await;
+        wait(5).await;
+        publisher.publish("door", "old", Level1).await;
+
+        // The panel acknowledges nothing, so it still lags after the second restart.
+        let listener = site.restart(listener).await;
+        let mut panel = Client::open(&listener);
+        panel.send(persistent("panel")).await;
+        let filters = vec![("door".try_into().unwrap(), v5::SubscriptionOptions::new(Level1))];
+        let subscribe = v5::Subscribe::new(panel.pid(), filters);
+        panel.send(subscribe).await;
+        wait(3).await;
+        Client::connect(&listener, clean("publisher")).await.publish("door", "new", Level1).await;
+        let listener = site.restart(listener).await;
+        let mut received = Client::resume(&listener, "panel").await.rest().await;
+        received.sort();
+        assert_eq!(received, ["new", "news"], "{earlier_qos:?}");
+    }
+}
+
 mod full {
     use super::*;
 

@@ -1,0 +1,69 @@
+//! The wills of a failed listener's clients, which are published seconds after the failure.
+//!
+//! By then a device has often reconnected and announced itself, under a new client id if it picks random ones. Its old
+//! will must not declare it offline.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use mqtt_proto::TopicName;
+use mqtt_proto::v5::Publish;
+
+use super::retained::Retained;
+use crate::message::hash;
+use crate::record::ListenerRecord;
+use crate::topic;
+
+/// How long before a listener's last record an event counts as later than its failure, to allow for clocks.
+const CLOCK_MARGIN_MS: u64 = 60_000;
+
+/// A will that is due because its listener has stopped.
+#[derive(Debug)]
+pub(super) struct LateWill {
+    pub(super) packet: Publish,
+    /// The time of the client's CONNECT.
+    pub(super) connected_ms: u64,
+    /// The time of the listener's last record.
+    pub(super) last_seen_ms: u64,
+    pub(super) listener: Option<ListenerRecord>,
+}
+
+/// Returns the wills that are not outdated. `current` has the wills of other clients, with the times of their CONNECTs.
+pub(super) fn select(
+    wills: Vec<LateWill>,
+    current: impl Iterator<Item = (Publish, u64)>,
+    retained: &Retained,
+) -> Vec<Publish> {
+    let mut newest = HashMap::<(TopicName, Bytes), u64>::new();
+    for (will, connected_ms) in current {
+        let newest_ms = newest.entry((will.topic_name, will.payload)).or_default();
+        *newest_ms = connected_ms.max(*newest_ms);
+    }
+    let mut due = Vec::new();
+    for will in wills {
+        let successor_ms = newest.get(&(will.packet.topic_name.clone(), will.packet.payload.clone()));
+        if successor_ms.is_some_and(|ms| will.precedes(*ms)) || will.is_overwritten(retained) {
+            tracing::info!(topic = ?&*will.packet.topic_name, "dropped an outdated will of a failed MQTT listener");
+        } else {
+            due.push(will.packet);
+        }
+    }
+    due
+}
+
+impl LateWill {
+    /// Returns whether the listener may have failed before a time.
+    const fn precedes(&self, wall_ms: u64) -> bool {
+        wall_ms > self.connected_ms && wall_ms.saturating_add(CLOCK_MARGIN_MS) > self.last_seen_ms
+    }
+
+    /// Returns whether the will would replace a retained message that another member has written since the failure.
+    fn is_overwritten(&self, retained: &Retained) -> bool {
+        let topic = &self.packet.topic_name;
+        let (Some(listener), Some((id, date_ms))) = (&self.listener, retained.origin(topic)) else {
+            return false;
+        };
+        let own = hash(&[&listener.node, &listener.epoch.to_be_bytes(), topic::channel_of(topic).as_bytes()]);
+        self.packet.retain && id.series != own && self.precedes(date_ms)
+    }
+}
