@@ -46,7 +46,7 @@ pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
 pub(crate) use mesh_choice::{admits, with_ticket};
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
-pub(crate) use mqtt::{MqttArgs, MqttOptions};
+pub(crate) use mqtt::{MqttArgs, MqttOptions, MqttPlan};
 pub(crate) use operands::{Doubt, NO_MESH, Operands, Payload, Resolved, WithoutPayload, channel_hint};
 pub(crate) use permissions::{CreateArgs, EnrollArgs, ExpelArgs, RightsArgs};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
@@ -303,7 +303,7 @@ pub(crate) struct NodeArgs {
     #[arg(long)]
     pub(crate) lossless: bool,
     /// This node is short-lived: its acknowledgements do not commit other members' messages
-    #[arg(long, conflicts_with = "mqtt_listen")]
+    #[arg(long, conflicts_with_all = ["mqtt_listen", "mosquitto_conf"])]
     pub(crate) transient: bool,
     #[command(flatten)]
     pub(crate) mqtt: MqttOptions,

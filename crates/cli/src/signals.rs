@@ -1,7 +1,9 @@
 //! Handling of shutdown signals: Ctrl-C everywhere, and SIGTERM and SIGHUP where they exist. SIGHUP is
-//! ignored under `nohup`.
+//! ignored under `nohup`, and stops an MQTT listener only if its terminal has closed.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -18,15 +20,16 @@ pub(crate) struct Stop {
     receiver: watch::Receiver<bool>,
     // Set by the second signal. Each receiver delays the exit.
     is_exiting: watch::Sender<bool>,
+    survives_reload: Arc<AtomicBool>,
 }
 
 impl Stop {
     /// Installs the signal handlers. Must be called within a runtime.
     pub(crate) fn listen() -> io::Result<Self> {
         let (sender, receiver) = watch::channel(false);
-        let stop = Self { receiver, is_exiting: watch::Sender::new(false) };
+        let stop = Self { receiver, is_exiting: watch::Sender::new(false), survives_reload: Arc::default() };
         let is_exiting = stop.is_exiting.clone();
-        let mut signals = Signals::new()?;
+        let mut signals = Signals::new(stop.survives_reload.clone())?;
         tokio::spawn(async move {
             signals.next().await;
             sender.send_replace(true);
@@ -36,6 +39,12 @@ impl Stop {
             std::process::exit(INTERRUPTED.into());
         });
         Ok(stop)
+    }
+
+    /// Makes SIGHUP stop the process only if its terminal has closed. Log rotation and certificate hooks send that
+    /// signal to ask a broker to read its files again.
+    pub(crate) fn survive_reload_signal(&self) {
+        self.survives_reload.store(true, Ordering::Relaxed);
     }
 
     /// Runs a future whose destructor must run even if a second signal ends the process. In that case the
@@ -74,26 +83,61 @@ struct Signals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
     hang_up: Option<tokio::signal::unix::Signal>,
+    survives_reload: Arc<AtomicBool>,
+    had_terminal: bool,
 }
 
 #[cfg(unix)]
 impl Signals {
-    fn new() -> io::Result<Self> {
+    fn new(survives_reload: Arc<AtomicBool>) -> io::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             hang_up: (!is_under_nohup()).then(|| signal(SignalKind::hangup())).transpose()?,
+            survives_reload,
+            had_terminal: has_terminal(),
         })
     }
 
     async fn next(&mut self) {
+        let hang_up = async {
+            loop {
+                self.hang_up.as_mut()?.recv().await?;
+                if !self.survives_reload.load(Ordering::Relaxed)
+                    || (self.had_terminal && loses_terminal().await)
+                {
+                    return Some(());
+                }
+                tell(
+                    "SIGHUP changes nothing: the files of users and certificates are read again when they change",
+                );
+            }
+        };
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
-            Some(()) = async { self.hang_up.as_mut()?.recv().await } => {}
+            Some(()) = hang_up => {}
         }
     }
+}
+
+/// Returns whether the process has a controlling terminal.
+#[cfg(unix)]
+fn has_terminal() -> bool {
+    std::fs::File::open("/dev/tty").is_ok()
+}
+
+/// Returns whether the terminal is gone within 2 s. A terminal emulator may send SIGHUP before it closes.
+#[cfg(unix)]
+async fn loses_terminal() -> bool {
+    for _ in 0..20 {
+        if !has_terminal() {
+            return true;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    false
 }
 
 /// Returns whether SIGHUP appears to be ignored, as under `nohup`. The caller must then not install a SIGHUP
@@ -116,7 +160,7 @@ struct Signals;
 
 #[cfg(not(unix))]
 impl Signals {
-    fn new() -> io::Result<Self> {
+    fn new(_: Arc<AtomicBool>) -> io::Result<Self> {
         Ok(Self)
     }
 

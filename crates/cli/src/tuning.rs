@@ -176,6 +176,16 @@ impl FromStr for Tuned {
     }
 }
 
+/// The largest valid `max_message`.
+pub(crate) const MESSAGE_MAX: usize = 64 << 20;
+
+/// Returns whether the user has set `max_message`, or a buffer that must hold such a message.
+pub(crate) fn limits_messages(tuned: &[Tuned]) -> bool {
+    let names =
+        ["max_message", "retention_bytes", "publish_window_bytes", "held_alone_bytes", "hold_back_bytes"];
+    tuned.iter().any(|tuned| names.contains(&tuned.name))
+}
+
 /// Applies the tuning values that the user set to `config`, and adjusts any defaults that would conflict with
 /// them. For a repeated key, the later value wins. The user's values are never adjusted; if they conflict
 /// with each other, the library's validation reports it.

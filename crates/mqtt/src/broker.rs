@@ -10,12 +10,17 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::auth::PolicyId;
 use crate::driver::{self, Gate, Shared};
+use crate::mosquitto::MosquittoConf;
 use crate::options::{BrokerOptions, Endpoint, StartError};
 use crate::stats::BrokerStats;
 
 /// How long [`Broker::stop`] waits until the sessions are saved and the clients are told.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The policy that the options themselves describe. Those of a `mosquitto.conf` follow it.
+const OWN_POLICY: PolicyId = 0;
 
 /// An MQTT listener on a node. A node should have only one. Like every handle, it keeps the node in the mesh.
 ///
@@ -47,17 +52,28 @@ impl Broker {
                 return Err(StartError::NotStandalone);
             }
             driver::check_rights(mesh.rights())?;
-            let gate = Gate::load(&options).await?;
-            let sockets = options
-                .endpoints
-                .iter()
-                .map(|endpoint| driver::bind(*endpoint))
-                .collect::<Result<Vec<_>, _>>()?;
+            warn_of_conf(mesh, &options.conf);
+            let mut policies = vec![&options.policy];
+            let mut wanted: Vec<_> =
+                options.endpoints.iter().map(|endpoint| (*endpoint, OWN_POLICY)).collect();
+            for (endpoint, policy) in &options.conf.endpoints {
+                let id = policies.iter().position(|known| *known == policy).unwrap_or(policies.len());
+                if id == policies.len() {
+                    policies.push(policy);
+                }
+                wanted.push((*endpoint, id));
+            }
+            let mut gates = Vec::new();
+            for (id, policy) in policies.into_iter().enumerate() {
+                gates.push(Gate::load(id, policy.clone()).await?);
+            }
+            let sockets =
+                wanted.iter().map(|(endpoint, _)| driver::bind(*endpoint)).collect::<Result<Vec<_>, _>>()?;
             let endpoints: Vec<_> = sockets.iter().map(|(endpoint, _)| *endpoint).collect();
             let mut tasks = JoinSet::new();
-            let shared = driver::start(mesh, (&options, &endpoints), gate, &mut tasks).await?;
-            for (endpoint, socket) in sockets {
-                tasks.spawn(driver::accept(shared.clone(), endpoint, socket));
+            let shared = driver::start(mesh, (&options, &endpoints), gates, &mut tasks).await?;
+            for ((endpoint, socket), (_, policy)) in sockets.into_iter().zip(wanted) {
+                tasks.spawn(driver::accept(shared.clone(), policy, endpoint, socket));
             }
             Ok(Self { shared, endpoints, _tasks: tasks })
         })
@@ -66,7 +82,7 @@ impl Broker {
     /// Serves a client on a stream that the application has accepted, such as a Unix socket. `address` names the
     /// client in the log. Must be called within a tokio runtime.
     pub fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, address: &str) {
-        driver::serve(&self.shared, Box::new(stream), address);
+        driver::serve(&self.shared, OWN_POLICY, Box::new(stream), address);
     }
 
     /// Returns the endpoints, with the ports that were picked.
@@ -91,6 +107,22 @@ impl Broker {
             }
         };
         let _ = timeout(STOP_TIMEOUT, stopped).await;
+    }
+}
+
+/// Logs what a listener on this node cannot honor.
+fn warn_of_conf(mesh: &Mesh, conf: &MosquittoConf) {
+    for warning in conf.warnings() {
+        tracing::warn!("{warning}");
+    }
+    if conf.store().is_some() && mesh.store_status().is_none() {
+        tracing::warn!("mosquitto.conf asks for persistence, but this node has no store");
+    }
+    let limit = mesh.max_message();
+    if let Some(wanted) = conf.max_message().filter(|wanted| *wanted > limit) {
+        tracing::warn!(
+            "mosquitto.conf allows messages of {wanted} bytes, but the mesh's max_message is {limit}"
+        );
     }
 }
 

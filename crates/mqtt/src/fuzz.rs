@@ -92,8 +92,14 @@ impl Uplink for Outbox {
 fn engine(run: Run) -> Engine<Outbox> {
     let listener =
         ListenerRecord { node: Bytes::copy_from_slice(&run.to_be_bytes()), ..ListenerRecord::default() };
-    let setup =
-        Setup { run, listener, checkpoint: CheckpointRecord::default(), sessions_max: 8, packet_max: 512 };
+    let setup = Setup {
+        run,
+        listener,
+        checkpoint: CheckpointRecord::default(),
+        sessions_max: 8,
+        packet_max: 512,
+        payload_max: None,
+    };
     Engine::new(setup, Outbox { run, ..Outbox::default() })
 }
 
@@ -126,7 +132,7 @@ impl World {
         let packet: Packet = match step {
             1 => {
                 self.close(client);
-                let connection = self.engines[side].open("fuzz");
+                let connection = self.engines[side].open("fuzz", 0);
                 self.clients[client] = Some(Client { engine: side, connection, version: Some(Version::V5) });
                 connect(argument).into()
             }
@@ -192,7 +198,7 @@ impl World {
     }
 
     fn send(&mut self, index: usize, bytes: &[u8]) {
-        let open = || Client { engine: 0, connection: self.engines[0].open("fuzz"), version: None };
+        let open = || Client { engine: 0, connection: self.engines[0].open("fuzz", 0), version: None };
         let Client { engine, connection, .. } = *self.clients[index].get_or_insert_with(open);
         let engine = &mut self.engines[engine];
         if let Flow::Authenticate { user, .. } = engine.receive(connection, bytes) {

@@ -28,11 +28,13 @@
 //! ```
 
 mod broker;
+mod mosquitto;
 mod options;
 mod stats;
 mod status;
 
 mod codec;
+mod files;
 mod message;
 mod record;
 mod topic;
@@ -45,6 +47,7 @@ mod engine;
 pub mod fuzz;
 
 pub use self::broker::Broker;
+pub use self::mosquitto::MosquittoConf;
 pub use self::options::{BrokerOptions, Endpoint, ParseEndpointError, StartError};
 pub use self::stats::BrokerStats;
 pub use self::status::{ListenerStatus, listeners};

@@ -9,19 +9,46 @@ use peerchannel::error::ParseAddressError;
 use peerchannel::options::parse_address;
 use thiserror::Error;
 
+use crate::mosquitto::MosquittoConf;
+
 /// The settings of a [`Broker`](crate::Broker).
 #[derive(Debug, Clone)]
 #[must_use = "options do nothing until a broker starts with them"]
 pub struct BrokerOptions {
     pub(crate) endpoints: Vec<Endpoint>,
-    pub(crate) files: Files,
-    pub(crate) allows_anonymous: bool,
+    /// The policy of `endpoints`, and of the streams that the application accepts.
+    pub(crate) policy: Policy,
+    pub(crate) conf: MosquittoConf,
     pub(crate) copies: Option<usize>,
     pub(crate) sessions_max: usize,
 }
 
+/// Who may connect to an endpoint, and how.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Policy {
+    pub(crate) files: Files,
+    pub(crate) allows_anonymous: bool,
+    pub(crate) certificates: ClientCertificates,
+    pub(crate) allows_x509v1: bool,
+    pub(crate) requires_tls13: bool,
+    /// Whether each connection begins with a header of the PROXY protocol.
+    pub(crate) is_proxied: bool,
+}
+
+/// The part that certificates of the client CA play at a TLS endpoint.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum ClientCertificates {
+    /// One names the user, and a client without one logs in as at any other endpoint.
+    #[default]
+    Optional,
+    /// One names the user, and a client without one is refused.
+    Required,
+    /// A client needs one, and then logs in as at any other endpoint.
+    RequiredBesideLogin,
+}
+
 /// The files that a listener reads again when they change.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Files {
     pub(crate) passwords: Option<PathBuf>,
     pub(crate) acl: Option<PathBuf>,
@@ -33,8 +60,13 @@ pub(crate) struct Files {
 
 impl Default for BrokerOptions {
     fn default() -> Self {
-        let files = Files::default();
-        Self { endpoints: Vec::new(), files, allows_anonymous: false, copies: None, sessions_max: 100_000 }
+        Self {
+            endpoints: Vec::new(),
+            policy: Policy::default(),
+            conf: MosquittoConf::default(),
+            copies: None,
+            sessions_max: 100_000,
+        }
     }
 }
 
@@ -48,39 +80,66 @@ impl BrokerOptions {
 
     /// Requires a user and a password from a file that `mosquitto_passwd` has written. Default: none.
     pub fn password_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.files.passwords = Some(path.into());
+        self.policy.files.passwords = Some(path.into());
         self
     }
 
     /// Limits what clients may read and write by an ACL file in Mosquitto's format. Default: no limits.
     pub fn acl_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.files.acl = Some(path.into());
+        self.policy.files.acl = Some(path.into());
         self
     }
 
     /// Sets the certificate chain and the unencrypted key of the TLS endpoints. They may be one file. Default: none.
     pub fn certificate(mut self, chain: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        self.files.identity = Some((chain.into(), key.into()));
+        self.policy.files.identity = Some((chain.into(), key.into()));
         self
     }
 
     /// Accepts client certificates of the authorities in a file, in place of a password. The common name becomes the
     /// user name. Default: none.
     pub fn client_ca(mut self, path: impl Into<PathBuf>) -> Self {
-        self.files.client_ca = Some(path.into());
+        self.policy.files.client_ca = Some(path.into());
+        self
+    }
+
+    /// Refuses clients without a certificate at the TLS endpoints. Default: they can log in as at other endpoints.
+    pub const fn require_certificate(mut self) -> Self {
+        self.policy.certificates = ClientCertificates::Required;
+        self
+    }
+
+    /// Also accepts client certificates of X.509 version 1, if an authority of the client CA file has signed them
+    /// itself. Default: they are refused.
+    pub const fn allow_x509v1(mut self) -> Self {
+        self.policy.allows_x509v1 = true;
+        self
+    }
+
+    /// Requires a header of the PROXY protocol, version 1 or 2, on each connection to an endpoint, and logs the address
+    /// in it as the client's. Default: no header.
+    pub const fn proxy_protocol(mut self) -> Self {
+        self.policy.is_proxied = true;
+        self
+    }
+
+    /// Adds the endpoints of a `mosquitto.conf`, each with its own users and certificates, and applies its size
+    /// limits. The options for users and certificates do not affect those endpoints. Default: none.
+    pub fn mosquitto_conf(mut self, conf: MosquittoConf) -> Self {
+        self.conf = conf;
         self
     }
 
     /// Refuses the client certificates that the revocation lists in a file name. Default: none.
     pub fn crl(mut self, path: impl Into<PathBuf>) -> Self {
-        self.files.crl = Some(path.into());
+        self.policy.files.crl = Some(path.into());
         self
     }
 
     /// Accepts clients without a password or a certificate on every endpoint. Default: they are accepted only if
     /// there is neither a password file nor a client CA, and then all endpoints must be on loopback.
     pub const fn allow_anonymous(mut self) -> Self {
-        self.allows_anonymous = true;
+        self.policy.allows_anonymous = true;
         self
     }
 
@@ -102,7 +161,7 @@ impl BrokerOptions {
     /// # Errors
     /// [`StartError::Unauthenticated`] or [`StartError::Conflict`].
     pub fn validate(&self) -> Result<(), StartError> {
-        let Files { passwords, identity, client_ca, crl, .. } = &self.files;
+        let Files { passwords, identity, client_ca, crl, .. } = &self.policy.files;
         let has_tls = self.endpoints.iter().any(Endpoint::is_tls);
         let has_plain = !self.endpoints.iter().all(Endpoint::is_tls);
         let conflict = if has_tls && identity.is_none() {
@@ -111,27 +170,39 @@ impl BrokerOptions {
             "certificates need an endpoint that begins with mqtts:// or wss://"
         } else if crl.is_some() && client_ca.is_none() {
             "a CRL needs a client CA"
-        } else if has_plain && client_ca.is_some() && passwords.is_none() && !self.allows_anonymous {
+        } else if client_ca.is_none()
+            && (self.policy.certificates != ClientCertificates::Optional || self.policy.allows_x509v1)
+        {
+            "the options for client certificates need a client CA"
+        } else if self.endpoints.is_empty()
+            && !self.conf.endpoints.is_empty()
+            && self.policy != Policy::default()
+        {
+            "the endpoints of mosquitto.conf take their users and certificates only from that file"
+        } else if has_plain && client_ca.is_some() && passwords.is_none() && !self.policy.allows_anonymous {
             "no client could log in at an endpoint without TLS: remove it, or add a password file"
         } else if self.sessions_max == 0 {
             "the maximum number of sessions must be at least 1"
         } else {
             let is_exposed = |endpoint: &&Endpoint| !endpoint.address.ip().to_canonical().is_loopback();
-            let exposed = self.endpoints.iter().find(is_exposed).filter(|_| self.is_open_by_default());
+            let exposed = self.endpoints.iter().find(is_exposed).filter(|_| self.policy.is_open_by_default());
             return exposed.map_or(Ok(()), |endpoint| Err(StartError::Unauthenticated(*endpoint)));
         };
         Err(StartError::Conflict(conflict))
     }
-
-    /// Returns whether anybody may connect, although the options do not say so.
-    pub(crate) const fn is_open_by_default(&self) -> bool {
-        !self.allows_anonymous && !self.files.has_logins()
-    }
 }
 
-impl Files {
-    pub(crate) const fn has_logins(&self) -> bool {
-        self.passwords.is_some() || self.client_ca.is_some()
+impl Policy {
+    /// Returns whether clients can prove who they are.
+    pub(crate) fn has_logins(&self) -> bool {
+        self.files.passwords.is_some()
+            || (self.files.client_ca.is_some()
+                && self.certificates != ClientCertificates::RequiredBesideLogin)
+    }
+
+    /// Returns whether anybody may connect, although the options do not say so.
+    pub(crate) fn is_open_by_default(&self) -> bool {
+        !self.allows_anonymous && !self.has_logins()
     }
 }
 
@@ -260,9 +331,14 @@ mod tests {
     fn options_that_would_have_no_effect_are_refused() {
         let tls = || listening("mqtts://[::1]:8883").certificate("chain", "key");
         let plain_too = tls().client_ca("ca").listen("[::1]:1883".parse().unwrap());
-        for options in
-            [listening("wss://[::1]:1"), listening("[::1]:1").client_ca("ca"), tls().crl("crl"), plain_too]
-        {
+        for options in [
+            listening("wss://[::1]:1"),
+            listening("[::1]:1").client_ca("ca"),
+            tls().crl("crl"),
+            tls().require_certificate(),
+            tls().allow_x509v1(),
+            plain_too,
+        ] {
             assert!(matches!(options.validate(), Err(StartError::Conflict(_))), "{options:?}");
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use peerchannel_mqtt::{Broker, BrokerOptions, BrokerStats, Endpoint, StartError};
+use peerchannel_mqtt::{Broker, BrokerOptions, BrokerStats, Endpoint, MosquittoConf, StartError};
 use pyo3::prelude::*;
 
 use crate::arguments::Count;
@@ -28,11 +28,17 @@ pub(crate) struct Options {
     crl: Option<PathBuf>,
     copies: Option<Count<usize>>,
     max_sessions: Count<usize>,
+    require_certificate: bool,
+    allow_x509v1: bool,
+    proxy_protocol: bool,
+    mosquitto_conf: Option<PathBuf>,
 }
 
 impl Options {
     fn build(self) -> Result<BrokerOptions, Failure> {
-        if self.listen.is_empty() || (self.key.is_some() && self.cert.is_none()) {
+        if (self.listen.is_empty() && self.mosquitto_conf.is_none())
+            || (self.key.is_some() && self.cert.is_none())
+        {
             return Err(Failure::invalid("listen needs an endpoint, and key needs cert"));
         }
         let mut options = BrokerOptions::default().max_sessions(self.max_sessions.0);
@@ -48,6 +54,18 @@ impl Options {
         options = self.copies.into_iter().fold(options, |options, Count(copies)| options.copies(copies));
         if let Some(chain) = self.cert {
             options = options.certificate(&chain, self.key.as_ref().unwrap_or(&chain));
+        }
+        if self.require_certificate {
+            options = options.require_certificate();
+        }
+        if self.allow_x509v1 {
+            options = options.allow_x509v1();
+        }
+        if self.proxy_protocol {
+            options = options.proxy_protocol();
+        }
+        if let Some(path) = self.mosquitto_conf {
+            options = options.mosquitto_conf(MosquittoConf::read(path).map_err(failure)?);
         }
         Ok(if self.allow_anonymous { options.allow_anonymous() } else { options })
     }

@@ -38,7 +38,7 @@ pub(super) fn command(command: Command) -> Command {
     let name = command.get_name().to_owned();
     let is_own = |long: &str| match name.as_str() {
         "archive" => OF_ARCHIVE.contains(&long),
-        "mqtt" => long.starts_with("mqtt-") || long == "store",
+        "mqtt" => long.starts_with("mqtt-") || ["mosquitto-conf", "store"].contains(&long),
         _ => false,
     };
     let adopt = |option: Arg| match option.get_long() {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use peerchannel_mqtt::{BrokerOptions, Endpoint, StartError};
+use peerchannel_mqtt::{BrokerOptions, Endpoint, MosquittoConf, StartError};
 
 use super::MeshOptions;
 use super::paths::path;
@@ -21,9 +21,8 @@ The --mqtt-* options concern MQTT clients; --password-file and --cert are the me
 Examples:
   peerchannel mqtt home --password-file home.pass
 
-For the LAN, with the users and rights of an existing Mosquitto:
-  peerchannel mqtt home --password-file home.pass --store home.store --mqtt-listen :1883 \\
-    --mqtt-password-file /etc/mosquitto/passwd --mqtt-acl-file /etc/mosquitto/acl")]
+In place of an existing Mosquitto:
+  peerchannel mqtt home --password-file home.pass --mosquitto-conf /etc/mosquitto/mosquitto.conf")]
 pub(crate) struct MqttArgs {
     /// Mesh name or ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
@@ -39,6 +38,9 @@ pub(crate) struct MqttArgs {
 /// The options of an MQTT listener.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct MqttOptions {
+    /// Open the listeners of this Mosquitto configuration, with their users and certificates
+    #[arg(long, value_name = "FILE", help_heading = MQTT, value_parser = path())]
+    mosquitto_conf: Option<PathBuf>,
     /// Accept MQTT clients here; mqtts://, ws:// or wss:// before it selects TLS or WebSocket (repeatable); default
     /// of `mqtt`: 127.0.0.1:1883
     #[arg(long, value_name = "ADDR:PORT", help_heading = MQTT)]
@@ -61,9 +63,18 @@ pub(crate) struct MqttOptions {
     /// Accept client certificates of these authorities; the common name is the user name
     #[arg(long, value_name = "FILE", help_heading = MQTT, value_parser = path())]
     mqtt_client_ca: Option<PathBuf>,
+    /// Refuse clients without such a certificate at mqtts:// and wss://
+    #[arg(long, help_heading = MQTT, requires = "mqtt_client_ca")]
+    mqtt_require_certificate: bool,
+    /// Also accept client certificates of X.509 version 1, as OpenSSL before 3.2 makes them
+    #[arg(long, help_heading = MQTT, requires = "mqtt_client_ca")]
+    mqtt_allow_x509v1: bool,
     /// Refuse the client certificates that this file revokes
     #[arg(long, value_name = "FILE", help_heading = MQTT, value_parser = path(), requires = "mqtt_client_ca")]
     mqtt_crl: Option<PathBuf>,
+    /// Require the PROXY protocol (version 1 or 2) of a load balancer on each connection
+    #[arg(long, help_heading = MQTT)]
+    mqtt_proxy_protocol: bool,
     /// Acknowledge a message only once this many archives have it on disk; default: 1 with --store, else 0
     #[arg(long, value_name = "N", help_heading = MQTT)]
     mqtt_copies: Option<usize>,
@@ -72,13 +83,22 @@ pub(crate) struct MqttOptions {
     mqtt_max_sessions: Option<usize>,
 }
 
+/// A listener that the command is to start.
+#[derive(Debug, Default)]
+pub(crate) struct MqttPlan {
+    pub(crate) options: BrokerOptions,
+    pub(crate) conf: MosquittoConf,
+}
+
 impl MqttOptions {
-    /// Returns the library's options, or `None` if there is neither an endpoint nor a `default` for it.
-    pub(crate) fn build(mut self, default: Option<&str>) -> Result<Option<BrokerOptions>, Failure> {
-        if self.mqtt_listen.is_empty() {
+    /// Returns the listener, or `None` if there is neither an endpoint nor a `default` for it.
+    pub(crate) fn build(mut self, default: Option<&str>) -> Result<Option<MqttPlan>, Failure> {
+        let conf = self.mosquitto_conf.as_ref().map(MosquittoConf::read).transpose();
+        let conf = conf.map_err(|error| Failure::usage(error.to_string()))?;
+        if self.mqtt_listen.is_empty() && conf.is_none() {
             self.mqtt_listen.extend(default.and_then(|text| text.parse::<Endpoint>().ok()));
         }
-        if self.mqtt_listen.is_empty() {
+        if self.mqtt_listen.is_empty() && conf.is_none() {
             let needs = "the --mqtt-* options need --mqtt-listen ADDR:PORT";
             return if self == Self::default() { Ok(None) } else { Err(Failure::usage(needs)) };
         }
@@ -95,8 +115,19 @@ impl MqttOptions {
         if self.mqtt_allow_anonymous {
             options = options.allow_anonymous();
         }
+        if self.mqtt_require_certificate {
+            options = options.require_certificate();
+        }
+        if self.mqtt_allow_x509v1 {
+            options = options.allow_x509v1();
+        }
+        if self.mqtt_proxy_protocol {
+            options = options.proxy_protocol();
+        }
+        let conf = conf.unwrap_or_default();
+        options = options.mosquitto_conf(conf.clone());
         match options.validate() {
-            Ok(()) => Ok(Some(options)),
+            Ok(()) => Ok(Some(MqttPlan { options, conf })),
             Err(error @ StartError::Unauthenticated(_)) => Err(Failure::usage(format!(
                 "{error}: give --mqtt-password-file or --mqtt-client-ca, or else --mqtt-allow-anonymous"
             ))),

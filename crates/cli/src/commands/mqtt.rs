@@ -6,13 +6,13 @@ use peerchannel::Mesh;
 use peerchannel_mqtt::{Broker, BrokerOptions, BrokerStats, StartError};
 use tokio::time::sleep;
 
-use crate::args::{MeshOptions, MqttArgs, Settings};
+use crate::args::{MeshOptions, MqttArgs, MqttPlan, Settings};
 use crate::failure::{Failure, with_causes};
 use crate::json::MqttLine;
-use crate::output::say;
+use crate::output::{say, tell};
 use crate::session;
 use crate::signals::Stop;
-use crate::tuning::Tuned;
+use crate::tuning::{self, Tuned};
 use crate::watch::watch;
 
 /// The default member name of the command's node.
@@ -21,19 +21,22 @@ const NAME: &str = "mqtt";
 /// The default endpoint: MQTT's registered port, on loopback.
 const ENDPOINT: &str = "127.0.0.1:1883";
 
+/// The default of `max_message`. It fits a camera's image, and is half of what other members accept by default.
+const MESSAGE_MAX: usize = 8 << 20;
+
 /// Minimum interval between two `mqtt_stats` lines.
 const STATS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until a signal, or until the mesh refuses the credential.
 pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let broker = args.mqtt.build(Some(ENDPOINT))?.unwrap_or_default();
+    let plan = args.mqtt.build(Some(ENDPOINT))?.unwrap_or_default();
     let mut options = MeshOptions { default_name: Some(NAME), ..args.options };
-    prepare(&mut options, settings)?;
+    prepare(&mut options, &plan, settings, &stop)?;
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());
     };
     let events = mesh.events();
-    let Some(broker) = start(&mesh, broker, &mut stop).await? else { return Ok(()) };
+    let Some(broker) = start(&mesh, plan.options, &mut stop).await? else { return Ok(()) };
     let mut result = tokio::select! {
         () = stop.requested() => Ok(()),
         failure = watch(&mesh, events, None) => Err(failure),
@@ -52,11 +55,28 @@ pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> 
     result
 }
 
-/// Amends the options of a node that is to have a listener.
-pub(super) fn prepare(options: &mut MeshOptions, settings: &Settings) -> Result<(), Failure> {
-    if settings.complete(options.clone()).outbox.is_some() {
+/// Prepares the process for a listener, and amends the options of its node.
+pub(super) fn prepare(
+    options: &mut MeshOptions,
+    plan: &MqttPlan,
+    settings: &Settings,
+    stop: &Stop,
+) -> Result<(), Failure> {
+    let complete = settings.complete(options.clone());
+    if complete.outbox.is_some() {
         return Err(Failure::usage("an MQTT listener does not use --outbox: give --store DIR instead"));
     }
+    if let (None, Some(folder)) = (&complete.store, plan.conf.store()) {
+        tell(&format!(
+            "the store is {folder:?}, because mosquitto.conf asks for persistence; --store names another"
+        ));
+        options.store = Some(folder.to_owned());
+    }
+    if !tuning::limits_messages(&complete.tuning) {
+        let bytes = plan.conf.max_message().unwrap_or_default().clamp(MESSAGE_MAX, tuning::MESSAGE_MAX);
+        options.tuning.extend(format!("max_message={bytes}").parse::<Tuned>());
+    }
+    stop.survive_reload_signal();
     options.tuning.extend("standalone=true".parse::<Tuned>());
     raise_file_limit();
     Ok(())

@@ -67,9 +67,10 @@ const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(50);
 pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let role = if args.transient { peerchannel::Role::Transient } else { peerchannel::Role::Custodian };
     let (broker, mut options) = (args.mqtt.build(None)?, args.options);
-    if broker.is_some() {
-        mqtt::prepare(&mut options, settings)?;
+    if let Some(plan) = &broker {
+        mqtt::prepare(&mut options, plan, settings, &stop)?;
     }
+    let broker = broker.map(|plan| plan.options);
     let Some(mesh) = session::join_as(role, args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());
     };

@@ -1,6 +1,8 @@
 //! The `mqtt` command with Mosquitto's clients and files. `crates/js/tests/mqtt.test.js` has the other clients.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -26,7 +28,7 @@ fn command(more: &[&str]) -> Command {
 }
 
 /// Returns the ports of a listener's endpoints.
-fn ports(listener: &Proc) -> Vec<String> {
+pub(crate) fn ports(listener: &Proc) -> Vec<String> {
     let listening = listener.wait("mqtt_listening", ONLINE).event;
     let port = |url: &serde_json::Value| url.as_str().unwrap().rsplit(':').next().unwrap().to_owned();
     listening["endpoints"].as_array().unwrap().iter().map(port).collect()
@@ -172,4 +174,95 @@ fn listener_that_cannot_start_names_the_cause_and_the_remedy() {
 fn key_option_for_a_retained_message_is_answered_with_keyed() {
     let publish = peerchannel(["publish", "m", "on", "--channel=lamp", "--key=retained", "--resolver=none"]);
     run(publish, "", ONLINE).expect(2, &["use --keyed"]);
+}
+
+#[test]
+fn each_listener_of_mosquitto_conf_has_its_own_users_and_rights() {
+    if !has_mosquitto("each_listener_of_mosquitto_conf_has_its_own_users_and_rights") {
+        return;
+    }
+    let place = Place::open();
+    set_password(&place.path("users"), "ann");
+    place.secret("acl", "topic readwrite public/#\n");
+    let conf = "per_listener_settings true\npersistence true\nmessage_size_limit 12\npid_file pid\n\
+                listener 0 127.0.0.1\npassword_file users\n\
+                listener 0 127.0.0.1\nallow_anonymous true\nacl_file acl\n";
+    place.secret("mosquitto.conf", conf);
+    let start = || {
+        let mut command = command(&["--mosquitto-conf=mosquitto.conf"]);
+        command.current_dir(place.path(""));
+        Proc::start("mqtt", command)
+    };
+    let listener = start();
+    let [closed, open] = &ports(&listener)[..] else { unreachable!() };
+    let ann = ["-u", "ann", "-P", "tea"];
+    listener.wait_stderr("mosquitto.conf:4: pid_file: ignored", ONLINE);
+    retain(closed, "public/a", &[]).expect(0x87, &[]);
+    retain(open, "private", &[]).expect(0, &["Not authorized"]);
+    retain(open, "public/too long", &[]).expect(0, &["Quota exceeded"]);
+    assert!(is_accepted(&retain(closed, "private", &ann)) && is_accepted(&retain(open, "public/a", &[])));
+
+    listener.crash();
+    let listener = start();
+    let reader = client("mosquitto_sub", &ports(&listener)[1], &["-t", "#", "-C", "1"]);
+    assert_eq!(run(reader, "", ONLINE).stdout.trim(), "public/a");
+}
+
+#[test]
+fn camera_image_passes_with_the_default_options() {
+    if !has_mosquitto("camera_image_passes_with_the_default_options") {
+        return;
+    }
+    let listener = Proc::start("mqtt", command(&["--mqtt-listen=127.0.0.1:0"]));
+    let port = &ports(&listener)[0];
+    let place = Place::open();
+    let image = place.secret("image", &"x".repeat(2_000_000));
+    let publish = ["-V", "5", "-q", "1", "-r", "-t", "camera", "-f", image.to_str().unwrap()];
+    assert!(is_accepted(&run(client("mosquitto_pub", port, &publish), "", ONLINE)));
+    let reader = client("mosquitto_sub", port, &["-t", "camera", "-C", "1", "-F", "%l"]);
+    assert_eq!(run(reader, "", ONLINE).stdout.trim(), "2000000");
+}
+
+#[test]
+fn log_has_the_address_from_the_proxy_header() {
+    let listener = Proc::start("mqtt", command(&["--mqtt-listen=127.0.0.1:0", "--mqtt-proxy-protocol"]));
+    let connect = |bytes: &[u8]| {
+        let mut stream = TcpStream::connect(format!("127.0.0.1:{}", ports(&listener)[0])).unwrap();
+        stream.write_all(&[b"PROXY TCP4 192.0.2.1 192.0.2.2 7 1883\r\n", bytes].concat()).unwrap();
+        let mut connack = [0; 4];
+        stream.read_exact(&mut connack).unwrap();
+        connack[3]
+    };
+    assert_eq!(connect(b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0"), 0);
+    assert_eq!(connect(b"\x10\x0c\0\x04MQTT\x09\x02\0\0\0\0"), 1);
+    listener.wait_stderr("192.0.2.1:7", ONLINE);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn sighup_stops_a_listener_only_if_its_terminal_has_closed() {
+    // The tests themselves may run under `nohup`, and only GNU's `env` can undo that.
+    let has_tools = Command::new("env").args(["--default-signal=HUP", "script", "--version"]).output();
+    if !has_tools.is_ok_and(|output| output.status.success()) {
+        return skip(
+            "sighup_stops_a_listener_only_if_its_terminal_has_closed",
+            "GNU env or script is missing",
+        );
+    }
+    let binary = env!("CARGO_BIN_EXE_peerchannel");
+    let args = "mqtt m --open --json --resolver=none --listen=127.0.0.1:0 --mqtt-listen=127.0.0.1:0";
+    let mut command = crate::common::command_of("env".as_ref(), ["--default-signal=HUP", binary]);
+    command.args(args.split(' '));
+    let listener = Proc::start("mqtt", command);
+    let address = format!("127.0.0.1:{}", ports(&listener)[0]);
+    listener.signal("HUP");
+    listener.wait_stderr("SIGHUP changes nothing", ONLINE);
+    assert!(TcpStream::connect(address).is_ok());
+
+    let in_terminal = format!("exec env --default-signal=HUP '{binary}' {args} 2>/dev/null");
+    let command = crate::common::command_of("script".as_ref(), ["-qfc", &in_terminal, "/dev/null"]);
+    let terminal = Proc::start("script", command);
+    let address = format!("127.0.0.1:{}", ports(&terminal)[0]);
+    terminal.crash();
+    eventually("the listener stops", ONLINE, || TcpStream::connect(&address).is_err());
 }

@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
+use crate::files::{self, split_word};
 use crate::topic;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,22 +38,29 @@ struct Rule {
 }
 
 impl Acl {
+    /// Fails at any invalid line, because skipping a `deny` or a `user` would grant rights.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let (mut acl, mut user) = (Self::default(), None);
-        super::parse_lines(text, |line| {
-            match (split_word(line), &user) {
-                (("user", ""), _) => return Err("`user` needs a name".to_owned()),
-                (("user", name), _) => user = Some(name.to_owned()),
-                (("topic", rule), Some(user)) => {
-                    acl.users.entry(user.clone()).or_default().push(Rule::parse(rule)?);
-                }
-                (("topic", rule), None) => acl.anonymous.push(Rule::parse(rule)?),
-                (("pattern", rule), _) => acl.patterns.push(Rule::parse(rule)?),
-                ((word, _), _) => return Err(format!("expected `user`, `topic` or `pattern`, not {word:?}")),
-            }
-            Ok(())
-        })?;
+        let mut acl = Self::default();
+        let mut user = None;
+        for (number, line) in files::lines(text) {
+            line.and_then(|line| acl.add(line, &mut user))
+                .map_err(|problem| format!("line {number}: {problem}"))?;
+        }
         Ok(acl)
+    }
+
+    fn add(&mut self, line: &str, user: &mut Option<String>) -> Result<(), String> {
+        match (split_word(line), &user) {
+            (("user", ""), _) => return Err("`user` needs a name".to_owned()),
+            (("user", name), _) => *user = Some(name.to_owned()),
+            (("topic", rule), Some(user)) => {
+                self.users.entry(user.clone()).or_default().push(Rule::parse(rule)?)
+            }
+            (("topic", rule), None) => self.anonymous.push(Rule::parse(rule)?),
+            (("pattern", rule), _) => self.patterns.push(Rule::parse(rule)?),
+            ((word, _), _) => return Err(format!("expected `user`, `topic` or `pattern`, not {word:?}")),
+        }
+        Ok(())
     }
 
     pub(crate) fn allows(&self, client: Client<'_>, access: Access, topic: &str) -> bool {
@@ -134,10 +142,6 @@ impl Rule {
         }
         Some(filter)
     }
-}
-
-fn split_word(text: &str) -> (&str, &str) {
-    text.split_once([' ', '\t']).map_or((text, ""), |(word, rest)| (word, rest.trim_start()))
 }
 
 #[cfg(test)]

@@ -8,6 +8,9 @@ use std::sync::Arc;
 pub(crate) use self::acl::{Access, Acl, Client};
 pub(crate) use self::passwords::{PasswordHash, Passwords};
 
+/// The index of a [`Policy`](crate::options::Policy) among those of a listener.
+pub(crate) type PolicyId = usize;
+
 /// How a client has proved who it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Login {
@@ -25,12 +28,4 @@ impl Login {
             Self::Password(user, _) | Self::Certificate(user) => Some(user),
         }
     }
-}
-
-/// Parses each line that is neither blank nor a comment, and adds its number to an error.
-fn parse_lines(text: &str, mut parse: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
-    let lines = (1..).zip(text.lines().map(str::trim));
-    lines
-        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
-        .try_for_each(|(number, line)| parse(line).map_err(|problem| format!("line {number}: {problem}")))
 }

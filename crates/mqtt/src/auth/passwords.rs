@@ -10,6 +10,8 @@ use aws_lc_rs::{digest, pbkdf2};
 use data_encoding::BASE64_NOPAD;
 use subtle::ConstantTimeEq as _;
 
+use crate::files;
+
 /// Maximum memory of an Argon2 hash in KiB, so that a wrong digit in the file cannot exhaust the machine.
 const ARGON2_MEMORY_MAX: u32 = 1 << 20;
 
@@ -18,21 +20,37 @@ pub(crate) struct Passwords {
     users: HashMap<Arc<str>, Arc<PasswordHash>>,
     /// The first hash, which is checked for unknown users so that their refusal takes as long.
     decoy: Option<Arc<PasswordHash>>,
+    skipped: Vec<String>,
 }
 
 impl Passwords {
+    /// Like Mosquitto, skips an invalid line, whose user then cannot log in. Fails if no line is valid.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let mut passwords = Self::default();
-        super::parse_lines(text, |line| {
-            let (user, hash) =
-                line.split_once(':').ok_or("expected USER:HASH, as `mosquitto_passwd` writes it")?;
-            let hash = Arc::new(PasswordHash::parse(hash.trim())?);
-            passwords.decoy.get_or_insert_with(|| hash.clone());
-            // As in Mosquitto, the first entry of a user applies.
-            passwords.users.entry(user.trim().into()).or_insert(hash);
-            Ok(())
-        })?;
-        Ok(passwords)
+        for (number, line) in files::lines(text) {
+            if let Err(problem) = line.and_then(|line| Ok(passwords.add(line)?)) {
+                passwords.skipped.push(format!("line {number}: {problem}"));
+            }
+        }
+        match passwords.skipped.first() {
+            Some(problem) if passwords.users.is_empty() => Err(problem.clone()),
+            _ => Ok(passwords),
+        }
+    }
+
+    fn add(&mut self, line: &str) -> Result<(), &'static str> {
+        let (user, hash) =
+            line.split_once(':').ok_or("expected USER:HASH, as `mosquitto_passwd` writes it")?;
+        let hash = Arc::new(PasswordHash::parse(hash.trim())?);
+        self.decoy.get_or_insert_with(|| hash.clone());
+        // As in Mosquitto, the first entry of a user applies.
+        self.users.entry(user.trim().into()).or_insert(hash);
+        Ok(())
+    }
+
+    /// Returns the number and the problem of each invalid line.
+    pub(crate) fn skipped(&self) -> &[String] {
+        &self.skipped
     }
 
     pub(crate) fn hash_of(&self, user: &str) -> Option<&Arc<PasswordHash>> {
@@ -145,6 +163,13 @@ new user:$argon2id$v=19$m=64,t=2,p=1$qav+CJrRay6OaOfvs3UyBA$JqpkLbVFUw3aq2nxR32A
             assert!(passwords.verify(user, b"tee").is_none(), "{user}");
         }
         assert!(passwords.verify("nobody", b"tea").is_none());
+    }
+
+    #[test]
+    fn invalid_line_locks_out_only_its_user() {
+        let passwords = Passwords::parse(&format!("bob:tea\n{FILE}")).unwrap();
+        assert!(passwords.verify("ann", b"tea").is_some() && passwords.verify("bob", b"tea").is_none());
+        assert!(matches!(passwords.skipped(), [problem] if problem.starts_with("line 1: ")));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Accepting TCP connections, and their TLS handshakes and WebSocket upgrades.
+//! Accepting TCP connections, and their PROXY headers, TLS handshakes and WebSocket upgrades.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use tokio_rustls::TlsAcceptor;
 use super::connection::{self, Registration, Stream};
 use super::shared::Shared;
 use super::tls::ClientChain;
-use super::websocket;
+use super::{proxy, websocket};
+use crate::auth::PolicyId;
 use crate::codec::Fault;
 use crate::options::{Endpoint, StartError};
 
@@ -29,21 +30,21 @@ pub(crate) fn bind(mut endpoint: Endpoint) -> Result<(Endpoint, TcpListener), St
     Ok((endpoint, socket))
 }
 
-pub(crate) async fn accept(shared: Arc<Shared>, endpoint: Endpoint, socket: TcpListener) {
+pub(crate) async fn accept(shared: Arc<Shared>, policy: PolicyId, endpoint: Endpoint, socket: TcpListener) {
     let mut warn_at = Instant::now();
     loop {
         match socket.accept().await {
             Ok((stream, address)) => {
                 let _ = stream.set_nodelay(true);
                 let address = address.to_string();
-                if endpoint.is_tls() || endpoint.is_websocket() {
+                if endpoint.is_tls() || endpoint.is_websocket() || shared.gate(policy).policy().is_proxied {
                     shared.spawn_connection(serve_upgraded(
-                        Registration::new(&shared, &address),
+                        Registration::new(&shared, policy, &address),
                         endpoint,
                         stream,
                     ));
                 } else {
-                    serve(&shared, Box::new(stream), &address);
+                    serve(&shared, policy, Box::new(stream), &address);
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
@@ -59,17 +60,17 @@ pub(crate) async fn accept(shared: Arc<Shared>, endpoint: Endpoint, socket: TcpL
     }
 }
 
-pub(crate) fn serve(shared: &Arc<Shared>, stream: Box<dyn Stream>, address: &str) {
-    let registration = Registration::new(shared, address);
+pub(crate) fn serve(shared: &Arc<Shared>, policy: PolicyId, stream: Box<dyn Stream>, address: &str) {
+    let registration = Registration::new(shared, policy, address);
     shared.spawn_connection(async move { connection::run(&registration, stream, None).await });
 }
 
 async fn serve_upgraded(registration: Registration, endpoint: Endpoint, stream: TcpStream) {
-    let Registration { shared, id } = &registration;
+    let Registration { shared, id, .. } = &registration;
     let upgraded = tokio::select! {
         biased;
         () = registration.closed() => return,
-        upgraded = Box::pin(upgrade(shared, endpoint, stream)) => upgraded,
+        upgraded = Box::pin(upgrade(&registration, endpoint, stream)) => upgraded,
     };
     let (stream, chain) = match upgraded {
         Ok(upgraded) => upgraded,
@@ -77,7 +78,7 @@ async fn serve_upgraded(registration: Registration, endpoint: Endpoint, stream: 
     };
     let revoked = async {
         if let Some(chain) = &chain {
-            shared.gate().revoked(chain).await;
+            registration.gate().revoked(chain).await;
             let fault = Fault::new(
                 DisconnectReasonCode::NotAuthorized,
                 "the client's certificate is no longer valid",
@@ -89,26 +90,34 @@ async fn serve_upgraded(registration: Registration, endpoint: Endpoint, stream: 
     tokio::select! {
         biased;
         () = revoked => {}
-        () = connection::run(&registration, stream, chain.as_ref().map(ClientChain::name)) => {}
+        () = connection::run(&registration, stream, chain.as_ref().and_then(ClientChain::user)) => {}
     }
 }
 
 async fn upgrade(
-    shared: &Shared,
+    registration: &Registration,
     endpoint: Endpoint,
-    stream: TcpStream,
+    mut stream: TcpStream,
 ) -> Result<(Box<dyn Stream>, Option<ClientChain>), String> {
-    let (mut stream, mut chain): (Box<dyn Stream>, _) = (Box::new(stream), None);
+    let (shared, gate) = (&registration.shared, registration.gate());
+    if gate.policy().is_proxied
+        && let Some(address) = proxy::read_header(&mut stream).await?
+    {
+        shared.with(|engine| engine.set_address(registration.id, &address.to_string()));
+    }
+    let mut stream: Box<dyn Stream> = Box::new(stream);
+    let mut chain = None;
     if endpoint.is_tls() {
-        let acceptor = TlsAcceptor::from(shared.gate().tls().ok_or("the listener has no certificate")?);
+        let acceptor = TlsAcceptor::from(gate.tls().ok_or("the listener has no certificate")?);
         let tls =
             acceptor.accept(stream).await.map_err(|error| format!("its TLS handshake failed: {error}"))?;
-        chain = tls.get_ref().1.peer_certificates().map(ClientChain::new).transpose()?;
+        if let Some(certificates) = tls.get_ref().1.peer_certificates() {
+            chain = Some(ClientChain::new(certificates, gate.policy().certificates)?);
+        }
         stream = Box::new(tls);
     }
     if endpoint.is_websocket() {
-        let origins = shared.gate().origins();
-        stream = Box::new(websocket::accept(stream, origins, super::packet_max(shared.mesh())).await?);
+        stream = Box::new(websocket::accept(stream, gate.origins(), super::packet_max(shared.mesh())).await?);
     }
     Ok((stream, chain))
 }

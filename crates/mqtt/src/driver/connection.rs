@@ -14,7 +14,9 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Sleep, sleep, timeout};
 
+use super::gate::Gate;
 use super::shared::Shared;
+use crate::auth::PolicyId;
 use crate::engine::{ConnectionId, Flow};
 
 /// Bytes per read. The engine's lock is held while they are processed.
@@ -39,11 +41,16 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 pub(super) struct Registration {
     pub(super) shared: Arc<Shared>,
     pub(super) id: ConnectionId,
+    policy: PolicyId,
 }
 
 impl Registration {
-    pub(super) fn new(shared: &Arc<Shared>, address: &str) -> Self {
-        Self { id: shared.with(|engine| engine.open(address)), shared: shared.clone() }
+    pub(super) fn new(shared: &Arc<Shared>, policy: PolicyId, address: &str) -> Self {
+        Self { id: shared.with(|engine| engine.open(address, policy)), shared: shared.clone(), policy }
+    }
+
+    pub(super) fn gate(&self) -> &Gate {
+        self.shared.gate(self.policy)
     }
 
     /// Waits until the engine has closed the connection.
@@ -82,13 +89,13 @@ async fn authenticate(
     user: Option<Arc<str>>,
     password: Option<Bytes>,
 ) {
-    let Registration { shared, id } = registration;
+    let Registration { shared, id, .. } = registration;
     tokio::select! {
         biased;
         () = registration.closed() => {}
-        login = shared.gate().authenticate(certified, user, password) => {
+        login = registration.gate().authenticate(certified, user, password) => {
             // Under the lock, so that a reload either precedes this check or sees the session.
-            shared.with(|engine| engine.authenticate(*id, login.and_then(|login| shared.gate().confirm(login))));
+            shared.with(|engine| engine.authenticate(*id, login.and_then(|login| registration.gate().confirm(login))));
         }
     }
 }
@@ -115,7 +122,7 @@ struct Pump {
 }
 
 impl Pump {
-    fn poll(&mut self, Registration { shared, id }: &Registration, cx: &mut Context<'_>) -> Poll<Event> {
+    fn poll(&mut self, Registration { shared, id, .. }: &Registration, cx: &mut Context<'_>) -> Poll<Event> {
         let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
         for _ in 0..ROUNDS_MAX {
             // After a failed write, what the client has sent is still read.
@@ -188,7 +195,7 @@ impl Pump {
     }
 
     /// Sends the last packets. Closing a socket with unread input would reset it, and could discard them.
-    async fn finish(&mut self, Registration { shared, id }: &Registration) {
+    async fn finish(&mut self, Registration { shared, id, .. }: &Registration) {
         shared.with(|engine| engine.transmit(*id, &mut self.output));
         if self.output.is_empty() && self.is_flushed {
             let _ = timeout(DRAIN_TIMEOUT, self.stream.shutdown()).await;

@@ -1,14 +1,11 @@
 //! Authentication of clients, by files that are read again when they change.
 
-use std::fmt::Display;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use mqtt_proto::v5::ConnectReasonCode;
-use peerchannel::security::Text;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -16,11 +13,9 @@ use tokio::time::sleep;
 use super::shared::Shared;
 use super::tls::{ClientChain, Tls};
 use super::websocket::Origins;
-use crate::auth::{Acl, Login, Passwords};
-use crate::options::{BrokerOptions, Files, StartError};
-
-/// Maximum size of a file in bytes. It fits the passwords of 400,000 users.
-const FILE_MAX: u64 = 64 << 20;
+use crate::auth::{Acl, Login, Passwords, PolicyId};
+use crate::files;
+use crate::options::{Files, Policy, StartError};
 
 /// Interval at which the files are checked. One is read once it is the same in two checks, so not while it is written.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,10 +28,10 @@ type Refusal = (ConnectReasonCode, String);
 /// The size and the modification time of each file of one setting, or `None` for one that is missing.
 type Stamps = Vec<Option<(u64, Option<SystemTime>)>>;
 
+/// A [`Policy`] with the contents of its files.
 pub(crate) struct Gate {
-    files: Files,
-    allows_anonymous: bool,
-    origins: Origins,
+    id: PolicyId,
+    policy: Policy,
     passwords: watch::Sender<Option<Arc<Passwords>>>,
     acl: watch::Sender<Option<Arc<Acl>>>,
     tls: watch::Sender<Option<Tls>>,
@@ -77,18 +72,17 @@ impl Setting {
 }
 
 impl Gate {
-    pub(crate) async fn load(options: &BrokerOptions) -> Result<Self, StartError> {
+    pub(crate) async fn load(id: PolicyId, policy: Policy) -> Result<Self, StartError> {
         let mut gate = Self {
-            files: options.files.clone(),
-            allows_anonymous: options.allows_anonymous || !options.files.has_logins(),
-            origins: if options.is_open_by_default() { Origins::Local } else { Origins::Any },
+            id,
+            policy,
             passwords: watch::Sender::default(),
             acl: watch::Sender::default(),
             tls: watch::Sender::default(),
             stamps: Default::default(),
             hashing: Arc::new(Semaphore::new(HASHES_MAX)),
         };
-        if gate.files.acl.is_some() && !gate.files.has_logins() {
+        if gate.policy.files.acl.is_some() && !gate.policy.has_logins() {
             tracing::warn!(
                 "without a password file or a client CA, MQTT clients can claim any user of the ACL"
             );
@@ -97,24 +91,29 @@ impl Gate {
             return Ok(gate);
         }
         let load = move || {
-            gate.stamps = Setting::ALL.map(|setting| setting.stamps(&gate.files));
+            gate.stamps = Setting::ALL.map(|setting| setting.stamps(&gate.policy.files));
             Setting::ALL.into_iter().try_for_each(|setting| gate.read(setting)).map(|()| gate)
         };
         spawn_blocking(load).await.map_err(|_| StartError::Left)?
     }
 
     fn has_files(&self) -> bool {
-        Setting::ALL.iter().any(|setting| !setting.paths(&self.files).is_empty())
+        Setting::ALL.iter().any(|setting| !setting.paths(&self.policy.files).is_empty())
     }
 
     /// Reads the files of a setting, which blocks. After an error, the setting is unchanged.
     fn read(&self, setting: Setting) -> Result<(), StartError> {
         match setting {
             Setting::Passwords => {
-                _ = self.passwords.send_replace(parse(self.files.passwords.as_deref(), Passwords::parse)?);
+                let Some(path) = &self.policy.files.passwords else { return Ok(()) };
+                let passwords = parse(Some(path), Passwords::parse)?;
+                for problem in passwords.iter().flat_map(|passwords| passwords.skipped()) {
+                    tracing::warn!("a user of {path:?} cannot log in: {problem}");
+                }
+                self.passwords.send_replace(passwords);
             }
-            Setting::Acl => _ = self.acl.send_replace(parse(self.files.acl.as_deref(), Acl::parse)?),
-            Setting::Tls => _ = self.tls.send_replace(Tls::load(&self.files)?),
+            Setting::Acl => _ = self.acl.send_replace(parse(self.policy.files.acl.as_deref(), Acl::parse)?),
+            Setting::Tls => _ = self.tls.send_replace(Tls::load(&self.policy)?),
         }
         Ok(())
     }
@@ -123,8 +122,10 @@ impl Gate {
     pub(super) fn apply(&self, shared: &Shared) {
         let acl = self.acl.borrow().clone();
         shared.with(|engine| {
-            engine.set_acl(acl);
-            engine.check_logins(|login| self.is_current(login));
+            if let Some(acl) = acl {
+                engine.set_acl(self.id, acl);
+            }
+            engine.check_logins(self.id, |login| self.is_current(login));
         });
     }
 
@@ -149,8 +150,8 @@ impl Gate {
                 Ok(Login::Password(user, hash))
             }
             // Where some clients prove their names, others cannot just claim one.
-            (None, user, _) if self.allows_anonymous => {
-                Ok(Login::Anonymous(user.filter(|_| !self.files.has_logins())))
+            (None, user, _) if self.policy.allows_anonymous || !self.policy.has_logins() => {
+                Ok(Login::Anonymous(user.filter(|_| !self.policy.has_logins())))
             }
             (None, _, Some(_)) => {
                 Err((ConnectReasonCode::NotAuthorized, "a user name and a password are required".into()))
@@ -185,27 +186,31 @@ impl Gate {
         self.tls.borrow().as_ref().map(|tls| tls.config.clone())
     }
 
-    pub(super) const fn origins(&self) -> Origins {
-        self.origins
+    pub(super) fn origins(&self) -> Origins {
+        if self.policy.is_open_by_default() { Origins::Local } else { Origins::Any }
+    }
+
+    pub(super) const fn policy(&self) -> &Policy {
+        &self.policy
     }
 }
 
 /// Reads the files again whenever they have changed.
-pub(super) async fn reload(shared: Arc<Shared>) {
+pub(super) async fn reload(shared: Arc<Shared>, policy: PolicyId) {
     // For each setting, the files as they were last read, and at the last check.
-    let mut known = shared.gate().stamps.clone().map(|stamps| (stamps.clone(), stamps));
-    while shared.gate().has_files() {
+    let mut known = shared.gate(policy).stamps.clone().map(|stamps| (stamps.clone(), stamps));
+    while shared.gate(policy).has_files() {
         sleep(CHECK_INTERVAL).await;
         let shared = shared.clone();
         let check = move || {
-            let gate = shared.gate();
+            let gate = shared.gate(policy);
             for (setting, (read, seen)) in Setting::ALL.into_iter().zip(&mut known) {
-                let stamps = setting.stamps(&gate.files);
+                let stamps = setting.stamps(&gate.policy.files);
                 if std::mem::replace(seen, stamps.clone()) == stamps
                     && std::mem::replace(read, stamps.clone()) != stamps
                 {
                     match gate.read(setting) {
-                        Ok(()) => tracing::info!(files = ?setting.paths(&gate.files), "reloaded"),
+                        Ok(()) => tracing::info!(files = ?setting.paths(&gate.policy.files), "reloaded"),
                         Err(error) => tracing::warn!("{error}; the previous contents still apply"),
                     }
                     gate.apply(&shared);
@@ -228,18 +233,6 @@ fn wrong_password(user: &str) -> Refusal {
 
 fn parse<T>(path: Option<&Path>, parse: fn(&str) -> Result<T, String>) -> Result<Option<Arc<T>>, StartError> {
     let Some(path) = path else { return Ok(None) };
-    let text = Text::decode(&read(path)?).map_err(invalid(path))?;
-    parse(text.as_str()).map(|parsed| Some(Arc::new(parsed))).map_err(invalid(path))
-}
-
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, StartError> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_MAX + 1).read_to_end(&mut bytes))
-        .map_err(invalid(path))?;
-    if bytes.len() as u64 > FILE_MAX { Err(invalid(path)("it is larger than 64 MiB")) } else { Ok(bytes) }
-}
-
-pub(super) fn invalid<E: Display>(path: &Path) -> impl Fn(E) -> StartError {
-    |problem| StartError::File { path: path.to_owned(), problem: problem.to_string() }
+    let text = files::read_text(path)?;
+    parse(text.as_str()).map(|parsed| Some(Arc::new(parsed))).map_err(files::invalid(path))
 }

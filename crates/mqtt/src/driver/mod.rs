@@ -9,7 +9,9 @@ mod uplink;
 mod accept;
 mod connection;
 mod gate;
+mod proxy;
 mod tls;
+mod version1;
 mod websocket;
 
 mod commit;
@@ -59,7 +61,7 @@ const PACKET_OVERHEAD: usize = 8 << 10;
 pub(crate) async fn start(
     mesh: &Mesh,
     (options, endpoints): (&BrokerOptions, &[Endpoint]),
-    gate: Gate,
+    gates: Vec<Gate>,
     tasks: &mut JoinSet<()>,
 ) -> Result<Arc<Shared>, StartError> {
     if timeout(MESH_TIMEOUT, mesh.wait_online()).await.is_ok() {
@@ -83,10 +85,16 @@ pub(crate) async fn start(
         listener,
         checkpoint: CheckpointRecord { cursor: Bytes::new(), wall_ms },
         sessions_max: options.sessions_max,
-        packet_max: packet_max(mesh),
+        packet_max: packet_max(mesh).min(options.conf.packet_max.unwrap_or(usize::MAX)),
+        payload_max: options.conf.payload_max,
     };
-    let shared = Arc::new(Shared::new(mesh, Engine::new(setup, MeshUplink::new(mesh, options.copies)), gate));
-    shared.gate().apply(&shared);
+    let policies = 0..gates.len();
+    let shared =
+        Arc::new(Shared::new(mesh, Engine::new(setup, MeshUplink::new(mesh, options.copies)), gates));
+    for policy in policies {
+        shared.gate(policy).apply(&shared);
+        tasks.spawn(gate::reload(shared.clone(), policy));
+    }
     let _ = timeout(LOAD_TIMEOUT, records.load(&shared)).await;
     let mut feed = Feed::open(&shared).await.map_err(|_| StartError::Left)?;
     feed.load(&shared).await;
@@ -95,7 +103,6 @@ pub(crate) async fn start(
     tasks.spawn(commit::run(shared.clone(), options.copies));
     tasks.spawn(replay::run(shared.clone()));
     tasks.spawn(shares::run(shared.clone()));
-    tasks.spawn(gate::reload(shared.clone()));
     tasks.spawn(tick(shared.clone()));
     Ok(shared)
 }

@@ -15,13 +15,15 @@ use super::gate::Gate;
 use super::rebase::StartTime;
 use super::shares::Requests;
 use super::uplink::MeshUplink;
+use crate::auth::PolicyId;
 use crate::engine::{ConnectionId, Effect, Engine, JobId, Now};
 use crate::message::{Message, unix_ms};
 
 pub(crate) struct Shared {
     mesh: Mesh,
     began: Instant,
-    gate: Gate,
+    /// The gate of each policy.
+    gates: Vec<Gate>,
     state: Mutex<State>,
     /// The connections' tasks, of which the engine limits the number. `None` once the listener is dropped.
     connections: Mutex<Option<JoinSet<()>>>,
@@ -41,11 +43,11 @@ struct State {
 }
 
 impl Shared {
-    pub(super) fn new(mesh: &Mesh, engine: Engine<MeshUplink>, gate: Gate) -> Self {
+    pub(super) fn new(mesh: &Mesh, engine: Engine<MeshUplink>, gates: Vec<Gate>) -> Self {
         Self {
             mesh: mesh.clone(),
             began: Instant::now(),
-            gate,
+            gates,
             state: Mutex::new(State { engine, wakers: Vec::new(), jobs: HashMap::new(), last_job: 0 }),
             connections: Mutex::new(Some(JoinSet::new())),
             commit: Notify::new(),
@@ -157,8 +159,8 @@ impl Shared {
         &self.mesh
     }
 
-    pub(super) const fn gate(&self) -> &Gate {
-        &self.gate
+    pub(super) fn gate(&self, policy: PolicyId) -> &Gate {
+        &self.gates[policy]
     }
 }
 

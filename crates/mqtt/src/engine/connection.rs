@@ -7,6 +7,7 @@ use mqtt_proto::v5::{Connect, DisconnectReasonCode, Packet, Publish, SubscribeRe
 
 use super::context::{Context, Ticket};
 use super::hub::SessionId;
+use crate::auth::PolicyId;
 use crate::codec::{self, Fault, Version};
 
 /// Maximum number of QoS 1 and 2 messages that are unacknowledged in each direction. It fills a link with a
@@ -65,6 +66,7 @@ struct Held {
 pub(super) struct Connection {
     pub(super) phase: Phase,
     pub(super) peer: Peer,
+    pub(super) policy: PolicyId,
     /// Whether the client is a Mosquitto bridge with MQTT 3, which has no subscription options to ask for.
     pub(super) is_bridge: bool,
     /// The remote address, for the log.
@@ -89,10 +91,11 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(address: &str, now_ms: u64) -> Self {
+    pub(super) fn new(address: &str, policy: PolicyId, now_ms: u64) -> Self {
         Self {
             phase: Phase::Opened,
             peer: Peer { version: Version::V3, window: WINDOW, packet_max: u32::MAX, wants_reasons: false },
+            policy,
             is_bridge: false,
             address: address.into(),
             input: Vec::new(),

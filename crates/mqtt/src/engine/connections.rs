@@ -8,6 +8,7 @@ use slab::Slab;
 use super::connection::{Connection, ConnectionId, Phase};
 use super::context::{Context, Effect, Incident, Ticket};
 use super::hub::SessionId;
+use crate::auth::PolicyId;
 use crate::codec::Fault;
 
 /// Time from the accept to the CONNACK, including TLS and the WebSocket upgrade.
@@ -27,11 +28,12 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn open(&mut self, cx: &mut Context, address: &str) -> ConnectionId {
+    pub(super) fn open(&mut self, cx: &mut Context, address: &str, policy: PolicyId) -> ConnectionId {
+        cx.traffic.sockets += 1;
         if self.pending.len() >= PENDING_MAX {
             self.evict(cx);
         }
-        let id = self.table.insert(Connection::new(address, cx.now.ms));
+        let id = self.table.insert(Connection::new(address, policy, cx.now.ms));
         self.pending.insert((cx.now.ms, id));
         id
     }
@@ -58,6 +60,7 @@ impl Connections {
         connection.note_heard(cx.now.ms);
         cx.stats.connects += 1;
         cx.stats.clients += 1;
+        cx.traffic.clients_max = cx.traffic.clients_max.max(cx.stats.clients);
     }
 
     /// Closes a connection that has no session, with a CONNACK if there is a `code`.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use mqtt_proto::TopicFilter;
 
 use super::connection::ConnectionId;
+use super::sys::Traffic;
 use crate::record::Key;
 use crate::stats::BrokerStats;
 
@@ -69,6 +70,7 @@ pub(super) enum Incident {
 pub(super) struct Context {
     pub(super) now: Now,
     pub(super) stats: BrokerStats,
+    pub(super) traffic: Traffic,
     effects: Vec<Effect>,
     /// The records to write in the open batch.
     unsaved: BTreeSet<Key>,

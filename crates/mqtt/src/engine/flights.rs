@@ -281,6 +281,7 @@ pub(super) fn send(
     let fits = delivery.encode(peer.version, peer.packet_max as usize, out);
     if fits {
         cx.stats.sent += 1;
+        cx.traffic.sent.count_payload(&message.payload);
     } else {
         let topic = &*message.topic;
         cx.report(

@@ -3,16 +3,62 @@
 use std::sync::Arc;
 
 use mqtt_proto::Protocol;
-use mqtt_proto::v5::{Connack, Connect, ConnectReasonCode, Packet};
+use mqtt_proto::v5::{Connack, Connect, ConnectReasonCode, DisconnectReasonCode, Packet};
 
-use super::connection::{ALIASES_MAX, WINDOW};
+use super::connection::{ALIASES_MAX, Connection, WINDOW};
+use crate::codec::{Fault, Frame, Version};
 use crate::topic::TOPIC_MAX;
 
 /// Maximum length of a client id or user name in bytes. A client id must fit into a message's headers.
 const NAME_MAX: usize = 1024;
 
+/// Maximum size of a CONNECT packet in bytes, which anybody may send. The largest will payload fits.
+const CONNECT_MAX: usize = 80 << 10;
+
+const NOT_MQTT: Fault =
+    Fault::protocol("the first packet is no MQTT CONNECT: does the client use TLS or WebSockets?");
+
+/// The first packet of a connection.
+#[derive(Debug)]
+pub(super) enum Opening {
+    Incomplete,
+    Valid(Box<Connect>),
+    Refused(ConnectReasonCode, &'static str),
+}
+
+/// Reads a CONNECT, and applies the client's version and limits to its connection. A valid one is removed from `bytes`.
+pub(super) fn read(connection: &mut Connection, bytes: &mut &[u8]) -> Result<Opening, Fault> {
+    let Some(frame) = Frame::parse(bytes).map_err(|_| NOT_MQTT)? else { return Ok(Opening::Incomplete) };
+    if !frame.is_connect() {
+        return Err(NOT_MQTT);
+    }
+    let version = frame.version(bytes);
+    connection.peer.version = version.unwrap_or(Version::V3);
+    if frame.len > CONNECT_MAX {
+        return Err(Fault::new(DisconnectReasonCode::PacketTooLarge, "a CONNECT may have at most 80 KiB"));
+    }
+    if frame.len > bytes.len() {
+        return Ok(Opening::Incomplete);
+    }
+    let connect = match version.map(|version| frame.decode(bytes, version)).transpose()? {
+        Some(Packet::Connect(connect)) => connect,
+        _ if !frame.names_mqtt(bytes) => return Err(NOT_MQTT),
+        _ => {
+            let text = "only MQTT 3.1, 3.1.1 and 5 are supported";
+            return Ok(Opening::Refused(ConnectReasonCode::UnsupportedProtocolVersion, text));
+        }
+    };
+    connection.configure(&connect);
+    connection.is_bridge = frame.is_from_bridge(bytes);
+    if let Some((code, text)) = check(&connect) {
+        return Ok(Opening::Refused(code, text));
+    }
+    *bytes = &bytes[frame.len..];
+    Ok(Opening::Valid(Box::new(connect)))
+}
+
 /// Returns why a CONNECT is refused whoever has sent it.
-pub(super) fn check(connect: &Connect) -> Option<(ConnectReasonCode, &'static str)> {
+fn check(connect: &Connect) -> Option<(ConnectReasonCode, &'static str)> {
     let Connect { protocol, client_id, username, password, properties, last_will, clean_start, .. } = connect;
     let is_invalid = |name: &str| name.len() > NAME_MAX || name.contains('\0');
     if properties.receive_max == Some(0) || properties.max_packet_size == Some(0) {

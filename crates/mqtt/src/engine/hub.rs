@@ -1,6 +1,6 @@
 //! This listener's sessions, and the routing of messages to them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use mqtt_proto::{QoS, TopicFilter};
@@ -16,7 +16,7 @@ use super::queue::{ENTRY_BYTES, Entry, QUEUE_MAX, Source};
 use super::router::Router;
 use super::session::{Options, Presence, Session};
 use super::shares::Shares;
-use crate::auth::{Access, Acl};
+use crate::auth::{Access, Acl, PolicyId};
 use crate::message::Message;
 use crate::record::{ClientKey, Key};
 use crate::topic;
@@ -43,7 +43,8 @@ pub(super) struct Hub {
     ids: HashMap<ClientKey, SessionId>,
     router: Router,
     shares: Shares,
-    acl: Option<Arc<Acl>>,
+    /// The ACL of each policy that has one.
+    acls: BTreeMap<PolicyId, Arc<Acl>>,
     /// The memory of all queues at the last [`compact`](Self::compact), plus what was queued since.
     queued_bytes: usize,
     /// Connections of sessions that are not persistent, and have overflowed their queues.
@@ -216,9 +217,10 @@ impl Hub {
         if !topic::covers(topic::unshared(filter), &message.topic) {
             return cx.emit(Effect::AcknowledgeJob(job));
         }
-        let (sessions, acl) = (&self.sessions, self.acl.as_deref());
+        let (sessions, acls) = (&self.sessions, &self.acls);
         let load = |id: SessionId| {
             let session = &sessions[id];
+            let acl = acls.get(&session.policy);
             let may_read = acl.is_none_or(|acl| acl.allows(session.client(), Access::Read, &message.topic));
             (may_read && session.connection().is_some()).then(|| session.outbound.queue().len())
         };
@@ -291,16 +293,16 @@ impl Hub {
             self.sessions().map(|(_, session)| session.subscriptions.iter().len() as u64).sum();
     }
 
-    pub(super) fn set_acl(&mut self, cx: &mut Context, acl: Option<Arc<Acl>>) {
-        self.acl = acl;
-        for id in self.select(|_| true) {
+    pub(super) fn set_acl(&mut self, cx: &mut Context, policy: PolicyId, acl: Arc<Acl>) {
+        self.acls.insert(policy, acl);
+        for id in self.select(|session| session.policy == policy) {
             self.apply_acl(cx, id);
         }
     }
 
     /// Drops the waiting messages that a session may no longer read, and a will that it may no longer write.
     pub(super) fn apply_acl(&mut self, cx: &mut Context, id: SessionId) {
-        let Some(acl) = &self.acl else { return };
+        let Some(acl) = self.acls.get(&self.sessions[id].policy) else { return };
         let Session { client_id, key, login, will, outbound, presence, .. } = &mut self.sessions[id];
         let client = crate::auth::Client { id: client_id, user: login.user() };
         if will.take_if(|will| !acl.allows(client, Access::Write, &will.packet.topic_name)).is_some() {
@@ -316,11 +318,15 @@ impl Hub {
     }
 
     pub(super) fn allows(&self, id: SessionId, access: Access, topic: &str) -> bool {
-        self.acl.as_ref().is_none_or(|acl| acl.allows(self.sessions[id].client(), access, topic))
+        self.acls
+            .get(&self.sessions[id].policy)
+            .is_none_or(|acl| acl.allows(self.sessions[id].client(), access, topic))
     }
 
     pub(super) fn allows_filter(&self, id: SessionId, filter: &str) -> bool {
-        self.acl.as_ref().is_none_or(|acl| acl.allows_filter(self.sessions[id].client(), filter))
+        self.acls
+            .get(&self.sessions[id].policy)
+            .is_none_or(|acl| acl.allows_filter(self.sessions[id].client(), filter))
     }
 
     /// Returns whether a publisher that waits for a session should go on waiting.

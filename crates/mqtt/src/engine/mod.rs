@@ -21,6 +21,7 @@ mod requests;
 mod publisher;
 mod retained;
 mod status;
+mod sys;
 
 mod hub;
 mod router;
@@ -41,7 +42,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mqtt_proto::TopicFilter;
-use mqtt_proto::v5::{ConnectReasonCode, DisconnectReasonCode, Packet};
+use mqtt_proto::v5::{ConnectReasonCode, DisconnectReasonCode};
 use prost::Message as _;
 
 pub(crate) use self::connection::ConnectionId;
@@ -50,6 +51,7 @@ use self::connections::Connections;
 use self::context::{Context, Incident};
 pub(crate) use self::context::{Effect, JobId, Now, ShareChange, Ticket};
 pub(crate) use self::directory::{Liveness, Written};
+use self::handshake::Opening;
 use self::hub::Origin;
 pub(crate) use self::hub::SessionId;
 use self::publisher::Publisher;
@@ -58,17 +60,11 @@ use self::requests::{Outcome, Request};
 pub(crate) use self::sessions::Replay;
 use self::sessions::{Sessions, TAKEN_OVER};
 use self::status::Status;
-use crate::auth::{Acl, Login};
+use crate::auth::{Acl, Login, PolicyId};
 use crate::codec::{Fault, Frame, Version};
 use crate::message::Message;
 use crate::record::{CheckpointRecord, Claim, ClientKey, Key, ListenerRecord, Run};
 use crate::stats::BrokerStats;
-
-/// Maximum size of a CONNECT packet in bytes, which anybody may send. The largest will payload fits.
-const CONNECT_MAX: usize = 80 << 10;
-
-/// Interval between updates of `$SYS`, and of this listener's record if it has changed.
-const STATUS_INTERVAL_MS: u64 = 10_000;
 
 /// The settings of an [`Engine`].
 #[derive(Debug)]
@@ -79,6 +75,7 @@ pub(crate) struct Setup {
     /// Maximum number of sessions, connected or not.
     pub(crate) sessions_max: usize,
     pub(crate) packet_max: usize,
+    pub(crate) payload_max: Option<usize>,
 }
 
 /// What a connection's task does after [`Engine::receive`].
@@ -104,7 +101,6 @@ pub(crate) struct Engine<U> {
     status: Status,
     sessions_max: usize,
     packet_max: usize,
-    next_status_ms: u64,
     /// Whether the mesh has refused a record of the open batch.
     has_failed_write: bool,
 }
@@ -112,19 +108,18 @@ pub(crate) struct Engine<U> {
 /// Connections.
 impl<U: Uplink> Engine<U> {
     pub(crate) fn new(
-        Setup { run, listener, checkpoint, sessions_max, packet_max }: Setup,
+        Setup { run, listener, checkpoint, sessions_max, packet_max, payload_max }: Setup,
         uplink: U,
     ) -> Self {
         Self {
             cx: Context::default(),
             connections: Connections::default(),
-            publisher: Publisher::new(uplink, checkpoint.wall_ms),
+            publisher: Publisher::new(uplink, payload_max, checkpoint.wall_ms),
             sessions: Sessions::new(run, checkpoint),
             run,
             status: Status::new(run, listener),
             sessions_max,
             packet_max,
-            next_status_ms: 0,
             has_failed_write: false,
         }
     }
@@ -148,12 +143,17 @@ impl<U: Uplink> Engine<U> {
         }
     }
 
-    pub(crate) fn open(&mut self, address: &str) -> ConnectionId {
-        let id = self.connections.open(&mut self.cx, address);
+    pub(crate) fn open(&mut self, address: &str, policy: PolicyId) -> ConnectionId {
+        let id = self.connections.open(&mut self.cx, address, policy);
         if self.status.record().is_stopped {
             self.connections.close(&mut self.cx, id);
         }
         id
+    }
+
+    /// Replaces the address of a load balancer with that of its client.
+    pub(crate) fn set_address(&mut self, id: ConnectionId, address: &str) {
+        self.connections.get(id).address = address.into();
     }
 
     /// Closes the oldest connection that has sent no CONNECT, to free its socket.
@@ -174,10 +174,12 @@ impl<U: Uplink> Engine<U> {
             buffer.extend_from_slice(bytes);
         }
         let mut rest = if is_buffered { &buffer } else { bytes };
+        let input = rest;
         let flow = self.process(id, &mut rest).unwrap_or_else(|fault| {
             self.dismiss(id, fault);
             Flow::Read
         });
+        self.cx.traffic.received.count_packets(&input[..input.len() - rest.len()]);
         let connection = self.connections.get(id);
         if !matches!(connection.phase, Phase::Closed) {
             connection.input = if is_buffered && rest.len() == buffer.len() { buffer } else { rest.to_vec() };
@@ -228,41 +230,17 @@ impl<U: Uplink> Engine<U> {
     }
 
     fn process_connect(&mut self, id: ConnectionId, bytes: &mut &[u8]) -> Result<Flow, Fault> {
-        let not_mqtt =
-            Fault::protocol("the first packet is no MQTT CONNECT: does the client use TLS or WebSockets?");
-        let Some(frame) = Frame::parse(bytes).map_err(|_| not_mqtt)? else { return Ok(Flow::Read) };
-        if !frame.is_connect() {
-            return Err(not_mqtt);
-        }
-        let (connection, version) = (self.connections.get(id), frame.version(bytes));
-        connection.peer.version = version.unwrap_or(Version::V3);
-        if frame.len > CONNECT_MAX {
-            return Err(Fault::new(
-                DisconnectReasonCode::PacketTooLarge,
-                "a CONNECT may have at most 80 KiB",
-            ));
-        } else if frame.len > bytes.len() {
-            return Ok(Flow::Read);
-        }
-        let refusal = match version.map(|version| frame.decode(bytes, version)).transpose()? {
-            Some(Packet::Connect(connect)) => {
-                connection.configure(&connect);
-                connection.is_bridge = frame.is_from_bridge(bytes);
-                let Some(refusal) = handshake::check(&connect) else {
-                    let flow = Flow::Authenticate {
-                        user: connect.username.clone(),
-                        password: connect.password.clone(),
-                    };
-                    (connection.phase, *bytes) =
-                        (Phase::Authenticating(Box::new(connect)), &bytes[frame.len..]);
-                    return Ok(flow);
-                };
-                refusal
+        let connection = self.connections.get(id);
+        match handshake::read(connection, bytes)? {
+            Opening::Incomplete => {}
+            Opening::Refused(code, text) => self.connections.refuse(&mut self.cx, id, Some(code), text),
+            Opening::Valid(connect) => {
+                let flow =
+                    Flow::Authenticate { user: connect.username.clone(), password: connect.password.clone() };
+                connection.phase = Phase::Authenticating(connect);
+                return Ok(flow);
             }
-            _ if !frame.names_mqtt(bytes) => return Err(not_mqtt),
-            _ => (ConnectReasonCode::UnsupportedProtocolVersion, "only MQTT 3.1, 3.1.1 and 5 are supported"),
-        };
-        self.connections.refuse(&mut self.cx, id, Some(refusal.0), refusal.1);
+        }
         Ok(Flow::Read)
     }
 
@@ -305,7 +283,8 @@ impl<U: Uplink> Engine<U> {
             self.dismiss(previous, TAKEN_OVER);
         }
         tracing::debug!(client = ?connect.client_id, user = ?login.user(), "an MQTT client connected");
-        let (session, is_present) = self.sessions.connect(&mut self.cx, id, *connect, login);
+        let policy = self.connections.get(id).policy;
+        let (session, is_present) = self.sessions.connect(&mut self.cx, id, *connect, (policy, login));
         self.connections.accept(&mut self.cx, id, session);
         connack.session_present = is_present;
         self.connections.get(id).send(connack);
@@ -313,6 +292,13 @@ impl<U: Uplink> Engine<U> {
 
     /// Appends what a connection should send to `out`. Returns `false` if it should be closed after that.
     pub(crate) fn transmit(&mut self, id: ConnectionId, out: &mut Vec<u8>) -> bool {
+        let start = out.len();
+        let is_open = self.append_output(id, out);
+        self.cx.traffic.sent.count_packets(&out[start..]);
+        is_open
+    }
+
+    fn append_output(&mut self, id: ConnectionId, out: &mut Vec<u8>) -> bool {
         let connection = self.connections.get(id);
         connection.transmit(&self.cx, out);
         let Phase::Connected(session) = connection.phase else {
@@ -366,13 +352,17 @@ impl<U: Uplink> Engine<U> {
         matches!(self.connections.get(id).phase, Phase::Closed)
     }
 
-    pub(crate) fn set_acl(&mut self, acl: Option<Arc<Acl>>) {
-        self.sessions.hub_mut().set_acl(&mut self.cx, acl);
+    pub(crate) fn set_acl(&mut self, policy: PolicyId, acl: Arc<Acl>) {
+        self.sessions.hub_mut().set_acl(&mut self.cx, policy, acl);
     }
 
-    /// Disconnects the clients whose logins are no longer valid.
-    pub(crate) fn check_logins(&mut self, is_valid: impl Fn(&Login) -> bool) {
-        let revoked = self.sessions.hub().sessions().filter(|(_, session)| !is_valid(&session.login));
+    /// Disconnects the clients of a policy whose logins are no longer valid.
+    pub(crate) fn check_logins(&mut self, policy: PolicyId, is_valid: impl Fn(&Login) -> bool) {
+        let revoked = self
+            .sessions
+            .hub()
+            .sessions()
+            .filter(|(_, session)| session.policy == policy && !is_valid(&session.login));
         for id in revoked.filter_map(|(_, session)| session.connection()).collect::<Vec<_>>() {
             self.dismiss(
                 id,
@@ -412,18 +402,7 @@ impl<U: Uplink> Engine<U> {
     }
 
     pub(crate) fn on_retained(&mut self, message: Message, date_ms: u64) {
-        let message = Arc::new(message);
-        if !self.publisher.retained().update(message.clone(), date_ms, self.cx.now.ms) {
-            self.report_unretained(&message);
-        }
-    }
-
-    fn report_unretained(&mut self, message: &Message) {
-        self.cx.report(
-            Incident::Lost(1),
-            &message.topic,
-            format_args!("there are too many retained messages"),
-        );
+        self.publisher.on_retained(&mut self.cx, Arc::new(message), date_ms);
     }
 
     pub(crate) fn on_loss(&mut self, count: u64, cause: &dyn std::fmt::Display) {
@@ -573,25 +552,15 @@ impl<U: Uplink> Engine<U> {
                 Fault::new(DisconnectReasonCode::KeepAliveTimeout, "the client has exceeded its keep-alive"),
             );
         }
-        for message in self.publisher.retained().settle(now.ms) {
-            self.report_unretained(&message);
-        }
+        self.publisher.settle_retained(&mut self.cx);
         self.sessions.expire(&mut self.cx);
         self.sessions.hub_mut().compact(&mut self.cx);
-        if now.ms >= self.next_status_ms {
-            self.next_status_ms = now.ms + STATUS_INTERVAL_MS;
+        if self.status.is_due(now.ms) {
             self.publisher.retained().purge(now);
             self.sessions.directory().compact();
             self.sessions.refresh(&mut self.cx);
-            self.publish_status();
-        }
-    }
-
-    fn publish_status(&mut self) {
-        let stats = self.stats();
-        self.status.update(&mut self.cx, &stats);
-        for (topic, text) in status::topics(&stats, self.cx.now.ms) {
-            self.publisher.publish_status(&mut self.cx, &mut self.sessions, topic, text);
+            let stats = self.stats();
+            self.status.publish(&mut self.cx, stats, &mut self.sessions, &mut self.publisher);
         }
     }
 

@@ -92,6 +92,8 @@ pub(super) struct Published {
 pub(super) struct Publisher<U> {
     uplink: U,
     retained: Retained,
+    /// A limit in bytes below the mesh's own.
+    payload_max: Option<usize>,
     /// The order of the last message that has one.
     count: u64,
     retry_ids: HashSet<u64>,
@@ -102,11 +104,12 @@ pub(super) struct Publisher<U> {
 
 impl<U: Uplink> Publisher<U> {
     /// The orders start from the time, so that they exceed those of an earlier listener on the same node.
-    pub(super) fn new(uplink: U, wall_ms: u64) -> Self {
+    pub(super) fn new(uplink: U, payload_max: Option<usize>, wall_ms: u64) -> Self {
         let (retained, retry_ids, retry_order, wills) = Default::default();
         Self {
             uplink,
             retained,
+            payload_max,
             count: wall_ms.saturating_mul(1000),
             retry_ids,
             retry_order,
@@ -145,6 +148,7 @@ impl<U: Uplink> Publisher<U> {
         self.count += u64::from(is_ordered);
         retry_id.into_iter().for_each(|id| self.note_retry_id(id));
         cx.stats.received += 1;
+        cx.traffic.received.count_payload(&packet.payload);
         let message_id =
             publication.retry_id.map(|id| MessageId::new(&packet.topic_name, &id, cx.now.wall_ms));
         let (client, id) = (publication.client, Some(accepted.id));
@@ -161,6 +165,11 @@ impl<U: Uplink> Publisher<U> {
             (PubackReasonCode::TopicNameInvalid, format!("a topic may have at most {TOPIC_MAX} bytes"))
         } else if topic.is_shared() || (topic.is_sys() && !covers(BRIDGE_STATES, topic)) {
             (PubackReasonCode::NotAuthorized, "clients cannot publish below $SYS/ or $share/".to_owned())
+        } else if let Some(limit) = self.payload_max.filter(|limit| payload.len() > *limit) {
+            (
+                PubackReasonCode::QuotaExceeded,
+                format!("the payload exceeds the message_size_limit of {limit} bytes"),
+            )
         } else if *retain && !self.retained.has_room(topic, payload.len()) {
             (PubackReasonCode::QuotaExceeded, "there are too many retained messages: delete some".to_owned())
         } else {
@@ -215,6 +224,20 @@ impl<U: Uplink> Publisher<U> {
         sessions.route(cx, &message);
     }
 
+    /// Applies a latest value of the mesh.
+    pub(super) fn on_retained(&mut self, cx: &mut Context, message: Arc<Message>, date_ms: u64) {
+        if !self.retained.update(message.clone(), date_ms, cx.now.ms) {
+            report_unretained(cx, &message);
+        }
+    }
+
+    /// See [`Retained::settle`].
+    pub(super) fn settle_retained(&mut self, cx: &mut Context) {
+        for message in self.retained.settle(cx.now.ms) {
+            report_unretained(cx, &message);
+        }
+    }
+
     /// Remembers the id of a QoS 2 message that the mesh has.
     pub(super) fn note_retry_id(&mut self, id: u64) {
         if self.retry_ids.insert(id) {
@@ -249,4 +272,8 @@ impl<U: Uplink> Publisher<U> {
     pub(super) const fn uplink(&mut self) -> &mut U {
         &mut self.uplink
     }
+}
+
+fn report_unretained(cx: &mut Context, message: &Message) {
+    cx.report(Incident::Lost(1), &message.topic, format_args!("there are too many retained messages"));
 }

@@ -132,6 +132,11 @@ impl Retained {
         });
     }
 
+    /// Returns the memory of the messages in bytes.
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Returns the number of messages, without those of `$SYS`.
     pub(super) fn len(&self) -> usize {
         self.values.len() - self.matching("$SYS/#").count()

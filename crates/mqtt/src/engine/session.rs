@@ -13,7 +13,7 @@ use super::context::Now;
 use super::flights::Flights;
 use super::outbound::Outbound;
 use super::progress::Progress;
-use crate::auth::{Client, Login};
+use crate::auth::{Client, Login, PolicyId};
 use crate::message::{Message, Position, Replayed, hash};
 use crate::record::{ClientKey, Key, Owner, SessionRecord, SubscriptionRecord, WillRecord};
 use crate::topic;
@@ -93,6 +93,8 @@ pub(super) struct Session {
     pub(super) client_id: Arc<str>,
     pub(super) key: ClientKey,
     pub(super) login: Login,
+    /// The policy of the endpoint at which the client has last connected.
+    pub(super) policy: PolicyId,
     pub(super) owner: Owner,
     pub(super) presence: Presence,
     /// The Session Expiry Interval; `u32::MAX` means never.
@@ -116,6 +118,7 @@ impl Session {
             key: ClientKey::of(&client_id),
             client_id,
             login: Login::Anonymous(None),
+            policy: 0,
             owner,
             presence: Presence::Disconnected(now),
             expiry_s,

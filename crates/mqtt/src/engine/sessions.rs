@@ -20,7 +20,7 @@ use super::late_wills;
 use super::progress::ReplayId;
 use super::retained::Retained;
 use super::session::{Options, Session, Will};
-use crate::auth::{Access, Login};
+use crate::auth::{Access, Login, PolicyId};
 use crate::codec::Fault;
 use crate::message::Message;
 use crate::record::{CheckpointRecord, Claim, ClientKey, Key, Owner, Run, SessionRecord, WillRecord};
@@ -87,7 +87,7 @@ impl Sessions {
         cx: &mut Context,
         connection: ConnectionId,
         connect: Connect,
-        login: Login,
+        (policy, login): (PolicyId, Login),
     ) -> (SessionId, bool) {
         let Connect { client_id, clean_start, properties, last_will, .. } = connect;
         let (key, expiry_s) = (ClientKey::of(&client_id), properties.session_expiry_interval.unwrap_or(0));
@@ -109,7 +109,9 @@ impl Sessions {
             }
         };
         let session = &mut self.hub[id];
-        let has_other_user = std::mem::replace(&mut session.login, login).user() != session.login.user();
+        let has_other_rights = session.login.user() != login.user() || session.policy != policy;
+        session.login = login;
+        session.policy = policy;
         let had_will = session.will.take().is_some() | self.directory.forget(Key::Will(key));
         (session.owner, session.expiry_s) = (owner, expiry_s);
         self.hub[id].will = last_will.and_then(|will| self.accept_will(cx, id, will));
@@ -117,7 +119,7 @@ impl Sessions {
             cx.save(Key::Will(key));
         }
         self.hub.connect(cx, id, connection);
-        if has_other_user {
+        if has_other_rights {
             self.hub.apply_acl(cx, id);
         }
         self.save(cx, id);
@@ -183,6 +185,7 @@ impl Sessions {
     fn check_away(&mut self, cx: &mut Context, id: SessionId) {
         let session = &self.hub[id];
         if session.is_away_for(session.expiry_s, cx.now) || !session.is_persistent() {
+            cx.traffic.sessions_expired += u64::from(session.expiry_s > 0);
             self.end(cx, id);
         } else if session.will.as_ref().is_some_and(|will| session.is_away_for(will.delay_s, cx.now)) {
             let will = self.take_will(cx, id);

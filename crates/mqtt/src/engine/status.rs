@@ -1,8 +1,14 @@
 //! What a listener reports about itself: its record in the mesh, and the topics of `$SYS`.
 
 use super::context::Context;
+use super::publisher::{Publisher, Uplink};
+use super::sessions::Sessions;
+use super::sys::{Sample, Sys};
 use crate::record::{Key, ListenerRecord, Run};
 use crate::stats::BrokerStats;
+
+/// Interval between updates of `$SYS`, and of the record if it has changed.
+const INTERVAL_MS: u64 = 10_000;
 
 /// Interval at which the record is written in any case, so that listeners of meshes that merge notice each other.
 const REFRESH_INTERVAL_MS: u64 = 120_000;
@@ -11,12 +17,14 @@ const REFRESH_INTERVAL_MS: u64 = 120_000;
 pub(super) struct Status {
     run: Run,
     record: ListenerRecord,
+    sys: Sys,
+    next_update_ms: u64,
     next_refresh_ms: u64,
 }
 
 impl Status {
-    pub(super) const fn new(run: Run, record: ListenerRecord) -> Self {
-        Self { run, record, next_refresh_ms: 0 }
+    pub(super) fn new(run: Run, record: ListenerRecord) -> Self {
+        Self { run, record, sys: Sys::default(), next_update_ms: 0, next_refresh_ms: 0 }
     }
 
     pub(super) const fn record(&self) -> &ListenerRecord {
@@ -27,8 +35,34 @@ impl Status {
         self.record.is_stopped = true;
     }
 
+    pub(super) const fn is_due(&self, now_ms: u64) -> bool {
+        now_ms >= self.next_update_ms
+    }
+
+    /// Updates the record and the topics of `$SYS`.
+    pub(super) fn publish(
+        &mut self,
+        cx: &mut Context,
+        stats: BrokerStats,
+        sessions: &mut Sessions,
+        publisher: &mut Publisher<impl Uplink>,
+    ) {
+        self.next_update_ms = cx.now.ms + INTERVAL_MS;
+        self.update(cx, &stats);
+        let sample = Sample {
+            stats,
+            traffic: &cx.traffic,
+            shared_subscriptions: sessions.hub().shares().filters().count() as u64,
+            retained_bytes: publisher.retained().bytes() as u64,
+            uptime_ms: cx.now.ms,
+        };
+        for (topic, text) in self.sys.topics(&sample) {
+            publisher.publish_status(cx, sessions, &format!("$SYS/broker/{topic}"), text);
+        }
+    }
+
     /// Updates the record's counters, and has it written if they have changed or its refresh is due.
-    pub(super) fn update(&mut self, cx: &mut Context, stats: &BrokerStats) {
+    fn update(&mut self, cx: &mut Context, stats: &BrokerStats) {
         let BrokerStats { clients, sessions, received, sent, lost, .. } = *stats;
         let record = ListenerRecord { clients, sessions, received, sent, lost, ..self.record.clone() };
         if std::mem::replace(&mut self.record, record) != self.record || cx.now.ms >= self.next_refresh_ms {
@@ -41,19 +75,4 @@ impl Status {
         self.next_refresh_ms = cx.now.ms + REFRESH_INTERVAL_MS;
         cx.save(Key::Listener(self.run));
     }
-}
-
-/// Returns the topics of `$SYS` with their payloads. They have Mosquitto's names.
-pub(super) fn topics(stats: &BrokerStats, uptime_ms: u64) -> [(&'static str, String); 9] {
-    [
-        ("$SYS/broker/version", format!("peerchannel version {}", env!("CARGO_PKG_VERSION"))),
-        ("$SYS/broker/uptime", format!("{} seconds", uptime_ms / 1000)),
-        ("$SYS/broker/clients/connected", stats.clients.to_string()),
-        ("$SYS/broker/clients/total", stats.sessions.to_string()),
-        ("$SYS/broker/subscriptions/count", stats.subscriptions.to_string()),
-        ("$SYS/broker/retained messages/count", stats.retained.to_string()),
-        ("$SYS/broker/publish/messages/received", stats.received.to_string()),
-        ("$SYS/broker/publish/messages/sent", stats.sent.to_string()),
-        ("$SYS/broker/publish/messages/dropped", stats.lost.to_string()),
-    ]
 }

@@ -253,3 +253,25 @@ async fn mosquitto_bridge_gets_the_retain_flag_and_no_echo() {
     bridge.send_bytes(b"\xe0\0").await;
     assert_eq!(bridge.bytes().await, b"\x20\x02\0\0\x90\x03\0\x01\0\x31\x04\0\x01al");
 }
+
+#[tokio::test(start_paused = true)]
+async fn status_topics_count_packets_and_bytes() {
+    let listener = alone().await;
+    let mut client = Client::subscriber(&listener, clean("c"), "a", Level0).await;
+    client.publish("a", "four", Level1).await;
+    client.disconnect().await;
+    wait(10).await;
+    for (topic, expected) in [
+        ("messages/received", "4"),
+        ("messages/sent", "4"),
+        ("publish/bytes/received", "4"),
+        ("publish/bytes/sent", "4"),
+        ("bytes/received", "39"),
+        ("clients/maximum", "1"),
+        ("load/connections/1min", "0.92"),
+    ] {
+        let mut reader =
+            Client::subscriber(&listener, clean(""), &format!("$SYS/broker/{topic}"), Level0).await;
+        assert_eq!(reader.texts(1).await, [expected], "{topic}");
+    }
+}

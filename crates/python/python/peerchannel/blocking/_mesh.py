@@ -288,6 +288,10 @@ class Mesh:
         crl: Path | None = None,
         copies: int | None = None,
         max_sessions: int = 100_000,
+        require_certificate: bool = False,
+        allow_x509v1: bool = False,
+        proxy_protocol: bool = False,
+        mosquitto_conf: Path | None = None,
     ) -> MqttListener:
         """Starts an MQTT broker whose topics are the mesh's channels.
 
@@ -306,6 +310,11 @@ class Mesh:
             copies: How many archives must have a message before it is acknowledged. By default
                 one if the node has a store.
             max_sessions: The limit on sessions, connected or not.
+            require_certificate: Whether TLS endpoints refuse clients without a certificate.
+            allow_x509v1: Whether to accept client certificates of X.509 version 1.
+            proxy_protocol: Whether each connection begins with a load balancer's PROXY header.
+            mosquitto_conf: A configuration of Mosquitto, whose listeners are opened with their own
+                users and certificates. With `listen=[]`, they are the only ones.
 
         Raises:
             MqttError: An endpoint or a file cannot be used.

@@ -1,0 +1,115 @@
+//! The translation of `mosquitto.conf` into a listener's options, by the rules of Mosquitto 2 (mosquitto.conf(5)).
+//!
+//! Every directive is honored, has no effect in Mosquitto either, or is named. One that would leave the listener less
+//! protected than Mosquitto is an error, and any other is a warning.
+
+mod listener;
+mod reader;
+mod unsupported;
+
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use crate::options::{Endpoint, Policy, StartError};
+
+/// The settings of a `mosquitto.conf`, for [`BrokerOptions::mosquitto_conf`](crate::BrokerOptions::mosquitto_conf).
+///
+/// ```no_run
+/// use peerchannel_mqtt::{BrokerOptions, MosquittoConf};
+///
+/// let conf = MosquittoConf::read("/etc/mosquitto/mosquitto.conf")?;
+/// let options = BrokerOptions::default().mosquitto_conf(conf);
+/// # Ok::<(), peerchannel_mqtt::StartError>(())
+/// ```
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct MosquittoConf {
+    pub(crate) endpoints: Vec<(Endpoint, Policy)>,
+    pub(crate) payload_max: Option<usize>,
+    pub(crate) packet_max: Option<usize>,
+    store: Option<PathBuf>,
+    warnings: Vec<String>,
+}
+
+impl MosquittoConf {
+    /// Reads the file and those of its `include_dir`, which blocks.
+    ///
+    /// # Errors
+    /// [`StartError::File`], which lists every line that is invalid, or concerns security and cannot be honored.
+    pub fn read(path: impl AsRef<Path>) -> Result<Self, StartError> {
+        reader::read(path.as_ref())
+    }
+
+    /// Returns the other directives that cannot be honored, each with its line and the reason. A starting broker logs
+    /// them.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Returns a folder for the node's store if the file has `persistence true`: `peerchannel` in the
+    /// `persistence_location`.
+    #[must_use]
+    pub fn store(&self) -> Option<&Path> {
+        self.store.as_deref()
+    }
+
+    /// Returns the size in bytes to which the file limits messages, if it does. The mesh's `max_message` should be at
+    /// least that.
+    #[must_use]
+    pub fn max_message(&self) -> Option<usize> {
+        self.payload_max.into_iter().chain(self.packet_max).min()
+    }
+}
+
+/// What is wrong with a directive.
+#[derive(Debug)]
+enum Objection {
+    /// The listener starts without it.
+    Warning(String),
+    Error(String),
+}
+
+impl Objection {
+    fn warning(text: &str) -> Self {
+        Self::Warning(text.to_owned())
+    }
+
+    fn error(text: &str) -> Self {
+        Self::Error(text.to_owned())
+    }
+}
+
+/// The text after a directive's name. As in Mosquitto, what follows a switch or a number is ignored.
+#[derive(Debug, Clone, Copy)]
+struct Value<'a>(&'a str);
+
+impl<'a> Value<'a> {
+    fn word(self) -> &'a str {
+        crate::files::split_word(self.0).0
+    }
+
+    fn switch(self) -> Result<bool, Objection> {
+        match self.word() {
+            "true" | "1" => Ok(true),
+            "false" | "0" => Ok(false),
+            _ => Err(Objection::error("expected true or false")),
+        }
+    }
+
+    fn port(self) -> Result<u16, Objection> {
+        self.word().parse().map_err(|_| Objection::error("expected a port from 1 to 65535"))
+    }
+
+    /// Returns a size in bytes, or `None` for 0, which sets no limit.
+    fn limit(self) -> Result<Option<usize>, Objection> {
+        let bytes = self.word().parse().map_err(|_| Objection::error("expected a number of bytes"))?;
+        Ok((bytes > 0).then_some(bytes))
+    }
+
+    fn path(self) -> Result<PathBuf, Objection> {
+        if self.0.is_empty() { Err(Objection::error("expected a path")) } else { Ok(self.0.into()) }
+    }
+}

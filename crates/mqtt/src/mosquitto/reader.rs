@@ -1,0 +1,202 @@
+//! The reading of `mosquitto.conf` and its included files, line by line.
+
+use std::path::{Path, PathBuf};
+
+use super::listener::{Listener, Security};
+use super::{MosquittoConf, Objection, Value, unsupported};
+use crate::files::{self, split_word};
+use crate::options::StartError;
+
+/// The index of the listener that has no `listener` line. Each file's directives apply to it until such a line.
+const DEFAULT: usize = 0;
+
+pub(super) fn read(path: &Path) -> Result<MosquittoConf, StartError> {
+    let mut reader = Reader { listeners: vec![Listener::at("the default listener")], ..Reader::default() };
+    reader.read_file(path)?;
+    reader.translate_listeners();
+    reader.translate_persistence();
+    if reader.errors.is_empty() {
+        return Ok(reader.conf);
+    }
+    Err(files::invalid(path)(format!("change or remove these settings:\n  {}", reader.errors.join("\n  "))))
+}
+
+#[derive(Debug, Default)]
+struct Reader {
+    conf: MosquittoConf,
+    errors: Vec<String>,
+    listeners: Vec<Listener>,
+    /// The listener to which directives apply.
+    current: usize,
+    is_in_included_file: bool,
+    has_bridge: bool,
+    has_per_listener_settings: bool,
+    security: Security,
+    is_persistent: bool,
+    persistence_location: PathBuf,
+    persistence_file: Option<PathBuf>,
+}
+
+impl Reader {
+    fn read_file(&mut self, path: &Path) -> Result<(), StartError> {
+        let text = files::read_text(path)?;
+        for (number, line) in files::lines(text.as_str()) {
+            let place = format!("{}:{number}", path.display());
+            match line.map(split_word) {
+                Ok((name, value)) => {
+                    // The value is not shown, because it can be a password.
+                    let place = format!("{place}: {}", name.escape_debug());
+                    if let Err(objection) = self.apply(&place, name, Value(value)) {
+                        self.object(&place, objection);
+                    }
+                }
+                Err(problem) => self.object(&place, Objection::Error(problem)),
+            }
+        }
+        Ok(())
+    }
+
+    fn object(&mut self, place: &str, objection: Objection) {
+        match objection {
+            Objection::Warning(text) => self.conf.warnings.push(format!("{place}: {text}")),
+            Objection::Error(text) => self.errors.push(format!("{place}: {text}")),
+        }
+    }
+
+    fn apply(&mut self, place: &str, name: &str, value: Value<'_>) -> Result<(), Objection> {
+        let listener = &mut self.listeners[self.current];
+        let security =
+            if self.has_per_listener_settings { &mut listener.security } else { &mut self.security };
+        if let Some(result) = security.set(name, value).or_else(|| listener.set(name, value)) {
+            return result;
+        }
+        match name {
+            "include_dir" => self.include(&value.path()?)?,
+            "listener" => self.begin_listener(place, value)?,
+            "port" => self.listeners[DEFAULT].port = Some(value.port()?),
+            "bind_address" => self.listeners[DEFAULT].host = Some(value.word().to_owned()),
+            "per_listener_settings" => {
+                self.has_per_listener_settings = value.switch()?;
+                if self.has_per_listener_settings && self.security != Security::default() {
+                    return Err(Objection::error(
+                        "it must precede allow_anonymous, password_file and acl_file",
+                    ));
+                }
+            }
+            "message_size_limit" => self.conf.payload_max = value.limit()?,
+            "max_packet_size" => self.conf.packet_max = value.limit()?,
+            "persistence" | "retained_persistence" => self.is_persistent = value.switch()?,
+            "persistence_location" => self.persistence_location = value.path()?,
+            "persistence_file" => self.persistence_file = Some(value.path()?),
+            "connection" => {
+                self.has_bridge = true;
+                return Err(Objection::warning(
+                    "this bridge is not opened, because a listener does not dial out: let the other broker connect",
+                ));
+            }
+            _ if self.has_bridge && unsupported::is_of_bridge(name) => {}
+            _ => unsupported::check(name, value)?,
+        }
+        Ok(())
+    }
+
+    fn begin_listener(&mut self, place: &str, value: Value<'_>) -> Result<(), Objection> {
+        self.current = self.listeners.len();
+        self.listeners.push(Listener::at(place));
+        let listener = &mut self.listeners[self.current];
+        let host = Value(split_word(value.0).1).word();
+        listener.is_skipped = true;
+        let port = value.port()?;
+        if port == 0 && host.contains('/') {
+            return Err(Objection::warning("this listener is not opened, because it is a Unix socket"));
+        }
+        listener.is_skipped = false;
+        listener.port = Some(port);
+        if !host.is_empty() && !host.starts_with('#') {
+            listener.host = Some(host.to_owned());
+        }
+        Ok(())
+    }
+
+    fn include(&mut self, folder: &Path) -> Result<(), Objection> {
+        if self.is_in_included_file {
+            return Err(Objection::error("only the main file may include others"));
+        }
+        let paths =
+            included_files(folder).map_err(|error| Objection::Error(format!("{folder:?}: {error}")))?;
+        let current = self.current;
+        self.is_in_included_file = true;
+        for path in paths {
+            self.current = DEFAULT;
+            if let Err(error) = self.read_file(&path) {
+                self.errors.push(error.to_string());
+            }
+        }
+        self.is_in_included_file = false;
+        self.current = current;
+        Ok(())
+    }
+
+    fn translate_listeners(&mut self) {
+        let mut listeners = std::mem::take(&mut self.listeners);
+        let has_others = listeners.len() > 1;
+        let default = &mut listeners[DEFAULT];
+        if !has_others && default.port.is_none() && default.host.is_none() {
+            // Mosquitto's local only mode.
+            if default.has_transport_settings() {
+                self.errors
+                    .push("the settings for TLS, the protocol or the socket need a listener line".to_owned());
+            }
+            default.host = Some("127.0.0.1".to_owned());
+            default.security.allow_anonymous_by_default();
+            self.security.allow_anonymous_by_default();
+        } else if !default.is_configured() {
+            default.is_skipped = true;
+            if default.security != Security::default() {
+                let text = "with per_listener_settings, allow_anonymous and acl_file have no effect before a listener line";
+                self.conf.warnings.push(text.to_owned());
+            }
+        }
+        for listener in listeners.iter().filter(|listener| !listener.is_skipped) {
+            let security = if self.has_per_listener_settings { &listener.security } else { &self.security };
+            match listener.translate(security) {
+                Ok(endpoint) => self.conf.endpoints.push(endpoint),
+                Err(problem) => self.errors.push(format!("{}: {problem}", listener.place)),
+            }
+        }
+        if self.conf.endpoints.is_empty() && self.errors.is_empty() {
+            self.errors.push("none of the listeners is one for MQTT over TCP or WebSocket".to_owned());
+        }
+    }
+
+    fn translate_persistence(&mut self) {
+        if !self.is_persistent {
+            return;
+        }
+        self.conf.store = Some(self.persistence_location.join("peerchannel"));
+        let database = self
+            .persistence_location
+            .join(self.persistence_file.as_deref().unwrap_or("mosquitto.db".as_ref()));
+        if database.exists() {
+            self.conf
+                .warnings
+                .push(format!("the retained messages and sessions in {database:?} are not imported"));
+        }
+    }
+}
+
+/// Returns the files that end in `.conf`, in Mosquitto's order: by letter, and upper case before lower case.
+fn included_files(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in folder.read_dir()? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "conf") {
+            paths.push(path);
+        }
+    }
+    paths.sort_by_cached_key(|path| {
+        let bytes = path.as_os_str().as_encoded_bytes();
+        bytes.iter().map(|byte| (byte.to_ascii_uppercase(), *byte)).collect::<Vec<_>>()
+    });
+    Ok(paths)
+}

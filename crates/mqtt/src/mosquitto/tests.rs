@@ -1,0 +1,131 @@
+//! Tests of the translation of `mosquitto.conf`.
+
+use std::fs;
+
+use super::*;
+use crate::options::ClientCertificates;
+
+/// Reads a main file, in which `DIR` stands for the folder of the included ones.
+fn read_with(main: &str, included: &[(&str, &str)]) -> Result<MosquittoConf, String> {
+    let folder = tempfile::tempdir().unwrap();
+    for (name, text) in included {
+        fs::write(folder.path().join(name), text).unwrap();
+    }
+    let path = folder.path().join("main");
+    fs::write(&path, main.replace("DIR", folder.path().to_str().unwrap())).unwrap();
+    MosquittoConf::read(path).map_err(|error| error.to_string())
+}
+
+fn read(text: &str) -> MosquittoConf {
+    read_with(text, &[]).unwrap()
+}
+
+fn endpoints(conf: &MosquittoConf) -> Vec<String> {
+    conf.endpoints.iter().map(|(endpoint, _)| endpoint.to_string()).collect()
+}
+
+#[test]
+fn listeners_become_endpoints() {
+    let tls = "certfile c\nkeyfile k";
+    for (text, expected) in [
+        (String::new(), &["mqtt://127.0.0.1:1883"][..]),
+        ("port 1884".into(), &["mqtt://[::]:1884"]),
+        ("bind_address 192.0.2.1\nlistener 1 ::1".into(), &["mqtt://192.0.2.1:1883", "mqtt://[::1]:1"]),
+        ("listener 1 # all\n\tsocket_domain ipv4".into(), &["mqtt://0.0.0.0:1"]),
+        (format!("listener 1\n{tls}\nlistener 2\nprotocol websockets"), &["mqtts://[::]:1", "ws://[::]:2"]),
+        (format!("{tls}\nlistener 2\nprotocol websockets\n{tls}"), &["mqtts://[::]:1883", "wss://[::]:2"]),
+        ("listener 0 /run/socket\nlistener 1\nprotocol http_api\nlistener 2".into(), &["mqtt://[::]:2"]),
+    ] {
+        assert_eq!(endpoints(&read(&format!("allow_anonymous true\n{text}"))), expected, "{text}");
+    }
+}
+
+#[test]
+fn anonymous_clients_are_the_default_only_without_a_listener() {
+    for (text, expected) in [("", true), ("allow_anonymous false", false), ("listener 1", false)] {
+        assert_eq!(
+            read(&format!("password_file p\n{text}")).endpoints[0].1.allows_anonymous,
+            expected,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn security_settings_are_global_unless_they_are_per_listener() {
+    let listeners = "listener 1\nallow_anonymous true\nlistener 2\nallow_anonymous false\npassword_file my users\nacl_file a";
+    let summary = |conf: MosquittoConf| -> Vec<_> {
+        let summary =
+            |policy: Policy| (policy.allows_anonymous, policy.files.passwords, policy.files.acl.is_some());
+        conf.endpoints.into_iter().map(|(_, policy)| summary(policy)).collect()
+    };
+    let closed = (false, Some("my users".into()), true);
+    assert_eq!(summary(read(listeners)), [closed.clone(), closed.clone()]);
+    assert_eq!(
+        summary(read(&format!("per_listener_settings true\n{listeners}"))),
+        [(true, None, false), closed]
+    );
+}
+
+#[test]
+fn client_certificates_count_only_where_they_are_required() {
+    for (text, expected) in [
+        ("", None),
+        ("require_certificate true", Some(ClientCertificates::RequiredBesideLogin)),
+        ("require_certificate true\nuse_identity_as_username true", Some(ClientCertificates::Required)),
+    ] {
+        let conf = read(&format!("password_file p\nlistener 1\ncertfile c\nkeyfile k\ncafile ca\n{text}"));
+        let policy = &conf.endpoints[0].1;
+        assert_eq!(policy.files.client_ca.as_ref().map(|_| policy.certificates), expected, "{text}");
+    }
+}
+
+#[test]
+fn included_files_are_read_in_order_and_leave_the_current_listener() {
+    let included = [("B.conf", "listener 3"), ("a.conf", "listener 2"), ("c.conf.old", "listener 4")];
+    let conf = read_with("allow_anonymous true\nlistener 1\ninclude_dir DIR\nprotocol websockets", &included)
+        .unwrap();
+    assert_eq!(endpoints(&conf), ["ws://[::]:1", "mqtt://[::]:2", "mqtt://[::]:3"]);
+    let error = read_with("include_dir DIR", &[("a.conf", "\ninclude_dir .")]).unwrap_err();
+    assert!(error.contains("a.conf:2: include_dir: only the main file"), "{error}");
+}
+
+#[test]
+fn persistence_and_size_limits_are_carried_over() {
+    let conf = read("persistence true\npersistence_location /x/\nmessage_size_limit 0\nmax_packet_size 900");
+    assert_eq!((conf.store(), conf.max_message()), (Some("/x/peerchannel".as_ref()), Some(900)));
+    assert_eq!(read("persistence_location /x/").store(), None);
+}
+
+#[test]
+fn directive_that_is_left_out_is_named_without_its_value() {
+    let conf = read(
+        "max_qos 2\nautosave_interval 5\nmax_qos 1\nconnection far\nremote_password secret\ntopic # both",
+    );
+    let [qos, bridge] = conf.warnings() else { unreachable!("{conf:?}") };
+    assert!(qos.contains("main:3: max_qos: ignored") && bridge.contains("main:4: connection"), "{conf:?}");
+}
+
+#[test]
+fn what_would_weaken_security_is_an_error() {
+    let tls = "allow_anonymous true\nlistener 1\ncertfile c\nkeyfile k";
+    for (text, expected) in [
+        ("plugin x.so\nmount_point a/".into(), "main:2: mount_point: it concerns security"),
+        ("plugin_opt_password secret".into(), "plugins are not supported"),
+        ("pasword_file p".into(), "pasword_file: unknown directive"),
+        ("allow_anonymous no".into(), "expected true or false"),
+        ("acl_file a\nacl_file b".into(), "given twice"),
+        ("acl_file a\nper_listener_settings true".into(), "must precede"),
+        ("listener 1".into(), "no client could log in"),
+        ("listener 70000".into(), "expected a port"),
+        ("certfile c\nkeyfile k".into(), "need a listener line"),
+        ("allow_anonymous true\nlistener 1\ncertfile c".into(), "both certfile and keyfile"),
+        ("allow_anonymous true\nlistener 1\nrequire_certificate true".into(), "needs certfile"),
+        (format!("{tls}\nrequire_certificate true"), "needs a cafile"),
+        (format!("{tls}\nuse_identity_as_username true"), "needs require_certificate"),
+        ("listener 0 /run/socket".into(), "none of the listeners"),
+    ] {
+        let error = read_with(&text, &[]).unwrap_err();
+        assert!(error.contains(expected) && !error.contains("secret"), "{text}: {error}");
+    }
+}

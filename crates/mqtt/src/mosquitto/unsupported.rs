@@ -1,0 +1,165 @@
+//! The directives that set no option, and what a user is told about each.
+
+use super::{Objection, Value};
+
+/// Directives that tune what a listener does not have, or that ask for less than it always does.
+const WITHOUT_EFFECT: &[&str] = &[
+    "autosave_interval",
+    "autosave_on_changes",
+    "packet_buffer_size",
+    "retain_expiry_interval",
+    "retry_interval",
+    "set_tcp_nodelay",
+    "store_clean_interval",
+    "websockets_headers_size",
+    "websockets_log_level",
+];
+
+/// Values that describe what a listener does anyway.
+const AS_USUAL: &[(&str, &str)] = &[
+    ("allow_duplicate_messages", "false"),
+    ("allow_zero_length_clientid", "true"),
+    ("check_retain_source", "false"),
+    ("enable_control_api", "false"),
+    ("log_dest", "stderr"),
+    ("log_timestamp", "true"),
+    ("max_connections", "-1"),
+    ("max_keepalive", "0"),
+    ("max_keepalive", "65535"),
+    ("max_qos", "2"),
+    ("maximum_qos", "2"),
+    ("memory_limit", "0"),
+    ("proxy_protocol_v2_require_tls", "false"),
+    ("queue_qos0_messages", "false"),
+    ("retain_available", "true"),
+    ("sys_interval", "10"),
+    ("tls_keyform", "pem"),
+    ("upgrade_outgoing_qos", "false"),
+    ("use_subject_as_username", "false"),
+    ("use_username_as_clientid", "false"),
+];
+
+/// The directives of a bridge that do not begin with `bridge_`, `local_`, `remote_` or `notification`.
+const OF_BRIDGE: &[&str] = &[
+    "address",
+    "addresses",
+    "cleansession",
+    "clientid",
+    "idle_timeout",
+    "keepalive_interval",
+    "password",
+    "restart_timeout",
+    "round_robin",
+    "start_type",
+    "threshold",
+    "topic",
+    "try_private",
+    "username",
+];
+
+pub(super) fn is_of_bridge(name: &str) -> bool {
+    OF_BRIDGE.contains(&name)
+        || ["bridge_", "local_", "remote_", "notification"].iter().any(|it| name.starts_with(it))
+}
+
+/// Succeeds if leaving the directive out changes nothing.
+pub(super) fn check(name: &str, value: Value<'_>) -> Result<(), Objection> {
+    if WITHOUT_EFFECT.contains(&name) || AS_USUAL.contains(&(name, value.word())) {
+        return Ok(());
+    }
+    if name == "user" && (value.0 == "root" || !is_root()) {
+        return Ok(());
+    }
+    if let Some(reason) = security_reason(name) {
+        return Err(Objection::Error(format!(
+            "it concerns security and cannot be honored, because {reason}"
+        )));
+    }
+    if let Some(reason) = other_reason(name) {
+        return Err(Objection::Warning(format!("ignored, because {reason}")));
+    }
+    Err(Objection::error(if is_of_bridge(name) {
+        "it needs a connection line before it"
+    } else {
+        "unknown directive"
+    }))
+}
+
+fn security_reason(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "user" => "a listener does not change its user: start it as that user",
+        "bind_interface" => "a listener binds to addresses: write the interface's address after the port",
+        "socket_domain" => {
+            "a listener on all addresses accepts IPv4 too: write an IPv6 address after the port"
+        }
+        "ciphers" | "ciphers_tls1.3" => {
+            "the cipher suites are fixed; all have forward secrecy and AES-GCM or ChaCha20"
+        }
+        "psk_file" | "psk_hint" => "TLS with pre-shared keys is not supported",
+        "tls_engine" | "tls_engine_kpass_sha1" | "tls_keyform" => "a key must be in a file",
+        "use_subject_as_username" => {
+            "only the common name can be the user name: see use_identity_as_username"
+        }
+        "use_username_as_clientid" | "clientid_prefixes" => "clients choose their ids freely",
+        "mount_point" => "all listeners have the same topics: separate clients by an acl_file",
+        "check_retain_source" => "a retained message stays when its publisher loses its rights",
+        "websockets_origin" => "pages of any origin may connect",
+        "proxy_protocol_v2_require_tls" => "what a proxy says about TLS is not checked",
+        _ if ["plugin", "global_plugin", "auth_plugin", "auth_opt_"]
+            .iter()
+            .any(|it| name.starts_with(it)) =>
+        {
+            "plugins are not supported: use a password_file and an acl_file"
+        }
+        _ => return None,
+    })
+}
+
+fn other_reason(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "log_dest"
+        | "log_facility"
+        | "log_timestamp"
+        | "log_timestamp_format"
+        | "log_type"
+        | "connection_messages" => "the log goes to stderr, and RUST_LOG sets its level",
+        "pid_file" => "a listener writes no such file",
+        "max_connections" | "global_max_connections" | "global_max_clients" => {
+            "only the number of sessions is limited: see --mqtt-max-sessions"
+        }
+        "max_queued_messages" | "max_queued_bytes" => {
+            "an offline client's queue is the mesh's history: see --keep"
+        }
+        "max_inflight_messages" | "max_inflight_bytes" => {
+            "up to 256 messages are in flight, or the client's limit"
+        }
+        "queue_qos0_messages" => "only QoS 1 and 2 messages are queued",
+        "persistent_client_expiration" => "a session expires only when its client has asked for that",
+        "memory_limit" => "memory is limited for each queue, not for the process",
+        "max_keepalive" => "a client's keep-alive is not limited",
+        "max_qos" | "maximum_qos" | "upgrade_outgoing_qos" => {
+            "the publisher and the subscriber choose the QoS"
+        }
+        "max_topic_alias" | "max_topic_alias_broker" => "a client may use 64 topic aliases, and is sent none",
+        "retain_available" => "retained messages are always available",
+        "allow_duplicate_messages" => "a client with overlapping subscriptions gets a message once",
+        "allow_zero_length_clientid" | "auto_id_prefix" | "listener_auto_id_prefix" => {
+            "a client without an id gets one that begins with auto-"
+        }
+        "accept_protocol_versions" => "MQTT 3.1, 3.1.1 and 5 are all accepted",
+        "sys_interval" => "$SYS is updated every 10 s",
+        "tls_version" => "only TLS 1.2 and 1.3 are supported",
+        "dhparamfile" => "key exchange uses elliptic curves",
+        "disable_client_cert_date_checks" => "an expired client certificate is always refused",
+        "http_dir" | "enable_control_api" => "only MQTT is served",
+        _ => return None,
+    })
+}
+
+/// Mosquitto changes its user only if it was started as root.
+fn is_root() -> bool {
+    #[cfg(unix)]
+    return rustix::process::geteuid().is_root();
+    #[cfg(not(unix))]
+    return false;
+}
