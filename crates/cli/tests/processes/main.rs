@@ -16,6 +16,8 @@ mod config;
 #[cfg(unix)]
 mod consume;
 mod delivery;
+#[cfg(target_os = "linux")]
+mod differential;
 mod directory;
 mod durable;
 mod failures;

@@ -1,0 +1,164 @@
+//! The random steps of the differential test. They depend only on the seed.
+
+use chacha20::ChaCha8Rng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+/// The number of clients. Those with an odd index use MQTT 5, and the others 3.1.1.
+pub(super) const CLIENTS: usize = 4;
+
+/// The users are named after the clients' indices. The last two have limited rights.
+pub(super) const ACL: &str = "\
+pattern readwrite sync/%c
+user 0
+topic readwrite t/#
+user 1
+topic readwrite t/#
+user 2
+topic deny t/b/2
+topic readwrite t/#
+user 3
+topic write t/a
+topic write t/b/+
+topic write t/will/3
+topic read t/a
+topic read t/b/1
+topic read t/c/d/#
+topic read t/will/+
+";
+
+const TOPICS: [&str; 6] = ["t/a", "t/b/1", "t/b/2", "t/c", "t/c/d/e", "t/c/"];
+
+/// Difference: these do not overlap, because Mosquitto may send a message once for each subscription.
+const FILTERS: [&str; 4] = ["t/a", "t/b/+", "t/c/#", "t/will/+"];
+
+const STEPS: usize = 150;
+
+/// A burst exceeds a listener's Receive Maximum.
+const BURST: usize = 300;
+
+#[derive(Debug)]
+pub(super) enum Step {
+    Act(usize, Action),
+    /// SIGTERM, after which Mosquitto has saved its state.
+    Restart,
+}
+
+#[derive(Debug)]
+pub(super) enum Action {
+    Connect {
+        is_clean: bool,
+        is_persistent: bool,
+        will: Option<Message>,
+    },
+    Disconnect,
+    /// Disconnects with a Session Expiry Interval of 1 s.
+    Expire,
+    /// Sends a malformed packet, which publishes the will.
+    Fail,
+    /// `options` is the byte of MQTT 5, whose lowest bits are the QoS.
+    Subscribe {
+        filter: &'static str,
+        options: u8,
+    },
+    Unsubscribe(&'static str),
+    Publish(Message),
+    Burst {
+        topic: &'static str,
+        count: usize,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Message {
+    pub(super) topic: String,
+    pub(super) payload: String,
+    pub(super) qos: u8,
+    pub(super) retain: bool,
+    pub(super) expiry_s: Option<u32>,
+}
+
+impl Action {
+    /// Returns whether something expires a second after this.
+    pub(super) const fn expires(&self) -> bool {
+        matches!(self, Self::Expire | Self::Publish(Message { expiry_s: Some(1), .. }))
+    }
+}
+
+pub(super) const fn uses_version_5(client: usize) -> bool {
+    client % 2 == 1
+}
+
+pub(super) fn generate(seed: u64) -> Vec<Step> {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    // For each connected client, whether its session is persistent.
+    let mut connections = [None; CLIENTS];
+    let mut steps = Vec::new();
+    for number in 0..STEPS {
+        if rng.random_ratio(1, 40) {
+            connections = [None; CLIENTS];
+            steps.push(Step::Restart);
+            continue;
+        }
+        let client = rng.random_range(0..CLIENTS);
+        let action = match connections[client] {
+            Some(is_persistent) => act(&mut rng, client, is_persistent, number),
+            None => connect(&mut rng, client, number),
+        };
+        match action {
+            Action::Connect { is_persistent, .. } => connections[client] = Some(is_persistent),
+            Action::Disconnect | Action::Expire | Action::Fail => connections[client] = None,
+            _ => {}
+        }
+        steps.push(Step::Act(client, action));
+    }
+    steps
+}
+
+fn connect(rng: &mut ChaCha8Rng, client: usize, number: usize) -> Action {
+    let is_clean = rng.random_ratio(1, 6);
+    // Difference: Mosquitto 2.0.11 does not save a session that has begun with Clean Start.
+    let is_persistent = !is_clean && (!uses_version_5(client) || rng.random_ratio(5, 6));
+    let will = Message {
+        topic: format!("t/will/{client}"),
+        payload: number.to_string(),
+        qos: rng.random_range(0..3),
+        retain: rng.random(),
+        expiry_s: None,
+    };
+    Action::Connect { is_clean, is_persistent, will: rng.random_bool(0.5).then_some(will) }
+}
+
+fn act(rng: &mut ChaCha8Rng, client: usize, is_persistent: bool, number: usize) -> Action {
+    let filter = if client == 0 { "t/#" } else { FILTERS.choose(rng).unwrap() };
+    let topic = TOPICS.choose(rng).unwrap();
+    let qos = rng.random_range(0..3);
+    match rng.random_range(0..100) {
+        0..8 => Action::Disconnect,
+        8..14 => Action::Fail,
+        14 if uses_version_5(client) && is_persistent => Action::Expire,
+        15..17 => Action::Burst { topic, count: BURST },
+        17..22 => Action::Unsubscribe(filter),
+        22..50 if uses_version_5(client) => {
+            // Difference: No Local and Retain As Published are fixed, because Mosquitto keeps their first values.
+            let flags = (FILTERS.iter().position(|other| *other == filter).unwrap() + client) % 4;
+            let retain_handling = rng.random_range(0..3);
+            Action::Subscribe { filter, options: qos | (flags as u8) << 2 | retain_handling << 4 }
+        }
+        22..50 => Action::Subscribe { filter, options: qos },
+        _ => {
+            let expiry_s = match rng.random_range(0..20) {
+                0 => Some(1),
+                1..5 => Some(3600),
+                _ => None,
+            };
+            Action::Publish(Message {
+                topic: (*topic).to_owned(),
+                payload: if rng.random_ratio(1, 8) { String::new() } else { number.to_string() },
+                qos,
+                retain: rng.random_ratio(1, 3),
+                expiry_s: if uses_version_5(client) { expiry_s } else { None },
+            })
+        }
+    }
+}
