@@ -80,7 +80,8 @@ impl Broker {
     }
 
     /// Serves a client on a stream that the application has accepted, such as a Unix socket. `address` names the
-    /// client in the log. Must be called within a tokio runtime.
+    /// client in the log. The password and ACL files of the options apply, and not those of a `mosquitto.conf`.
+    /// Must be called within a tokio runtime.
     pub fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, address: &str) {
         driver::serve(&self.shared, OWN_POLICY, Box::new(stream), address);
     }

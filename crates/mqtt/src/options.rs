@@ -174,11 +174,6 @@ impl BrokerOptions {
             && (self.policy.certificates != ClientCertificates::Optional || self.policy.allows_x509v1)
         {
             "the options for client certificates need a client CA"
-        } else if self.endpoints.is_empty()
-            && !self.conf.endpoints.is_empty()
-            && self.policy != Policy::default()
-        {
-            "the endpoints of mosquitto.conf take their users and certificates only from that file"
         } else if has_plain && client_ca.is_some() && passwords.is_none() && !self.policy.allows_anonymous {
             "no client could log in at an endpoint without TLS: remove it, or add a password file"
         } else if self.sessions_max == 0 {

@@ -41,6 +41,14 @@ impl Options {
         {
             return Err(Failure::invalid("listen needs an endpoint, and key needs cert"));
         }
+        let has_files = [&self.password_file, &self.acl_file, &self.cert, &self.client_ca, &self.crl]
+            .iter()
+            .any(|file| file.is_some());
+        if self.listen.is_empty() && (has_files || self.allow_anonymous || self.proxy_protocol) {
+            return Err(Failure::invalid(
+                "the arguments for users, certificates and proxies apply only to listen: set them in mosquitto.conf instead",
+            ));
+        }
         let mut options = BrokerOptions::default().max_sessions(self.max_sessions.0);
         for text in &self.listen {
             let endpoint = text.parse::<Endpoint>();

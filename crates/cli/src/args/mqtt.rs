@@ -98,9 +98,19 @@ impl MqttOptions {
         if self.mqtt_listen.is_empty() && conf.is_none() {
             self.mqtt_listen.extend(default.and_then(|text| text.parse::<Endpoint>().ok()));
         }
-        if self.mqtt_listen.is_empty() && conf.is_none() {
-            let needs = "the --mqtt-* options need --mqtt-listen ADDR:PORT";
-            return if self == Self::default() { Ok(None) } else { Err(Failure::usage(needs)) };
+        if self.mqtt_listen.is_empty() {
+            if conf.is_none() {
+                let needs = "the --mqtt-* options need --mqtt-listen ADDR:PORT";
+                return if self == Self::default() { Ok(None) } else { Err(Failure::usage(needs)) };
+            }
+            let of_endpoints =
+                Self { mosquitto_conf: None, mqtt_copies: None, mqtt_max_sessions: None, ..self.clone() };
+            if of_endpoints != Self::default() {
+                return Err(Failure::usage(
+                    "the --mqtt-* options for users, certificates and proxies apply only to --mqtt-listen: \
+                     set them in mosquitto.conf instead",
+                ));
+            }
         }
         let mut options = self.mqtt_listen.into_iter().fold(BrokerOptions::default(), BrokerOptions::listen);
         options = self.mqtt_password_file.into_iter().fold(options, BrokerOptions::password_file);

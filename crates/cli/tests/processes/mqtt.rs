@@ -158,11 +158,18 @@ fn listener_that_cannot_start_names_the_cause_and_the_remedy() {
     let place = Place::open();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (taken, plain) = (taken.local_addr().unwrap().to_string(), place.secret("users", "ann:tea\n"));
+    let empty = place.secret("mosquitto.conf", "");
     for (args, status, text) in [
         (&["--mqtt-listen", "192.0.2.1:1883"][..], 2, "--mqtt-allow-anonymous"),
         (&["--mqtt-listen", "mqtts://127.0.0.1:0"], 2, "needs a certificate"),
         (&["--mqtt-listen", "http://127.0.0.1:0"], 2, "ws://"),
         (&["--outbox", place.path("outbox").to_str().unwrap()], 2, "--store"),
+        (&["--mosquitto-conf", plain.to_str().unwrap()], 2, "users:1"),
+        (
+            &["--mosquitto-conf", empty.to_str().unwrap(), "--mqtt-acl-file=acl"],
+            2,
+            "set them in mosquitto.conf",
+        ),
         (&["--mqtt-listen", &taken], 1, "another broker"),
         (&["--mqtt-password-file", plain.to_str().unwrap()], 1, "line 1: the password is not hashed"),
     ] {

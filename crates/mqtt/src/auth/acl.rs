@@ -54,7 +54,7 @@ impl Acl {
             (("user", ""), _) => return Err("`user` needs a name".to_owned()),
             (("user", name), _) => *user = Some(name.to_owned()),
             (("topic", rule), Some(user)) => {
-                self.users.entry(user.clone()).or_default().push(Rule::parse(rule)?)
+                self.users.entry(user.clone()).or_default().push(Rule::parse(rule)?);
             }
             (("topic", rule), None) => self.anonymous.push(Rule::parse(rule)?),
             (("pattern", rule), _) => self.patterns.push(Rule::parse(rule)?),

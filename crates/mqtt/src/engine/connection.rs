@@ -41,6 +41,8 @@ pub(super) struct Peer {
     pub(super) window: u16,
     pub(super) packet_max: u32,
     pub(super) wants_reasons: bool,
+    /// Whether retained messages must wait, because small clients discard those that precede their SUBACK.
+    pub(super) awaits_suback: bool,
 }
 
 impl Peer {
@@ -94,7 +96,13 @@ impl Connection {
     pub(super) fn new(address: &str, policy: PolicyId, now_ms: u64) -> Self {
         Self {
             phase: Phase::Opened,
-            peer: Peer { version: Version::V3, window: WINDOW, packet_max: u32::MAX, wants_reasons: false },
+            peer: Peer {
+                version: Version::V3,
+                window: WINDOW,
+                packet_max: u32::MAX,
+                wants_reasons: false,
+                awaits_suback: false,
+            },
             policy,
             is_bridge: false,
             address: address.into(),
@@ -160,7 +168,7 @@ impl Connection {
         self.peer.encode(packet, &mut held.bytes);
     }
 
-    /// Returns whether messages must wait, because small clients discard those that precede their SUBACK.
+    /// Returns whether a SUBACK waits for a confirmation.
     pub(super) fn owes_suback(&self) -> bool {
         self.held.iter().any(|held| held.has_suback)
     }

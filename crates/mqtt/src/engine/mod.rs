@@ -46,7 +46,7 @@ use mqtt_proto::v5::{ConnectReasonCode, DisconnectReasonCode};
 use prost::Message as _;
 
 pub(crate) use self::connection::ConnectionId;
-use self::connection::Phase;
+use self::connection::{Peer, Phase};
 use self::connections::Connections;
 use self::context::{Context, Incident};
 pub(crate) use self::context::{Effect, JobId, Now, ShareChange, Ticket};
@@ -304,11 +304,9 @@ impl<U: Uplink> Engine<U> {
         let Phase::Connected(session) = connection.phase else {
             return !matches!(connection.phase, Phase::Closed);
         };
-        if connection.owes_suback() {
-            return true;
-        }
+        let peer = Peer { awaits_suback: connection.owes_suback(), ..connection.peer };
         let session = &mut self.sessions.hub_mut()[session];
-        let (client, key) = ((&*session.client_id, connection.peer), session.record_key());
+        let (client, key) = ((&*session.client_id, peer), session.record_key());
         if let Some(ticket) = session.outbound.transmit(&mut self.cx, client, key, out) {
             self.connections.await_ticket(&self.cx, id, ticket);
         }
@@ -402,7 +400,7 @@ impl<U: Uplink> Engine<U> {
     }
 
     pub(crate) fn on_retained(&mut self, message: Message, date_ms: u64) {
-        self.publisher.on_retained(&mut self.cx, Arc::new(message), date_ms);
+        self.publisher.on_retained(&mut self.cx, &Arc::new(message), date_ms);
     }
 
     pub(crate) fn on_loss(&mut self, count: u64, cause: &dyn std::fmt::Display) {

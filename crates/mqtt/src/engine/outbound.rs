@@ -7,7 +7,7 @@ use super::connection::Peer;
 use super::context::{Context, Effect, Incident, Ticket};
 use super::flights::{self, Flights};
 use super::progress::{Progress, ReplayId};
-use super::queue::{Entry, Queue};
+use super::queue::{Entry, Queue, Source};
 use crate::record::{Key, ProgressRecord};
 
 /// Bytes after which `transmit` returns, so that the engine's lock is held briefly.
@@ -81,6 +81,7 @@ impl Outbound {
                 continue;
             }
             let may_take = |entry: &&Entry| match entry.qos {
+                _ if entry.source == Source::Retained && client.1.awaits_suback => false,
                 QoS::Level0 => !self.flights.has_unsent(),
                 QoS::Level1 | QoS::Level2 => self.flights.has_room(client.1.window),
             };

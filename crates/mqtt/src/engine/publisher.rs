@@ -225,9 +225,9 @@ impl<U: Uplink> Publisher<U> {
     }
 
     /// Applies a latest value of the mesh.
-    pub(super) fn on_retained(&mut self, cx: &mut Context, message: Arc<Message>, date_ms: u64) {
+    pub(super) fn on_retained(&mut self, cx: &mut Context, message: &Arc<Message>, date_ms: u64) {
         if !self.retained.update(message.clone(), date_ms, cx.now.ms) {
-            report_unretained(cx, &message);
+            report_unretained(cx, message);
         }
     }
 

@@ -132,9 +132,10 @@ impl Retained {
         });
     }
 
-    /// Returns the memory of the messages in bytes.
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+    /// Returns the bytes of the payloads, without those of `$SYS`.
+    pub(super) fn payload_bytes(&self) -> usize {
+        let messages = self.values.values().map(|value| &value.message);
+        messages.filter(|message| !message.topic.is_sys()).map(|message| message.payload.len()).sum()
     }
 
     /// Returns the number of messages, without those of `$SYS`.

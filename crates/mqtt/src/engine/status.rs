@@ -53,7 +53,7 @@ impl Status {
             stats,
             traffic: &cx.traffic,
             shared_subscriptions: sessions.hub().shares().filters().count() as u64,
-            retained_bytes: publisher.retained().bytes() as u64,
+            retained_bytes: publisher.retained().payload_bytes() as u64,
             uptime_ms: cx.now.ms,
         };
         for (topic, text) in self.sys.topics(&sample) {

@@ -112,12 +112,8 @@ impl Listener {
         Some(Ok(()))
     }
 
-    /// Returns whether Mosquitto opens its default listener beside the others, given that this is it.
-    pub(super) fn is_configured(&self) -> bool {
-        self.port.is_some()
-            || self.host.is_some()
-            || self.transport != Transport::default()
-            || self.security.passwords.is_some()
+    pub(super) const fn has_password_file(&self) -> bool {
+        self.security.passwords.is_some()
     }
 
     pub(super) fn has_transport_settings(&self) -> bool {
@@ -149,11 +145,6 @@ impl Listener {
             self.require_certificates(&mut policy)?;
         } else if transport.names_user_by_certificate && endpoint.is_tls() {
             return Err("use_identity_as_username needs require_certificate true".to_owned());
-        }
-        if !policy.allows_anonymous && !policy.has_logins() {
-            return Err(format!(
-                "no client could log in at {endpoint}: add a password_file, or allow_anonymous true"
-            ));
         }
         Ok((endpoint, policy))
     }

@@ -49,7 +49,7 @@ impl MosquittoConf {
         &self.warnings
     }
 
-    /// Returns a folder for the node's store if the file has `persistence true`: `peerchannel` in the
+    /// Returns a folder for the node's store if the file has `persistence true`: `peerchannel.store` in the
     /// `persistence_location`.
     #[must_use]
     pub fn store(&self) -> Option<&Path> {

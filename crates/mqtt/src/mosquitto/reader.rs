@@ -1,11 +1,12 @@
 //! The reading of `mosquitto.conf` and its included files, line by line.
 
+use std::net::{Ipv6Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use super::listener::{Listener, Security};
 use super::{MosquittoConf, Objection, Value, unsupported};
 use crate::files::{self, split_word};
-use crate::options::StartError;
+use crate::options::{Files, StartError};
 
 /// The index of the listener that has no `listener` line. Each file's directives apply to it until such a line.
 const DEFAULT: usize = 0;
@@ -73,6 +74,11 @@ impl Reader {
         match name {
             "include_dir" => self.include(&value.path()?)?,
             "listener" => self.begin_listener(place, value)?,
+            "port" | "bind_address" if self.current != DEFAULT => {
+                return Err(Objection::error(
+                    "releases of Mosquitto differ in which listener the next lines concern: write it as a listener line",
+                ));
+            }
             "port" => self.listeners[DEFAULT].port = Some(value.port()?),
             "bind_address" => self.listeners[DEFAULT].host = Some(value.word().to_owned()),
             "per_listener_settings" => {
@@ -141,27 +147,48 @@ impl Reader {
         let mut listeners = std::mem::take(&mut self.listeners);
         let has_others = listeners.len() > 1;
         let default = &mut listeners[DEFAULT];
-        if !has_others && default.port.is_none() && default.host.is_none() {
-            // Mosquitto's local only mode.
-            if default.has_transport_settings() {
-                self.errors
-                    .push("the settings for TLS, the protocol or the socket need a listener line".to_owned());
+        let is_portless = default.port.is_none() && default.host.is_none();
+        if is_portless {
+            // Releases of Mosquitto differ in whether such settings open port 1883.
+            if default.has_transport_settings() || (has_others && default.has_password_file()) {
+                let text = "the settings of a listener, such as certfile, need a listener line before them in their file";
+                self.errors.push(text.to_owned());
             }
-            default.host = Some("127.0.0.1".to_owned());
-            default.security.allow_anonymous_by_default();
-            self.security.allow_anonymous_by_default();
-        } else if !default.is_configured() {
-            default.is_skipped = true;
-            if default.security != Security::default() {
-                let text = "with per_listener_settings, allow_anonymous and acl_file have no effect before a listener line";
-                self.conf.warnings.push(text.to_owned());
+            if has_others {
+                default.is_skipped = true;
+                if default.security != Security::default() {
+                    let text = "with per_listener_settings, allow_anonymous and acl_file have no effect before a listener line";
+                    self.conf.warnings.push(text.to_owned());
+                }
+            } else {
+                // Mosquitto's local only mode.
+                default.host = Some("127.0.0.1".to_owned());
+                default.security.allow_anonymous_by_default();
+                self.security.allow_anonymous_by_default();
             }
+        }
+        if !has_others && is_portless && has_ipv6_loopback() {
+            let mut second = listeners[DEFAULT].clone();
+            second.host = Some("::1".to_owned());
+            listeners.push(second);
         }
         for listener in listeners.iter().filter(|listener| !listener.is_skipped) {
             let security = if self.has_per_listener_settings { &listener.security } else { &self.security };
             match listener.translate(security) {
-                Ok(endpoint) => self.conf.endpoints.push(endpoint),
-                Err(problem) => self.errors.push(format!("{}: {problem}", listener.place)),
+                Ok((endpoint, policy)) if policy.allows_anonymous || policy.has_logins() => {
+                    self.check_files(&policy.files);
+                    self.conf.endpoints.push((endpoint, policy));
+                }
+                Ok((endpoint, _)) => {
+                    let mut text = format!(
+                        "no client could log in at {endpoint}: add a password_file, or allow_anonymous true"
+                    );
+                    if self.has_per_listener_settings {
+                        text += ", after this line, because per_listener_settings is true";
+                    }
+                    self.object(&listener.place, Objection::Error(text));
+                }
+                Err(problem) => self.object(&listener.place, Objection::Error(problem)),
             }
         }
         if self.conf.endpoints.is_empty() && self.errors.is_empty() {
@@ -169,11 +196,33 @@ impl Reader {
         }
     }
 
+    /// Names all missing files at once. The listener reads them only when it starts.
+    fn check_files(&mut self, files: &Files) {
+        let (chain, key) = files.identity.clone().unzip();
+        for (name, path) in [
+            ("password_file", &files.passwords),
+            ("acl_file", &files.acl),
+            ("certfile", &chain),
+            ("keyfile", &key),
+            ("cafile", &files.client_ca),
+            ("crlfile", &files.crl),
+        ] {
+            if let Some(path) = path
+                && let Err(error) = path.metadata()
+            {
+                let text = format!("{name} {path:?}: {error}");
+                if !self.errors.contains(&text) {
+                    self.errors.push(text);
+                }
+            }
+        }
+    }
+
     fn translate_persistence(&mut self) {
         if !self.is_persistent {
             return;
         }
-        self.conf.store = Some(self.persistence_location.join("peerchannel"));
+        self.conf.store = Some(self.persistence_location.join("peerchannel.store"));
         let database = self
             .persistence_location
             .join(self.persistence_file.as_deref().unwrap_or("mosquitto.db".as_ref()));
@@ -183,6 +232,10 @@ impl Reader {
                 .push(format!("the retained messages and sessions in {database:?} are not imported"));
         }
     }
+}
+
+fn has_ipv6_loopback() -> bool {
+    UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok()
 }
 
 /// Returns the files that end in `.conf`, in Mosquitto's order: by letter, and upper case before lower case.

@@ -1,5 +1,7 @@
 //! Tests of the translation of `mosquitto.conf`.
 
+#![allow(clippy::unwrap_in_result, reason = "helpers of tests")]
+
 use std::fs;
 
 use super::*;
@@ -26,14 +28,16 @@ fn endpoints(conf: &MosquittoConf) -> Vec<String> {
 
 #[test]
 fn listeners_become_endpoints() {
-    let tls = "certfile c\nkeyfile k";
+    let tls = "certfile DIR/main\nkeyfile DIR/main";
     for (text, expected) in [
-        (String::new(), &["mqtt://127.0.0.1:1883"][..]),
-        ("port 1884".into(), &["mqtt://[::]:1884"]),
+        ("port 1884".into(), &["mqtt://[::]:1884"][..]),
         ("bind_address 192.0.2.1\nlistener 1 ::1".into(), &["mqtt://192.0.2.1:1883", "mqtt://[::1]:1"]),
         ("listener 1 # all\n\tsocket_domain ipv4".into(), &["mqtt://0.0.0.0:1"]),
         (format!("listener 1\n{tls}\nlistener 2\nprotocol websockets"), &["mqtts://[::]:1", "ws://[::]:2"]),
-        (format!("{tls}\nlistener 2\nprotocol websockets\n{tls}"), &["mqtts://[::]:1883", "wss://[::]:2"]),
+        (
+            format!("port 1883\n{tls}\nlistener 2\nprotocol websockets\n{tls}"),
+            &["mqtts://[::]:1883", "wss://[::]:2"],
+        ),
         ("listener 0 /run/socket\nlistener 1\nprotocol http_api\nlistener 2".into(), &["mqtt://[::]:2"]),
     ] {
         assert_eq!(endpoints(&read(&format!("allow_anonymous true\n{text}"))), expected, "{text}");
@@ -41,10 +45,16 @@ fn listeners_become_endpoints() {
 }
 
 #[test]
+fn file_without_a_listener_opens_the_loopback_addresses() {
+    let count = 1 + usize::from(std::net::TcpListener::bind("[::1]:0").is_ok());
+    assert_eq!(endpoints(&read("")), ["mqtt://127.0.0.1:1883", "mqtt://[::1]:1883"][..count]);
+}
+
+#[test]
 fn anonymous_clients_are_the_default_only_without_a_listener() {
     for (text, expected) in [("", true), ("allow_anonymous false", false), ("listener 1", false)] {
         assert_eq!(
-            read(&format!("password_file p\n{text}")).endpoints[0].1.allows_anonymous,
+            read(&format!("password_file DIR/main\n{text}")).endpoints[0].1.allows_anonymous,
             expected,
             "{text}"
         );
@@ -53,17 +63,18 @@ fn anonymous_clients_are_the_default_only_without_a_listener() {
 
 #[test]
 fn security_settings_are_global_unless_they_are_per_listener() {
-    let listeners = "listener 1\nallow_anonymous true\nlistener 2\nallow_anonymous false\npassword_file my users\nacl_file a";
+    let listeners = "listener 1\nallow_anonymous true\nlistener 2\nallow_anonymous false\npassword_file DIR/main\nacl_file DIR/main";
     let summary = |conf: MosquittoConf| -> Vec<_> {
-        let summary =
-            |policy: Policy| (policy.allows_anonymous, policy.files.passwords, policy.files.acl.is_some());
+        let summary = |policy: Policy| {
+            (policy.allows_anonymous, policy.files.passwords.is_some(), policy.files.acl.is_some())
+        };
         conf.endpoints.into_iter().map(|(_, policy)| summary(policy)).collect()
     };
-    let closed = (false, Some("my users".into()), true);
-    assert_eq!(summary(read(listeners)), [closed.clone(), closed.clone()]);
+    let closed = (false, true, true);
+    assert_eq!(summary(read(listeners)), [closed, closed]);
     assert_eq!(
         summary(read(&format!("per_listener_settings true\n{listeners}"))),
-        [(true, None, false), closed]
+        [(true, false, false), closed]
     );
 }
 
@@ -74,7 +85,9 @@ fn client_certificates_count_only_where_they_are_required() {
         ("require_certificate true", Some(ClientCertificates::RequiredBesideLogin)),
         ("require_certificate true\nuse_identity_as_username true", Some(ClientCertificates::Required)),
     ] {
-        let conf = read(&format!("password_file p\nlistener 1\ncertfile c\nkeyfile k\ncafile ca\n{text}"));
+        let conf = read(&format!(
+            "password_file DIR/main\nlistener 1\ncertfile DIR/main\nkeyfile DIR/main\ncafile DIR/main\n{text}"
+        ));
         let policy = &conf.endpoints[0].1;
         assert_eq!(policy.files.client_ca.as_ref().map(|_| policy.certificates), expected, "{text}");
     }
@@ -93,7 +106,7 @@ fn included_files_are_read_in_order_and_leave_the_current_listener() {
 #[test]
 fn persistence_and_size_limits_are_carried_over() {
     let conf = read("persistence true\npersistence_location /x/\nmessage_size_limit 0\nmax_packet_size 900");
-    assert_eq!((conf.store(), conf.max_message()), (Some("/x/peerchannel".as_ref()), Some(900)));
+    assert_eq!((conf.store(), conf.max_message()), (Some("/x/peerchannel.store".as_ref()), Some(900)));
     assert_eq!(read("persistence_location /x/").store(), None);
 }
 
@@ -108,18 +121,24 @@ fn directive_that_is_left_out_is_named_without_its_value() {
 
 #[test]
 fn what_would_weaken_security_is_an_error() {
-    let tls = "allow_anonymous true\nlistener 1\ncertfile c\nkeyfile k";
+    let tls = "allow_anonymous true\nlistener 1\ncertfile DIR/main\nkeyfile DIR/main";
     for (text, expected) in [
         ("plugin x.so\nmount_point a/".into(), "main:2: mount_point: it concerns security"),
         ("plugin_opt_password secret".into(), "plugins are not supported"),
         ("pasword_file p".into(), "pasword_file: unknown directive"),
         ("allow_anonymous no".into(), "expected true or false"),
-        ("acl_file a\nacl_file b".into(), "given twice"),
-        ("acl_file a\nper_listener_settings true".into(), "must precede"),
+        ("acl_file DIR/main\nacl_file DIR/main".into(), "given twice"),
+        ("acl_file DIR/main\nper_listener_settings true".into(), "must precede"),
         ("listener 1".into(), "no client could log in"),
+        ("per_listener_settings true\nlistener 1".into(), "after this line"),
+        ("password_file DIR/my users\nacl_file DIR/acl".into(), "my users"),
+        ("password_file DIR/my users\nacl_file DIR/acl".into(), "acl_file"),
         ("listener 70000".into(), "expected a port"),
-        ("certfile c\nkeyfile k".into(), "need a listener line"),
-        ("allow_anonymous true\nlistener 1\ncertfile c".into(), "both certfile and keyfile"),
+        ("certfile DIR/main\nkeyfile DIR/main".into(), "need a listener line"),
+        (format!("tls_version tlsv1.3\n{tls}"), "need a listener line"),
+        ("per_listener_settings true\npassword_file DIR/main\nlistener 1".into(), "need a listener line"),
+        (format!("{tls}\nport 2"), "write it as a listener line"),
+        ("allow_anonymous true\nlistener 1\ncertfile DIR/main".into(), "both certfile and keyfile"),
         ("allow_anonymous true\nlistener 1\nrequire_certificate true".into(), "needs certfile"),
         (format!("{tls}\nrequire_certificate true"), "needs a cafile"),
         (format!("{tls}\nuse_identity_as_username true"), "needs require_certificate"),

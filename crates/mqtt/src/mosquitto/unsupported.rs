@@ -102,7 +102,6 @@ fn security_reason(name: &str) -> Option<&'static str> {
         }
         "use_username_as_clientid" | "clientid_prefixes" => "clients choose their ids freely",
         "mount_point" => "all listeners have the same topics: separate clients by an acl_file",
-        "check_retain_source" => "a retained message stays when its publisher loses its rights",
         "websockets_origin" => "pages of any origin may connect",
         "proxy_protocol_v2_require_tls" => "what a proxy says about TLS is not checked",
         _ if ["plugin", "global_plugin", "auth_plugin", "auth_opt_"]
@@ -141,6 +140,7 @@ fn other_reason(name: &str) -> Option<&'static str> {
             "the publisher and the subscriber choose the QoS"
         }
         "max_topic_alias" | "max_topic_alias_broker" => "a client may use 64 topic aliases, and is sent none",
+        "check_retain_source" => "a retained message stays when its publisher loses its rights",
         "retain_available" => "retained messages are always available",
         "allow_duplicate_messages" => "a client with overlapping subscriptions gets a message once",
         "allow_zero_length_clientid" | "auto_id_prefix" | "listener_auto_id_prefix" => {

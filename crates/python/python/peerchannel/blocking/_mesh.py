@@ -277,7 +277,7 @@ class Mesh:
 
     def serve_mqtt(
         self,
-        listen: str | Sequence[str] = "127.0.0.1:1883",
+        listen: str | Sequence[str] | None = None,
         *,
         password_file: Path | None = None,
         acl_file: Path | None = None,
@@ -299,7 +299,8 @@ class Mesh:
         they change.
 
         Args:
-            listen: `ADDR:PORT`, optionally after `mqtts://`, `ws://` or `wss://`.
+            listen: `ADDR:PORT`, optionally after `mqtts://`, `ws://` or `wss://`. By default
+                `127.0.0.1:1883`, unless `mosquitto_conf` is given.
             password_file: Users and their passwords, as `mosquitto_passwd` writes them.
             acl_file: What clients may read and write, in Mosquitto's format.
             allow_anonymous: Whether to accept clients without a login, also beyond loopback.
@@ -314,12 +315,14 @@ class Mesh:
             allow_x509v1: Whether to accept client certificates of X.509 version 1.
             proxy_protocol: Whether each connection begins with a load balancer's PROXY header.
             mosquitto_conf: A configuration of Mosquitto, whose listeners are opened with their own
-                users and certificates. With `listen=[]`, they are the only ones.
+                users and certificates.
 
         Raises:
             MqttError: An endpoint or a file cannot be used.
             ValueError: The options conflict, or the node is not standalone or has a listener.
         """
+        if listen is None:
+            listen = "127.0.0.1:1883" if mosquitto_conf is None else []
         listen = [listen] if isinstance(listen, str) else list(listen)
         options = dict(locals())
         return MqttListener(finish(self._native.serve_mqtt(options)))
