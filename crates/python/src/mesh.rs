@@ -213,7 +213,12 @@ impl Mesh {
 
     fn serve_mqtt(&self, options: mqtt::Options) -> PyResult<Pending> {
         let runtime = self.joined.runtime();
-        self.spawn(move |joined| mqtt::MqttListener::start(runtime, joined, options))
+        self.spawn(move |joined| mqtt::MqttListener::start(runtime, joined, options.build()))
+    }
+
+    fn serve_mosquitto_conf(&self, options: mqtt::ConfOptions) -> PyResult<Pending> {
+        let runtime = self.joined.runtime();
+        self.spawn(move |joined| mqtt::MqttListener::start(runtime, joined, options.build()))
     }
 
     fn work_queue(&self, channel: &str) -> PyResult<WorkQueue> {

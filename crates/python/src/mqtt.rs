@@ -31,23 +31,12 @@ pub(crate) struct Options {
     require_certificate: bool,
     allow_x509v1: bool,
     proxy_protocol: bool,
-    mosquitto_conf: Option<PathBuf>,
 }
 
 impl Options {
-    fn build(self) -> Result<BrokerOptions, Failure> {
-        if (self.listen.is_empty() && self.mosquitto_conf.is_none())
-            || (self.key.is_some() && self.cert.is_none())
-        {
+    pub(crate) fn build(self) -> Result<BrokerOptions, Failure> {
+        if self.listen.is_empty() || (self.key.is_some() && self.cert.is_none()) {
             return Err(Failure::invalid("listen needs an endpoint, and key needs cert"));
-        }
-        let has_files = [&self.password_file, &self.acl_file, &self.cert, &self.client_ca, &self.crl]
-            .iter()
-            .any(|file| file.is_some());
-        if self.listen.is_empty() && (has_files || self.allow_anonymous || self.proxy_protocol) {
-            return Err(Failure::invalid(
-                "the arguments for users, certificates and proxies apply only to listen: set them in mosquitto.conf instead",
-            ));
         }
         let mut options = BrokerOptions::default().max_sessions(self.max_sessions.0);
         for text in &self.listen {
@@ -72,10 +61,28 @@ impl Options {
         if self.proxy_protocol {
             options = options.proxy_protocol();
         }
-        if let Some(path) = self.mosquitto_conf {
-            options = options.mosquitto_conf(MosquittoConf::read(path).map_err(failure)?);
-        }
         Ok(if self.allow_anonymous { options.allow_anonymous() } else { options })
+    }
+}
+
+/// The arguments of `Mesh.serve_mosquitto_conf`.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+pub(crate) struct ConfOptions {
+    path: PathBuf,
+    copies: Option<Count<usize>>,
+    max_sessions: Count<usize>,
+}
+
+impl ConfOptions {
+    /// Reads the file, which blocks.
+    pub(crate) fn build(self) -> Result<BrokerOptions, Failure> {
+        let conf = MosquittoConf::read(self.path).map_err(failure)?;
+        let mut options = BrokerOptions::default().mosquitto_conf(conf).max_sessions(self.max_sessions.0);
+        if let Some(Count(copies)) = self.copies {
+            options = options.copies(copies);
+        }
+        Ok(options)
     }
 }
 
@@ -105,7 +112,7 @@ impl MqttListener {
     pub(crate) async fn start(
         runtime: &'static Runtime,
         joined: Arc<Joined>,
-        options: Options,
+        options: Result<BrokerOptions, Failure>,
     ) -> Result<Self, Failure> {
         let mut slot = joined.mqtt.0.lock().await;
         joined.check_not_left()?;
@@ -114,7 +121,7 @@ impl MqttListener {
                 "this node already has an MQTT listener: give it several endpoints",
             ));
         }
-        let broker = Broker::start(&joined.mesh, options.build()?).await.map_err(failure)?;
+        let broker = Broker::start(&joined.mesh, options?).await.map_err(failure)?;
         let endpoints = broker.endpoints().iter().map(ToString::to_string).collect();
         let state = slot.insert(Arc::new(Mutex::new(Ok(broker)))).clone();
         Ok(Self { state: Local::new(runtime, state), endpoints })

@@ -59,10 +59,10 @@ def test_a_listener_opens_the_endpoints_of_mosquitto_conf(join, tmp_path):
     site = join(config=STANDALONE)
     conf = tmp_path / "mosquitto.conf"
     conf.write_text("listener 0 127.0.0.1\nprotocol websockets\nallow_anonymous true\n")
-    with site.serve_mqtt(mosquitto_conf=conf) as listener:
+    with site.serve_mosquitto_conf(conf) as listener:
         assert [url.rsplit(":", 1)[0] for url in listener.endpoints] == ["ws://127.0.0.1"]
     conf.write_text("psk_file keys\n")
     with pytest.raises(MqttError, match="psk_file"):
-        site.serve_mqtt(mosquitto_conf=conf)
+        site.serve_mosquitto_conf(conf)
     with pytest.raises(ValueError, match="client CA"):
         site.serve_mqtt("127.0.0.1:0", require_certificate=True)

@@ -277,7 +277,7 @@ class Mesh:
 
     def serve_mqtt(
         self,
-        listen: str | Sequence[str] | None = None,
+        listen: str | Sequence[str] = "127.0.0.1:1883",
         *,
         password_file: Path | None = None,
         acl_file: Path | None = None,
@@ -291,7 +291,6 @@ class Mesh:
         require_certificate: bool = False,
         allow_x509v1: bool = False,
         proxy_protocol: bool = False,
-        mosquitto_conf: Path | None = None,
     ) -> MqttListener:
         """Starts an MQTT broker whose topics are the mesh's channels.
 
@@ -299,8 +298,7 @@ class Mesh:
         they change.
 
         Args:
-            listen: `ADDR:PORT`, optionally after `mqtts://`, `ws://` or `wss://`. By default
-                `127.0.0.1:1883`, unless `mosquitto_conf` is given.
+            listen: `ADDR:PORT`, optionally after `mqtts://`, `ws://` or `wss://`.
             password_file: Users and their passwords, as `mosquitto_passwd` writes them.
             acl_file: What clients may read and write, in Mosquitto's format.
             allow_anonymous: Whether to accept clients without a login, also beyond loopback.
@@ -314,18 +312,28 @@ class Mesh:
             require_certificate: Whether TLS endpoints refuse clients without a certificate.
             allow_x509v1: Whether to accept client certificates of X.509 version 1.
             proxy_protocol: Whether each connection begins with a load balancer's PROXY header.
-            mosquitto_conf: A configuration of Mosquitto, whose listeners are opened with their own
-                users and certificates.
 
         Raises:
             MqttError: An endpoint or a file cannot be used.
             ValueError: The options conflict, or the node is not standalone or has a listener.
         """
-        if listen is None:
-            listen = "127.0.0.1:1883" if mosquitto_conf is None else []
         listen = [listen] if isinstance(listen, str) else list(listen)
         options = dict(locals())
         return MqttListener(finish(self._native.serve_mqtt(options)))
+
+    def serve_mosquitto_conf(
+        self, path: Path, *, copies: int | None = None, max_sessions: int = 100_000
+    ) -> MqttListener:
+        """Like `serve_mqtt`, with the endpoints, users and certificates of a `mosquitto.conf`.
+
+        Directives that cannot be honored are logged.
+
+        Raises:
+            MqttError: A directive is invalid, or concerns security and cannot be honored.
+            ValueError: The node is not standalone, or has a listener.
+        """
+        options = dict(locals())
+        return MqttListener(finish(self._native.serve_mosquitto_conf(options)))
 
     def work_queue(self, channel: str) -> WorkQueue:
         """Returns the work queue in a channel, to submit tasks or to run them."""
