@@ -20,6 +20,9 @@ pub(super) const ALIASES_MAX: u16 = 64;
 /// Bytes of unsent replies at which a connection's input pauses.
 const REPLIES_MAX: usize = 32 << 10;
 
+/// How long a client may be silent while more than [`WINDOW`] of its QoS 2 messages await their PUBREL (a guess).
+const OVERDRAFT_TIMEOUT_MS: u64 = 5000;
+
 /// The index of a connection. It is reused after `Engine::remove`.
 pub(crate) type ConnectionId = usize;
 
@@ -84,6 +87,8 @@ pub(super) struct Connection {
     /// The number of retained messages that were compared with filters in the current call.
     pub(super) scanned: usize,
     heard_ms: u64,
+    /// Since when the client has exceeded the Receive Maximum, although it has got all replies.
+    overdrawn_ms: u64,
     keep_alive_s: u16,
     ready: Vec<u8>,
     held: VecDeque<Held>,
@@ -112,6 +117,7 @@ impl Connection {
             granted: Vec::new(),
             scanned: 0,
             heard_ms: now_ms,
+            overdrawn_ms: now_ms,
             keep_alive_s: 0,
             ready: Vec::new(),
             held: VecDeque::new(),
@@ -141,6 +147,16 @@ impl Connection {
             self.heard_ms = now_ms;
         }
         self.keep_alive_s > 0 && now_ms > self.heard_ms + u64::from(self.keep_alive_s) * 1500
+    }
+
+    /// Returns whether a client of MQTT 5 has exceeded the Receive Maximum for good, as opposed to in a burst.
+    /// `unreleased` is the number of its QoS 2 messages that await their PUBREL.
+    pub(super) fn has_overdrawn(&mut self, unreleased: usize, now_ms: u64) -> bool {
+        let is_over = self.peer.version == Version::V5 && unreleased > WINDOW.into();
+        if !is_over || !self.held.is_empty() {
+            self.overdrawn_ms = now_ms;
+        }
+        now_ms > self.overdrawn_ms.max(self.heard_ms) + OVERDRAFT_TIMEOUT_MS
     }
 
     /// Returns whether the next packet must wait until replies have been confirmed or sent.

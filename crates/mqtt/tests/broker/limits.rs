@@ -178,6 +178,9 @@ async fn burst_beyond_the_receive_maximum_is_acknowledged() {
         for _ in 0..1000 {
             assert!(matches!(client.reply().await, Some(Packet::Puback(_) | Packet::Pubrec(_))));
         }
+        if qos == Level2 {
+            assert_eq!(client.dismissal().await, 0x93, "it has released none");
+        }
     }
 }
 
