@@ -25,6 +25,10 @@ const RECORD_OVERHEAD: usize = 256;
 /// Time after which a listener counts as stopped if the mesh does not know it. Its clients can reconnect meanwhile.
 const UNKNOWN_GRACE_MS: u64 = 15_000;
 
+/// How long after a failure further ones are expected, if this listener is the one that is cut off. It exceeds the
+/// interval of keep-alives, by which the times of their detection differ.
+const FAILURE_SPREAD_MS: u64 = 5000;
+
 /// How long a failed listener counts against the majority.
 const FAILURE_COUNTS_MS: u64 = 3_600_000;
 
@@ -369,6 +373,12 @@ impl Directory {
         let is_recent = |state: &RunState| state.stopped_ms.is_some_and(|ms| now.ms < ms + FAILURE_COUNTS_MS);
         let failed =
             self.runs.values().filter(|state| state.counts && state.has_failed && is_recent(state)).count();
+        let has_just_failed = |state: &RunState| {
+            state.has_failed && state.stopped_ms.is_some_and(|ms| now.ms < ms + FAILURE_SPREAD_MS)
+        };
+        if live().next().is_some() && self.runs.values().any(has_just_failed) {
+            return false;
+        }
         live().all(|run| self.own < run) && live().count() + 1 >= failed
     }
 
@@ -408,4 +418,44 @@ fn decode(key: Key, value: Bytes) -> Option<(Record, Run)> {
 fn shares_of(session: &SessionRecord) -> impl Iterator<Item = (&str, u64)> {
     let shared = session.subscriptions.iter().filter(|it| it.filter.starts_with(mqtt_proto::SHARED_PREFIX));
     shared.map(|subscription| (subscription.filter.as_str(), subscription.since_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use mqtt_proto::QosPid;
+    use mqtt_proto::v5::Packet;
+
+    use super::*;
+
+    /// Returns the number of wills that run 1 publishes, if runs 2 and 3 fail in these seconds. Run 2 has one will.
+    fn published_wills(failures_s: [u64; 2]) -> usize {
+        let mut directory = Directory::new(1);
+        let mut cx = Context::default();
+        let mut write =
+            |key, value: Vec<u8>| directory.apply(&mut cx, Written { key, value: value.into(), wall_ms: 0 });
+        for index in 0..2 {
+            let listener = ListenerRecord { node: vec![index].into(), ..ListenerRecord::default() };
+            write(Key::Listener(2 + Run::from(index)), listener.encode_to_vec());
+        }
+        let packet = Packet::Publish(Publish::new(QosPid::Level0, "t".try_into().unwrap(), "gone".into()));
+        let packet = Bytes::copy_from_slice(packet.encode().unwrap().as_ref());
+        let will = WillRecord { owner: Owner { generation: 0, run: 2 }, delay_s: 0, packet };
+        write(Key::Will(ClientKey::MIN), will.encode_to_vec());
+        let mut count = 0;
+        for second in 0..30 {
+            cx.now.ms = 1000 * second;
+            let liveness = |node: &[u8]| {
+                if second >= failures_s[usize::from(node[0])] { Liveness::Failed } else { Liveness::Alive }
+            };
+            directory.review(cx.now, &ListenerRecord::default(), liveness);
+            count += directory.clean_up(&mut cx).len();
+        }
+        count
+    }
+
+    #[test]
+    fn isolated_listener_publishes_no_will_although_it_notices_the_failures_in_turn() {
+        assert_eq!(published_wills([10, 13]), 0);
+        assert_eq!(published_wills([10, u64::MAX]), 1);
+    }
 }
