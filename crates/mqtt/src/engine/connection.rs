@@ -11,7 +11,7 @@ use crate::auth::PolicyId;
 use crate::codec::{self, Fault, Version};
 
 /// Maximum number of QoS 1 and 2 messages that are unacknowledged in each direction. It fills a link with a
-/// round trip of 25 ms at 10,000 messages per second. A client that sends more is limited by [`REPLIES_MAX`].
+/// round trip of 25 ms at 10,000 messages per second. A client that sends more with QoS 1 is only slowed down.
 pub(super) const WINDOW: u16 = 256;
 
 /// Maximum number of topic aliases that a client may define (a guess).
@@ -19,9 +19,6 @@ pub(super) const ALIASES_MAX: u16 = 64;
 
 /// Bytes of unsent replies at which a connection's input pauses.
 const REPLIES_MAX: usize = 32 << 10;
-
-/// How long a client may be silent while more than [`WINDOW`] of its QoS 2 messages await their PUBREL (a guess).
-const OVERDRAFT_TIMEOUT_MS: u64 = 5000;
 
 /// The index of a connection. It is reused after `Engine::remove`.
 pub(crate) type ConnectionId = usize;
@@ -87,13 +84,13 @@ pub(super) struct Connection {
     /// The number of retained messages that were compared with filters in the current call.
     pub(super) scanned: usize,
     heard_ms: u64,
-    /// Since when the client has exceeded the Receive Maximum, although it has got all replies.
-    overdrawn_ms: u64,
     keep_alive_s: u16,
     ready: Vec<u8>,
     held: VecDeque<Held>,
     /// The oldest and the newest ticket that this connection waits for.
     awaited: Option<(Ticket, Ticket)>,
+    /// The QoS 2 messages on this connection that await their PUBREL.
+    unreleased: u16,
     aliases: Vec<Option<TopicName>>,
 }
 
@@ -117,11 +114,11 @@ impl Connection {
             granted: Vec::new(),
             scanned: 0,
             heard_ms: now_ms,
-            overdrawn_ms: now_ms,
             keep_alive_s: 0,
             ready: Vec::new(),
             held: VecDeque::new(),
             awaited: None,
+            unreleased: 0,
             aliases: Vec::new(),
         }
     }
@@ -149,16 +146,6 @@ impl Connection {
         self.keep_alive_s > 0 && now_ms > self.heard_ms + u64::from(self.keep_alive_s) * 1500
     }
 
-    /// Returns whether a client of MQTT 5 has exceeded the Receive Maximum for good, as opposed to in a burst.
-    /// `unreleased` is the number of its QoS 2 messages that await their PUBREL.
-    pub(super) fn has_overdrawn(&mut self, unreleased: usize, now_ms: u64) -> bool {
-        let is_over = self.peer.version == Version::V5 && unreleased > WINDOW.into();
-        if !is_over || !self.held.is_empty() {
-            self.overdrawn_ms = now_ms;
-        }
-        now_ms > self.overdrawn_ms.max(self.heard_ms) + OVERDRAFT_TIMEOUT_MS
-    }
-
     /// Returns whether the next packet must wait until replies have been confirmed or sent.
     pub(super) fn is_saturated(&self) -> bool {
         self.ready.len() >= REPLIES_MAX || self.is_window_full()
@@ -182,6 +169,24 @@ impl Connection {
         let Some(held) = self.held.back_mut() else { return self.send(packet) };
         held.has_suback |= matches!(packet, Packet::Suback(_));
         self.peer.encode(packet, &mut held.bytes);
+    }
+
+    /// Checks a new QoS 2 message against the Receive Maximum. Its client cannot be slowed down instead, because
+    /// the PUBREL packets that would make room are behind the message.
+    pub(super) fn check_window(&self) -> Result<(), Fault> {
+        if self.unreleased >= WINDOW && self.peer.version == Version::V5 {
+            let code = DisconnectReasonCode::ReceiveMaximumExceeded;
+            return Err(Fault::new(code, "more unfinished QoS 2 messages than the Receive Maximum"));
+        }
+        Ok(())
+    }
+
+    pub(super) const fn note_received(&mut self) {
+        self.unreleased = self.unreleased.saturating_add(1);
+    }
+
+    pub(super) const fn note_released(&mut self) {
+        self.unreleased = self.unreleased.saturating_sub(1);
     }
 
     /// Returns whether a SUBACK waits for a confirmation.

@@ -550,14 +550,6 @@ impl<U: Uplink> Engine<U> {
                 Fault::new(DisconnectReasonCode::KeepAliveTimeout, "the client has exceeded its keep-alive"),
             );
         }
-        let hub = self.sessions.hub();
-        for id in self.connections.select(|it| match it.phase {
-            Phase::Connected(session) => it.has_overdrawn(hub[session].inbound.len(), now.ms),
-            _ => false,
-        }) {
-            let text = "more QoS 2 messages than the Receive Maximum are not released";
-            self.dismiss(id, Fault::new(DisconnectReasonCode::ReceiveMaximumExceeded, text));
-        }
         self.publisher.settle_retained(&mut self.cx);
         self.sessions.expire(&mut self.cx);
         self.sessions.hub_mut().compact(&mut self.cx);

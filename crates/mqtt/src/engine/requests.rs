@@ -72,6 +72,7 @@ impl<U: Uplink> Request<'_, U> {
                 return Ok(self.reply(Pubrel::new(pid, code), ticket.unwrap_or(0)));
             }
             Packet::Pubrel(Pubrel { pid, .. }) => {
+                self.connection.note_released();
                 let is_known = session.inbound.release(pid.value());
                 let code = if is_known {
                     PubcompReasonCode::Success
@@ -99,7 +100,7 @@ impl<U: Uplink> Request<'_, U> {
             QosPid::Level0 if packet.dup => {
                 return Err(Fault::protocol("a QoS 0 message cannot be a duplicate"));
             }
-            QosPid::Level0 => {}
+            QosPid::Level0 | QosPid::Level1(_) => {}
             QosPid::Level2(pid) if session.inbound.contains(pid.value()) => {
                 let exchange = (session.key, pid.value());
                 self.publisher.uplink().confirm_again(exchange);
@@ -114,8 +115,9 @@ impl<U: Uplink> Request<'_, U> {
                     return Ok(Outcome::Deferred);
                 }
                 retry = Some(((session.key, pid.value()), session.inbound.retry_id(pid.value(), &packet)));
+                self.connection.check_window()?;
             }
-            QosPid::Level1(_) | QosPid::Level2(_) => {}
+            QosPid::Level2(_) => self.connection.check_window()?,
         }
         let (topic, client) = (
             packet.topic_name.clone(),
@@ -152,6 +154,7 @@ impl<U: Uplink> Request<'_, U> {
         if qos_pid.qos() == QoS::Level1 {
             return self.reply(Puback::new_success(pid), ticket);
         }
+        self.connection.note_received();
         self.sessions.hub_mut()[self.id].inbound.insert(pid.value());
         let ticket = self.save_if_persistent().max(ticket);
         self.reply(Pubrec::new_success(pid), ticket)

@@ -286,10 +286,6 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    pub(super) fn len(&self) -> usize {
-        self.pids.len()
-    }
-
     pub(super) fn contains(&self, pid: u16) -> bool {
         self.pids.contains(&pid)
     }

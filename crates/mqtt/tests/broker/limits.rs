@@ -167,21 +167,33 @@ async fn persistent_session_gets_what_its_queue_cannot_hold_from_history() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn burst_beyond_the_receive_maximum_is_acknowledged() {
+async fn burst_beyond_the_receive_maximum_is_acknowledged_with_qos_1() {
     let listener = Site::new().stored().await;
-    for qos in [Level1, Level2] {
-        let mut client = Client::connect(&listener, clean("client")).await;
-        for _ in 0..1000 {
-            let publish = client.message("a", "", qos);
-            client.send(publish).await;
-        }
-        for _ in 0..1000 {
-            assert!(matches!(client.reply().await, Some(Packet::Puback(_) | Packet::Pubrec(_))));
-        }
-        if qos == Level2 {
-            assert_eq!(client.dismissal().await, 0x93, "it has released none");
-        }
+    let mut client = Client::connect(&listener, clean("client")).await;
+    for _ in 0..1000 {
+        let publish = client.message("a", "", Level1);
+        client.send(publish).await;
     }
+    for _ in 0..1000 {
+        assert!(matches!(client.reply().await, Some(Packet::Puback(_))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_exceeds_the_receive_maximum_with_qos_2_is_disconnected() {
+    let listener = alone().await;
+    let mut client = Client::connect(&listener, clean("client")).await;
+    for _ in 0..300 {
+        client.publish("a", "", Level2).await;
+    }
+    for _ in 0..257 {
+        let publish = client.message("a", "", Level2);
+        client.send(publish).await;
+    }
+    for _ in 0..256 {
+        client.reply().await;
+    }
+    assert_eq!(client.dismissal().await, 0x93);
 }
 
 #[tokio::test(start_paused = true)]
