@@ -40,13 +40,18 @@ pub(super) fn select(
         *newest_ms = connected_ms.max(*newest_ms);
     }
     let mut due = Vec::new();
+    let mut dropped = 0_usize;
     for will in wills {
         let successor_ms = newest.get(&(will.packet.topic_name.clone(), will.packet.payload.clone()));
         if successor_ms.is_some_and(|ms| will.precedes(*ms)) || will.is_overwritten(retained) {
-            tracing::info!(topic = ?&*will.packet.topic_name, "dropped an outdated will of a failed MQTT listener");
+            tracing::debug!(topic = ?&*will.packet.topic_name, "dropped an outdated will");
+            dropped += 1;
         } else {
             due.push(will.packet);
         }
+    }
+    if dropped > 0 {
+        tracing::warn!(dropped, "dropped wills of a failed MQTT listener, because they seem outdated");
     }
     due
 }
