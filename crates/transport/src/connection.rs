@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use peerchannel_runtime::time::Instant;
@@ -15,6 +15,7 @@ use tokio::task::AbortHandle;
 
 use crate::config::EndpointConfig;
 use crate::control::ControlStream;
+use crate::ending::Ending;
 use crate::liveness::Liveness;
 use crate::path::Path;
 use crate::reason::{CloseReason, ConnectionLost};
@@ -46,8 +47,7 @@ struct Inner {
     quic: quinn::Connection,
     config: Arc<EndpointConfig>,
     registry: Arc<Registry>,
-    // The reason for a local close, returned by `closed()`.
-    closed_locally: Arc<OnceLock<CloseReason>>,
+    ending: Arc<Ending>,
     watchdog: Arc<Watchdog>,
     serving: AbortHandle,
     routes: Arc<Routes>,
@@ -78,7 +78,7 @@ impl WeakConnection {
     /// Returns the QUIC connection, unless it was dropped or its peer timed out.
     pub(crate) fn quic(&self) -> Option<quinn::Connection> {
         let inner = self.0.upgrade()?;
-        (inner.closed_locally.get() != Some(&CloseReason::IdleTimeout)).then(|| inner.quic.clone())
+        (!inner.ending.is_timed_out()).then(|| inner.quic.clone())
     }
 }
 
@@ -109,11 +109,11 @@ impl Connection {
         let is_direct = !is_virtual(remote);
         let unsolicited = is_direct && quic.side().is_server() && !routes.lock().has_contacted(remote);
         let registry = Arc::new(Registry::new(quic.clone(), config.clone(), windows, Meter::below(meter)));
-        let closed_locally = Arc::<OnceLock<CloseReason>>::default();
+        let ending = Arc::<Ending>::default();
         watchdog.start(Watched {
             quic: quic.clone(),
             liveness: Liveness::new(Instant::now(), config, ticks, quic.side()),
-            closed_locally: closed_locally.clone(),
+            ending: ending.clone(),
             tunnel: routes.tunnel(remote),
         });
         let inner = Inner {
@@ -124,7 +124,7 @@ impl Connection {
             // One task per connection; ends with the connection, which `Drop` closes.
             serving: tokio::spawn(registry::serve(registry.clone(), watchdog.clone())).abort_handle(),
             registry,
-            closed_locally,
+            ending,
             watchdog,
             routes: routes.clone(),
             first_location,
@@ -261,7 +261,7 @@ impl Connection {
 
     /// Closes the connection and all of its streams immediately. Only the first call's reason is used.
     pub fn close(&self, reason: CloseReason) {
-        let _ = self.inner.closed_locally.set(reason);
+        self.inner.ending.close_locally(reason);
         self.inner.quic.close(reason.varint(), b"");
     }
 
@@ -312,28 +312,18 @@ impl Connection {
     }
 
     pub(crate) fn lost(&self, error: &quinn::ConnectionError) -> ConnectionLost {
-        self.losses().lost(error)
+        self.inner.ending.lost(error)
     }
 
-    pub(crate) fn losses(&self) -> LossMapper {
-        LossMapper(self.inner.closed_locally.clone())
+    pub(crate) fn ending(&self) -> Arc<Ending> {
+        self.inner.ending.clone()
     }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        let _ = self.closed_locally.set(CloseReason::Unused);
+        self.ending.close_locally(CloseReason::Unused);
         self.quic.close(CloseReason::Unused.varint(), b"");
         self.serving.abort();
-    }
-}
-
-/// Converts quinn's errors to `ConnectionLost` without keeping the connection open.
-#[derive(Debug, Clone)]
-pub(crate) struct LossMapper(Arc<OnceLock<CloseReason>>);
-
-impl LossMapper {
-    pub(crate) fn lost(&self, error: &quinn::ConnectionError) -> ConnectionLost {
-        ConnectionLost::new(error, self.0.get().copied())
     }
 }

@@ -73,6 +73,7 @@ mod connection_task;
 mod control;
 mod datagram_socket;
 mod dial;
+mod ending;
 mod endpoint;
 mod gate;
 mod inlane;

@@ -21,7 +21,8 @@ use quinn::{RecvStream, SendDatagramError, SendStream};
 use thiserror::Error;
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::connection::{Connection, LossMapper};
+use crate::connection::Connection;
+use crate::ending::Ending;
 use crate::lane::Lane;
 use crate::queue::{LaneQueue, PushError, QueueLevel};
 use crate::reader::{LinkReader, Unread, ends_at_once};
@@ -324,7 +325,7 @@ pub(crate) fn start(
         finish_progress: watch::Sender::new(FinishProgress::default()),
         control_started: watch::Sender::new(false),
         meter: Meter::below(&connection.registry().meter),
-        losses: connection.losses(),
+        ending: connection.ending(),
     });
     shared.queue(Lane::Control).open();
     decoder.set_limit(Lane::Control.frame_max());
@@ -371,7 +372,7 @@ pub(crate) struct LinkShared {
     // Whether QUIC has taken the first frames of the control lane.
     pub(crate) control_started: watch::Sender<bool>,
     pub(crate) meter: Meter,
-    pub(crate) losses: LossMapper,
+    pub(crate) ending: Arc<Ending>,
 }
 
 /// The last frame of a link. Keeps the connection open until it is sent.

@@ -268,7 +268,7 @@ impl LinkReader {
                 let lost = self.shared.lost().unwrap_or(LinkLost::ClosedByPeer(reason));
                 return Some(self.close(lost));
             }
-            Step::Lost(error) => self.shared.end(LinkLost::Connection(self.shared.losses.lost(&error))),
+            Step::Lost(error) => self.shared.end(LinkLost::Connection(self.shared.ending.lost(&error))),
         }
         None
     }

@@ -3,13 +3,14 @@
 //! It runs in the connection's own task, after quinn has handled the received packets. It therefore needs no
 //! task of its own, and never times out a peer whose packets are still queued.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use bytes::Bytes;
 use peerchannel_runtime::time::Instant;
 use quinn::FrameStats;
 
+use crate::ending::Ending;
 use crate::liveness::{Action, Activity, Liveness, Signal};
 use crate::reason::CloseReason;
 use crate::tunnel::TunnelState;
@@ -38,7 +39,7 @@ struct State {
 pub(crate) struct Watched {
     pub(crate) quic: quinn::Connection,
     pub(crate) liveness: Liveness,
-    pub(crate) closed_locally: Arc<OnceLock<CloseReason>>,
+    pub(crate) ending: Arc<Ending>,
     pub(crate) tunnel: Option<Arc<TunnelState>>,
 }
 
@@ -72,6 +73,9 @@ impl Watchdog {
             return None;
         };
         let stats = watched.quic.stats();
+        if stats.frame_rx.connection_close > 0 {
+            watched.ending.observe(&watched.quic);
+        }
         let received = eliciting(&stats.frame_rx) + stats.frame_rx.acks;
         let activity = Activity { received, sent: eliciting(&stats.frame_tx), rtt: stats.path.rtt };
         match watched.liveness.poll(now, activity) {
@@ -82,7 +86,7 @@ impl Watchdog {
             }
             Action::TimeOut => {
                 if watched.quic.close_reason().is_none() {
-                    let reason = watched.closed_locally.get_or_init(|| CloseReason::IdleTimeout);
+                    let reason = watched.ending.close_locally(CloseReason::IdleTimeout);
                     watched.quic.close(reason.varint(), b"");
                 }
                 None

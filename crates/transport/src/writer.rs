@@ -72,7 +72,7 @@ async fn unexpected_close(
         Ok(Some(code)) if !link.is_finishing() => {
             LinkLost::ClosedByPeer(CloseReason::from_code(code.into_inner()))
         }
-        Err(StoppedError::ConnectionLost(error)) => LinkLost::Connection(link.losses.lost(&error)),
+        Err(StoppedError::ConnectionLost(error)) => LinkLost::Connection(link.ending.lost(&error)),
         Ok(_) | Err(StoppedError::ZeroRttRejected) => pending().await,
     }
 }
@@ -96,7 +96,7 @@ async fn data(link: &Arc<LinkShared>, quic: &quinn::Connection, header: LaneHead
     let lane = Lane::from(header.lane);
     let stream = match quic.open_uni().await {
         Ok(stream) => stream,
-        Err(error) => return LinkLost::Connection(link.losses.lost(&error)),
+        Err(error) => return LinkLost::Connection(link.ending.lost(&error)),
     };
     let _ = stream.set_priority(lane.priority());
     let mut out = OutStream::new(link.clone(), stream);
@@ -216,7 +216,7 @@ impl OutStream {
     async fn write(&mut self, pieces: &mut Vec<Bytes>) -> Result<(), LinkLost> {
         poll_fn(|context| self.stream.poll_write(context, pieces)).await.map_err(|error| match error {
             WriteError::Stopped(code) => LinkLost::ClosedByPeer(CloseReason::from_code(code.into_inner())),
-            WriteError::ConnectionLost(error) => LinkLost::Connection(self.link.losses.lost(&error)),
+            WriteError::ConnectionLost(error) => LinkLost::Connection(self.link.ending.lost(&error)),
             WriteError::ClosedStream | WriteError::ZeroRttRejected => {
                 LinkLost::ClosedLocally(CloseReason::Abandoned)
             }
@@ -238,7 +238,7 @@ impl OutStream {
                 Ok(())
             }
             Err(StoppedError::ConnectionLost(error)) => {
-                Err(LinkLost::Connection(self.link.losses.lost(&error)))
+                Err(LinkLost::Connection(self.link.ending.lost(&error)))
             }
             Err(StoppedError::ZeroRttRejected) => Err(LinkLost::ClosedLocally(CloseReason::Abandoned)),
         }

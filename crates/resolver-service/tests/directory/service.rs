@@ -258,7 +258,7 @@ async fn raw(server: &Server) -> (Endpoint, Connection) {
     (endpoint, connection)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn protocol_violation_closes_only_that_client() {
     let server = serve(config(), MemoryStore).await;
     let ann = client(1, &uri_of(&server));
@@ -289,7 +289,7 @@ async fn protocol_violation_closes_only_that_client() {
     server.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn per_node_connection_limit_is_enforced() {
     let mut config = config();
     config.client_connections_max = 1;
@@ -614,7 +614,7 @@ async fn idle_connections_of_one_node_do_not_lock_out_its_other_meshes() {
     meshes[2].register().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn shutdown_does_not_wait_for_idle_clients() {
     let mut config = config();
     // With this timeout, a drain that waited for an idle client would hang the test.

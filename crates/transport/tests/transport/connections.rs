@@ -112,7 +112,7 @@ async fn dial_to_silent_or_invalid_address_fails() {
     assert_eq!(refused.unwrap_err(), ConnectError::InvalidAddress { address });
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn close_reason_reaches_peer() {
     let pair = pair().await;
     pair.at_a.close(CloseReason::Duplicate);
@@ -122,7 +122,7 @@ async fn close_reason_reaches_peer() {
     assert!(pair.at_a.is_closed() && pair.at_b.is_closed());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn closing_an_endpoint_notifies_its_peers_and_ends_a_pending_accept_call() {
     let pair = pair().await;
     let accepting = tokio::spawn({
@@ -159,7 +159,7 @@ async fn closing_an_endpoint_frees_its_port_even_after_a_cancelled_dial() {
     within("the port is free", free).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn dropping_last_handle_closes_connection() {
     let pair = pair().await;
     let (control, _other) = control(&pair.at_a, &pair.at_b).await;

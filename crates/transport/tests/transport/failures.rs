@@ -98,6 +98,30 @@ async fn restarted_peer_resets_stale_connection() {
     within("dial again", a.connect(address, Some(b_identity.node_id()))).await.unwrap();
 }
 
+#[test]
+fn node_that_reads_a_close_late_reports_its_reason_and_no_restart() {
+    // This runtime is suspended between the calls of `block_on`.
+    let late = Builder::new_current_thread().enable_all().build().unwrap();
+    let prompt = runtime();
+    let b = prompt.block_on(async { Endpoint::bind(&Identity::generate(), config()).unwrap() });
+    let (_a, at_a, at_b) = late.block_on(async {
+        let a = Endpoint::bind(&Identity::generate(), config()).unwrap();
+        let at_a = within("dial", a.connect(b.local_address(), None)).await.unwrap();
+        let at_b = within("accept", b.accept()).await.unwrap();
+        // The packets that follow a handshake are acknowledged meanwhile.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        (a, at_a, at_b)
+    });
+    at_b.close(CloseReason::Busy);
+    // The peer forgets the connection after three probe timeouts, and then resets it.
+    std::thread::sleep(Duration::from_millis(500));
+    late.block_on(async {
+        within("close", at_a.closed()).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    });
+    assert_eq!(at_a.close_reason(), Some(ConnectionLost::ClosedByPeer(CloseReason::Busy)));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_received_before_close_are_delivered() {
     let b = Endpoint::bind(&Identity::generate(), config()).unwrap();
@@ -125,7 +149,7 @@ async fn frames_received_before_close_are_delivered() {
     assert!(received.iter().map(number_of).eq(0..50));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn link_detects_connection_loss_even_if_it_is_not_being_read() {
     let pair = pair().await;
     let ((_a, _at_a), (b, _at_b)) = link(&pair.at_a, &pair.at_b).await;

@@ -183,7 +183,7 @@ async fn disconnect_arrives_after_all_pushed_frames() {
     assert!(matches!(next(&mut own).await, LinkEvent::Closed(LinkLost::Finished)), "again and again");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn finishing_a_link_delivers_its_frames_even_after_its_handles_are_dropped() {
     let pair = pair().await;
     let ((link, own), (_other, mut reader)) = link(&pair.at_a, &pair.at_b).await;
