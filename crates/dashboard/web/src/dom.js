@@ -52,14 +52,17 @@ export function setAttribute(element, name, value) {
  */
 let selection = null;
 
-document.addEventListener("selectionchange", () => {
+document.addEventListener("selectionchange", readSelection);
+
+/** Call this before rendering, since `selectionchange` may still be queued behind the update. */
+export function readSelection() {
   const current = getSelection();
   const range = current && !current.isCollapsed ? current.getRangeAt(0) : null;
   const ancestor = range?.commonAncestorContainer;
   const element = ancestor instanceof Element ? ancestor : ancestor?.parentElement;
   // A selection across panels does not count, or Ctrl-A would freeze the whole page.
   selection = element?.closest(".panel, header") ? range : null;
-});
+}
 
 /**
  * Whether the user has selected text in `node`.

@@ -6,7 +6,7 @@ import { ChannelsTable } from "./channels.js";
 import { RateChart } from "./chart.js";
 import { DemoControls } from "./demo.js";
 import { Details } from "./details.js";
-import { byId, isSelected } from "./dom.js";
+import { byId, isSelected, readSelection } from "./dom.js";
 import { EventLog } from "./events.js";
 import { Graph } from "./graph.js";
 import { GroupsTable } from "./groups.js";
@@ -52,6 +52,7 @@ const channels = new ChannelsTable((name) => {
 });
 
 function render() {
+  readSelection();
   renderConnection(connection);
   banners.render(connection, latest);
   if (!latest) return;

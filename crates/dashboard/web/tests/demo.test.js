@@ -95,6 +95,21 @@ test("updates keep the selection, the focus, the scroll position and a click", a
   assert.equal((await order()).length, members.length);
 });
 
+test("a selection survives an update that is drawn before its event", async (t) => {
+  const { dashboard, page, other } = await open(t);
+  await dashboard.row(other.node).click();
+  const cell = page.locator("#details-facts dd", { hasText: "/s" }).last();
+  const selections = await cell.evaluate((element) => {
+    element.textContent = "outdated";
+    getSelection().selectAllChildren(element);
+    const selected = getSelection().toString();
+    // This draws the page synchronously.
+    document.querySelector("input[type=search]").dispatchEvent(new Event("input"));
+    return [selected, getSelection().toString()];
+  });
+  assert.deepEqual(selections, ["outdated", "outdated"]);
+});
+
 test("partitions, slow members and relayed links stand out", async (t) => {
   const { dashboard, page, members } = await open(t);
   const [slow, cutOff] = members.slice(-2);
