@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::process::{self, cargo, target_dir, xtask};
+use crate::test::Background;
 use crate::{codegen, compat, cross, js, lint, python, test, tidy, web};
 
 /// A check, and what it needs.
@@ -141,12 +142,21 @@ fn test_fresh_package() -> Result<(), String> {
 /// Runs the lifecycle tests with seeds that no earlier run has used. A failure prints its seed.
 fn test_fresh_seeds() -> Result<(), String> {
     let first = SystemTime::UNIX_EPOCH.elapsed().map_err(|error| format!("the clock: {error}"))?.as_secs();
-    let mut outcome = Ok(());
-    for (filter, count) in FRESH_SEEDS {
+    for (filter, _) in FRESH_SEEDS {
         test::require_match("nodes", filter)?;
+    }
+    // A test runs one seed at a time, on one core.
+    let mut running = Vec::new();
+    for (index, (filter, count)) in FRESH_SEEDS.into_iter().enumerate() {
         let mut command = cargo(&["test", "--workspace", "--locked", "--test", "nodes", "--", "--nocapture"]);
         command.arg(filter).env("PEERCHANNEL_SEEDS", format!("{first}..{}", first + count));
-        outcome = outcome.and(process::run(&mut command));
+        running.push(Background::start(command, &target_dir()?.join(format!("seeds-{index}.log")))?);
+    }
+    let mut outcome = Ok(());
+    for test in running {
+        let (output, result) = test.finish();
+        print!("{output}");
+        outcome = outcome.and(result);
     }
     outcome
 }

@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-use self::background::Background;
+pub(crate) use self::background::Background;
 use crate::process::{self, cargo, debug_command, is_runnable, shown, target_dir};
 use crate::{nextest, npm, python, tidy};
 
@@ -131,11 +131,11 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     print!("{output}");
     output.lines().for_each(|line| totals.add(line));
     outcome = outcome.and(result);
-    let mut suites = Vec::new();
-    for (name, suite) in others {
-        let (output, result) = suite.finish();
+    let mut suites: Vec<_> = others.into_iter().map(|(name, suite)| (name, suite.finish())).collect();
+    // Failures come last, because a CI log may show only its end.
+    suites.sort_by_key(|(_, (_, result))| result.is_err());
+    for (_, (output, _)) in &suites {
         print!("{output}");
-        suites.push((name, result));
     }
 
     let Totals { binaries, passed, failed, ignored, names_of_failed, panics, outcomes } = totals;
@@ -148,7 +148,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         println!("  FAILED {name}");
     }
     panics.iter().for_each(|line| println!("    {line}"));
-    for (name, result) in suites {
+    for (name, (_, result)) in suites {
         println!("{name}: {}", if result.is_ok() { "passed" } else { "FAILED" });
         outcome = outcome.and(result);
     }

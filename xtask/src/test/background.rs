@@ -8,14 +8,14 @@ use crate::process::{at, shown};
 
 /// A running suite. Dropping it waits for the suite to exit, so that the suite can stop its own child
 /// processes.
-pub(super) struct Background {
+pub(crate) struct Background {
     command: String,
     child: Child,
     log: PathBuf,
 }
 
 impl Background {
-    pub(super) fn start(mut command: Command, log: &Path) -> Result<Self, String> {
+    pub(crate) fn start(mut command: Command, log: &Path) -> Result<Self, String> {
         let name = shown(&command);
         eprintln!("$ {name} > {} &", log.display());
         let file = File::create(log).map_err(at(log))?;
@@ -25,7 +25,7 @@ impl Background {
     }
 
     /// Waits for the suite to exit. Returns its output, and an error unless it passed.
-    pub(super) fn finish(mut self) -> (String, Result<(), String>) {
+    pub(crate) fn finish(mut self) -> (String, Result<(), String>) {
         let name = &self.command;
         let result = match self.child.wait() {
             Ok(status) if status.success() => Ok(()),
