@@ -62,7 +62,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Store(command) => store::run(command, stop).await,
         Command::SendFile(args) => files::send(args, settings, stop).await,
         Command::ReceiveFiles(args) => files::receive(args, settings, stop).await,
-        Command::Node(args) => node::run(args, settings, stop).await,
+        Command::Node(args) => Box::pin(node::run(args, settings, stop)).await,
         Command::Members(args) => status::members(args, settings, stop).await,
         Command::Status(args) => status::status(args, settings, stop).await,
         Command::Topology(args) => topology::run(args, settings, stop).await,
