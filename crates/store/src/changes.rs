@@ -1,6 +1,7 @@
 //! The set of changes that a store commit writes, and the result that the commit returns.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use peerchannel_wire::{
@@ -8,6 +9,7 @@ use peerchannel_wire::{
     Position, PublisherRecord, Revocation, Sequence,
 };
 
+use crate::holds::Holds;
 use crate::seal::SealRow;
 
 /// Bytes charged for an outbox entry in addition to its key and payload.
@@ -37,6 +39,7 @@ pub struct Changes {
     pub(crate) seals: BTreeMap<u64, Option<SealRow>>,
     pub(crate) inherits_loss: bool,
     pub(crate) acknowledges_loss: bool,
+    pub(crate) holds: Option<(Arc<dyn Holds>, u64)>,
 }
 
 impl Changes {
@@ -88,6 +91,13 @@ impl Changes {
     /// Adds a ticket revocation, which is retained until the ticket expires.
     pub fn revoke(&mut self, revocation: Revocation) {
         self.revocations.push(revocation);
+    }
+
+    /// Sets or renews the store's holds. Batches that were stored from `known_until_ms` on are not evicted either,
+    /// because later holds may include them.
+    #[doc(hidden)]
+    pub fn hold(&mut self, holds: Arc<dyn Holds>, known_until_ms: u64) {
+        self.holds = Some((holds, known_until_ms));
     }
 
     /// Adds or replaces an outbox entry. Entries are read in the order of their ids.

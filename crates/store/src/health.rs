@@ -35,6 +35,9 @@ pub struct Health {
     /// Whether damage has destroyed log records that were not in the index. The store cannot tell which
     /// messages or values those records held.
     pub has_unidentified_loss: bool,
+    /// What the store keeps beyond its rules for MQTT sessions.
+    #[doc(hidden)]
+    pub held: crate::holds::HeldUsage,
 }
 
 /// One retention rule, and how much of its byte limit is used.

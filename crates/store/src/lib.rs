@@ -31,6 +31,7 @@
 #![cfg_attr(peerchannel_omit = "store", allow(dead_code, reason = "only the database uses some items"))]
 
 mod error;
+mod holds;
 mod rules;
 
 mod changes;
@@ -53,6 +54,8 @@ pub use engine::Store;
 pub use engine::{ChannelUsage, Contents, Progress, StoreFolder, StoredMessage, Tally, Verification};
 pub use error::StoreError;
 pub use health::{Damage, Health, Loss, RuleUsage};
+#[doc(hidden)]
+pub use holds::{HeldUsage, Holds};
 pub use log::{Head, Log, Page, ValueKey, ValueStamp};
 pub use rules::{Limits, Rules};
 pub use seal::SealedBatch;

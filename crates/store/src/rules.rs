@@ -34,6 +34,11 @@ const GROUP_PROGRESS: (&str, Limits) =
 const MQTT_RECORDS: (&str, Limits) =
     ("$mqtt/#", Limits { bytes: 1 << 30, age: Some(Duration::from_mins(10)) });
 
+/// The key under which MQTT listeners keep a channel's retained message, and the bytes that those of all rules may
+/// take. Listeners refuse retained messages long before that, so none that they have acknowledged is evicted.
+pub(crate) const RETAINED_KEY: &[u8] = b"retained";
+const RETAINED_BYTES: u64 = 1 << 30;
+
 /// The pattern and limits for the dead letters of consumer groups (a guess).
 const DEAD_LETTERS: (&str, Limits) = ("$dead/#", Limits { bytes: 256 << 20, age: None });
 
@@ -54,6 +59,7 @@ impl Limits {
     /// Sets the maximum bytes of stored messages, including their framing and index entries. Default: 10 GiB.
     ///
     /// Latest values have a separate, additional budget. It is one eighth of this limit, and at least 8 MiB.
+    /// MQTT's retained messages, and the messages that its sessions wait for, have budgets of their own.
     #[must_use]
     pub const fn bytes(mut self, bytes: u64) -> Self {
         self.bytes = bytes;
@@ -89,6 +95,8 @@ pub(crate) enum Pool {
     /// The messages that match the rule with this index. `None` stands for the messages that match no rule.
     Messages(Option<usize>),
     Values(Option<usize>),
+    /// The values with [`RETAINED_KEY`] that match any rule. Their deletions are ordinary values.
+    Retained,
 }
 
 /// The limits of a pool.
@@ -176,7 +184,14 @@ impl Rules {
         let total = self.0.iter().map(|(_, limits)| limits.bytes).fold(0, u64::saturating_add);
         let disk_bytes = total / EXPIRED_SHARE + EXPIRED_BYTES_MIN;
         let expired = Budget { pool: Pool::Expired, nominal_bytes: EXPIRED_BYTES, disk_bytes, age_ms: None };
-        self.0.iter().enumerate().flat_map(of_rule).chain((!self.is_empty()).then_some(expired))
+        let retained = Budget {
+            pool: Pool::Retained,
+            nominal_bytes: RETAINED_BYTES,
+            disk_bytes: RETAINED_BYTES,
+            age_ms: None,
+        };
+        let shared = (!self.is_empty()).then_some([expired, retained]);
+        self.0.iter().enumerate().flat_map(of_rule).chain(shared.into_iter().flatten())
     }
 
     /// Returns the bytes that a pool may use on disk beyond its limit.
@@ -187,6 +202,8 @@ impl Rules {
     /// Returns a hash of the rules' patterns, which changes whenever a channel may match a different rule.
     pub(crate) fn fingerprint(&self) -> Vec<u8> {
         let mut hasher = blake3::Hasher::new();
+        // Makes a store of a release without `Pool::Retained` move its values there.
+        hasher.update(RETAINED_KEY);
         for channels in self.channels() {
             if let Channels::Matching(pattern) = channels {
                 hasher.update(pattern.as_str().as_bytes());
@@ -213,6 +230,7 @@ impl Pool {
             Self::Values(None) => 2,
             Self::Messages(Some(rule)) => 3 + 2 * rule as u64,
             Self::Values(Some(rule)) => 4 + 2 * rule as u64,
+            Self::Retained => 1 << 32,
         }
     }
 

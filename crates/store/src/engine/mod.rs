@@ -52,6 +52,7 @@ pub use self::store::Store;
 pub use self::tools::{ChannelUsage, Contents, Progress, StoreFolder, StoredMessage, Tally, Verification};
 use crate::error::Fault;
 use crate::health::{Health, RuleUsage};
+use crate::holds::HeldUsage;
 use crate::rules::{Limits, Pool, Rules, built_in};
 
 /// State shared by the readers and the writer.
@@ -81,7 +82,7 @@ impl Storage {
         Ok(ids.into_iter().filter_map(NonZeroU64::new).collect())
     }
 
-    fn health(&self, reserve: &Reserve) -> Health {
+    fn health(&self, reserve: &Reserve, held: HeldUsage) -> Health {
         let (other_bytes, free_bytes) = (self.index.bytes() + reserve.bytes(), reserve.free_bytes());
         self.index.read(|View { meta, .. }| {
             let rule = |(index, (channels, limits)): (usize, &(Channels, Limits))| {
@@ -109,6 +110,7 @@ impl Storage {
                 damaged_messages: meta.damaged_messages,
                 damaged_values: meta.damaged_values,
                 has_unidentified_loss: meta.summary.unidentified_loss.is_some(),
+                held,
             }
         })
     }

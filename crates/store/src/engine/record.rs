@@ -275,6 +275,8 @@ pub(crate) enum Property {
     Tail = 9,
     /// A single [`ScopeList`] of the archives that the outbox has seen.
     SeenArchives = 10,
+    /// A single flag, which exists while the store has [`Holds`](crate::holds::Holds).
+    Holds = 11,
 }
 
 impl Property {

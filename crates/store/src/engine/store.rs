@@ -96,7 +96,7 @@ impl Store {
             may_block: true,
             mailbox: Mutex::new(mailbox.map(|mailbox| (mailbox, None))),
             scrubbed: AtomicU64::new(0),
-            health: Mutex::new(writer.storage().health(writer.reserve())),
+            health: Mutex::new(writer.health()),
             open: RwLock::new(Some(Open { engine: Ok(Engine::new(writer)), generation: 0, medium })),
         })
     }
@@ -140,7 +140,7 @@ impl Store {
         }
         self.write(|writer| {
             let result = Fault::unless_full(writer.maintain(now));
-            *lock(&self.health) = writer.storage().health(writer.reserve());
+            *lock(&self.health) = writer.health();
             result.map(|()| writer.take_damage())
         })
     }

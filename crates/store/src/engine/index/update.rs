@@ -24,7 +24,7 @@ use crate::engine::record::{
     PropertyRecord, Record, ValueRecord, ValueState, sequence,
 };
 use crate::error::Fault;
-use crate::rules::{Pool, Rules};
+use crate::rules::{Pool, RETAINED_KEY, Rules};
 
 /// Uncommitted changes to the index, which are invisible to readers.
 pub(crate) struct Update<'a> {
@@ -146,8 +146,8 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    pub(crate) fn reassign_value(&mut self, name: &[u8], row: ValueRow) -> Result<(), Fault> {
-        if row.pool != self.pool_of(Pool::Values, name)? {
+    pub(crate) fn reassign_value(&mut self, row: ValueRow) -> Result<(), Fault> {
+        if row.pool != self.pool_of_value(&row.record)? {
             self.apply_value(row.record, row.location)?;
         }
         Ok(())
@@ -245,7 +245,7 @@ impl<'a> Update<'a> {
             Some(_) => self.remove_value(&record.key)?,
             None => {}
         }
-        let pool = self.pool_of(Pool::Values, &record.key)?;
+        let pool = self.pool_of_value(&record)?;
         self.value(Change::Insert, &ValueRow { location, record, pool })
     }
 
@@ -485,6 +485,13 @@ impl<'a> Update<'a> {
         self.delta
             .layer
             .insert(table.key(key), (change == Change::Insert).then(|| row.encode_to_vec().into()));
+    }
+
+    fn pool_of_value(&self, record: &ValueRecord) -> Result<u64, Fault> {
+        let (channel, key) = record::split_key(&record.key)?;
+        let rule = self.rules.index_of(&channel);
+        let is_retained = rule.is_some() && key == RETAINED_KEY && record.state() == ValueState::Set;
+        Ok(if is_retained { Pool::Retained } else { Pool::Values(rule) }.number())
     }
 
     fn pool_of(&self, kind: fn(Option<usize>) -> Pool, key: &[u8]) -> Result<u64, Fault> {

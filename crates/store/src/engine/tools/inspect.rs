@@ -74,7 +74,7 @@ impl Verification {
 }
 
 pub(super) fn contents(storage: &Storage, reserve: &Reserve) -> Result<Contents, Fault> {
-    let health = storage.health(reserve);
+    let health = storage.health(reserve, crate::holds::HeldUsage::default());
     storage.index.read(|view| {
         let entries = view.properties::<DamageEntry>(Property::Damage);
         let mut damage =

@@ -4,12 +4,14 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use super::held::{Held, Verdict};
 use super::transaction::Transaction;
+use crate::engine::Storage;
 use crate::engine::clock::Now;
 use crate::engine::index::schema::{
     BATCHES, Cost, EVICTION, Meta, PoolRow, STREAMS, StreamRow, VALUES, ValueRow,
 };
-use crate::engine::index::{View, key, numbers, removed};
+use crate::engine::index::{after, key, numbers, removed};
 use crate::engine::record::{self, ExpiryRecord, PlaceholderKey, Record, Times, ValueState};
 use crate::error::Fault;
 use crate::rules::{Budget, Pool, Rules};
@@ -17,6 +19,16 @@ use crate::rules::{Budget, Pool, Rules};
 /// Maximum number of channel names in the store's list of channels that lost latest values to eviction (a
 /// guess). Beyond this limit, the store reports the loss for all channels.
 const LOST_VALUES_MAX: usize = 16;
+
+/// Delay before eviction looks again at a pool whose holds are not known yet.
+const PAUSE_MS: u64 = 1000;
+
+/// The most entries that one round evicts from each pool, and the most held ones that it passes over.
+#[derive(Clone, Copy)]
+pub(super) struct Quota {
+    pub(super) evictions: usize,
+    pub(super) passes: usize,
+}
 
 /// The oldest entries of one pool, selected for eviction.
 #[derive(Default)]
@@ -30,22 +42,22 @@ struct Victims {
     floor: Option<Vec<u8>>,
 }
 
-/// Enforces the limits, evicting at most `count` entries from each pool. Returns the keys of the streams that
-/// lost batches.
+/// Enforces the limits. Returns the keys of the streams that lost batches.
 pub(super) fn enforce(
     transaction: &mut Transaction<'_>,
-    rules: &Rules,
+    (storage, held): (&Storage, &mut Held),
     now: Now,
-    count: usize,
+    quota: Quota,
 ) -> Result<Vec<Vec<u8>>, Fault> {
     let mut changed = Vec::new();
-    for budget in rules.budgets() {
-        let pool = transaction.view().meta.pools.get(&budget.pool.number());
-        let Some(pool) = pool.filter(|pool| wait_ms(&budget, pool.cost, &pool.floor, now) == Some(0)) else {
+    for budget in storage.rules.budgets() {
+        let Some(pool) = transaction.view().meta.pools.get(&budget.pool.number()) else { continue };
+        let (cost, oldest) = held.rest(budget.pool.number(), pool);
+        if wait_ms(&budget, cost, oldest, now) != Some(0) {
             continue;
-        };
+        }
         let Victims { streams, placeholders, values, floor } =
-            choose(transaction.view(), (&budget, pool), now, count)?;
+            choose(transaction, (storage, held), (&budget, pool), (now, quota))?;
         for (name, row, through) in streams.into_values() {
             if budget.pool == Pool::Expired {
                 transaction.add(Record::RemoveStream(name))?;
@@ -64,9 +76,12 @@ pub(super) fn enforce(
 }
 
 /// Returns the time in ms until the next eviction is due.
-pub(super) fn due_in_ms(meta: &Meta, rules: &Rules, now: Now) -> Option<u64> {
+pub(super) fn due_in_ms(meta: &Meta, (rules, held): (&Rules, &Held), now: Now) -> Option<u64> {
     let wait = |budget: Budget| {
-        meta.pools.get(&budget.pool.number()).and_then(|pool| wait_ms(&budget, pool.cost, &pool.floor, now))
+        let number = budget.pool.number();
+        let (cost, oldest) = held.rest(number, meta.pools.get(&number)?);
+        let pause_ms = if held.is_paused(number) { PAUSE_MS } else { 0 };
+        wait_ms(&budget, cost, oldest, now).map(|wait_ms| wait_ms.max(pause_ms))
     };
     rules.budgets().filter_map(wait).min()
 }
@@ -146,29 +161,54 @@ fn wait_ms(budget: &Budget, cost: Cost, oldest: &[u8], now: Now) -> Option<u64> 
     budget.age_ms.map(|age_ms| steady_ms.saturating_add(age_ms).saturating_sub(now.expiry_ms))
 }
 
+/// Selects the entries of a pool to evict, and passes over the held ones.
 fn choose(
-    view: View<'_>,
+    transaction: &Transaction<'_>,
+    (storage, held): (&Storage, &mut Held),
     (budget, pool): (&Budget, &PoolRow),
-    now: Now,
-    count: usize,
+    (now, mut quota): (Now, Quota),
 ) -> Result<Victims, Fault> {
-    let (mut victims, mut cost) = (Victims::default(), pool.cost);
-    for (chosen, entry) in
-        view.range(EVICTION, pool.floor.clone()..key([budget.pool.number() + 1])).enumerate()
-    {
+    let view = transaction.view();
+    let pool_number = budget.pool.number();
+    let (mut cost, start) = held.rest(pool_number, pool);
+    let mut end = start.to_vec();
+    let mut victims = Victims::default();
+    let start_is_floor = !held.has_passed(pool_number);
+    // If the queue ends after a held batch, there is nothing more to evict.
+    let mut is_paused = !start_is_floor;
+    for entry in view.range(EVICTION, end.clone()..key([pool_number + 1])) {
         let (row_key, value_key) = entry?;
-        if chosen == count || wait_ms(budget, cost, &row_key, now) != Some(0) {
-            victims.floor = Some(row_key);
+        let [_, _, number, last] = numbers(&row_key);
+        let is_due =
+            quota.evictions > 0 && quota.passes > 0 && wait_ms(budget, cost, &row_key, now) == Some(0);
+        let is_batch = is_due && matches!(budget.pool, Pool::Messages(_)) && last > 0;
+        let batch = is_batch.then(|| view.require(BATCHES, &key([number, last]))).transpose()?;
+        let verdict = match &batch {
+            Some(batch) => held.judge((transaction, storage), pool_number, (number, batch))?,
+            None => Verdict::Evict,
+        };
+        if (!is_due || verdict != Verdict::Evict) && victims.floor.is_none() && start_is_floor {
+            victims.floor = Some(row_key.clone());
+        }
+        if !is_due || verdict == Verdict::Pause {
+            end = row_key;
+            is_paused = is_due;
             break;
         }
-        if let Pool::Values(_) = budget.pool {
+        end = after(&row_key);
+        if let (Verdict::Pass, Some(batch)) = (verdict, batch) {
+            cost.subtract(batch.cost());
+            quota.passes -= 1;
+            is_paused = true;
+            continue;
+        }
+        quota.evictions -= 1;
+        if matches!(budget.pool, Pool::Values(_) | Pool::Retained) {
             let row = view.require(VALUES, &value_key)?;
             cost.subtract(row.cost());
             victims.values.push(row);
             continue;
         }
-        let [_, _, number, last] = numbers(&row_key);
-        let batch = (last > 0).then(|| view.require(BATCHES, &key([number, last]))).transpose()?;
         batch.inspect(|batch| cost.subtract(batch.cost()));
         if batch.is_some_and(|batch| batch.is_unverified) {
             victims.placeholders.push((view.stream(number)?.0, last));
@@ -183,6 +223,7 @@ fn choose(
             cost.subtract(Cost::of_stream(name, row));
         }
     }
+    held.note_stop(pool_number, &end, is_paused);
     Ok(victims)
 }
 

@@ -8,12 +8,14 @@ mod transaction;
 
 mod compaction;
 mod eviction;
+mod held;
 mod ingest;
 mod outbox;
 mod purge;
 
 mod import;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -22,6 +24,8 @@ use peerchannel_wire::{Listed, MeshId};
 use prost::Message;
 
 use self::appender::Appender;
+use self::eviction::Quota;
+use self::held::Held;
 pub(super) use self::import::Import;
 use self::ingest::Ingest;
 pub(super) use self::outbox::entry_record;
@@ -38,7 +42,7 @@ use super::reserve::Reserve;
 use super::{Storage, lock, random_id};
 use crate::changes::{Changes, ClockReading, Committed};
 use crate::error::Fault;
-use crate::health::Damage;
+use crate::health::{Damage, Health};
 use crate::rules::Rules;
 
 /// Maximum number of entries that a commit evicts from each eviction pool. A commit may evict one more entry
@@ -71,6 +75,7 @@ pub(super) struct Writer {
     storage: Arc<Storage>,
     appender: Appender,
     reserve: Reserve,
+    held: Held,
     clock: SteadyClock,
     now: Now,
     era: u64,
@@ -101,6 +106,7 @@ impl Writer {
         }
         let mut writer = Self {
             appender: Appender::new(storage.clone(), recovered.dead)?,
+            held: storage.index.read(Held::restore)?,
             storage,
             reserve,
             clock: SteadyClock::new(summary.clock),
@@ -128,6 +134,10 @@ impl Writer {
 
     pub(super) fn commit(&mut self, changes: &Changes, reading: ClockReading) -> Result<Committed, Fault> {
         self.now = self.clock.read(reading);
+        if let Some((holds, known_until_ms)) = &changes.holds {
+            self.held.renew(holds, *known_until_ms);
+        }
+        self.held.advance(self.now.steady_ms);
         let syncs = self.appender.syncs();
         let result = match self.write(changes) {
             Err(fault) if fault.is_full() => self.free_space(changes).and_then(|()| self.write(changes)),
@@ -140,6 +150,9 @@ impl Writer {
             self.is_reclaim_paused = self.reclaim_if_due().is_err();
         }
         let wait_ms = self.eviction_due_in_ms();
+        if wait_ms != Some(0) {
+            self.held.note_complete();
+        }
         // A successful empty commit does not prove that there is free space again.
         self.is_full = self.is_full && changes.is_empty() && !self.reserve.has_free_space();
         if self.is_full && wait_ms != Some(0) {
@@ -230,8 +243,8 @@ impl Writer {
         &self.storage
     }
 
-    pub(super) const fn reserve(&self) -> &Reserve {
-        &self.reserve
+    pub(super) fn health(&self) -> Health {
+        self.storage.health(&self.reserve, self.held.usage())
     }
 
     /// Commits the changes and the due evictions. Returns the streams that changed.
@@ -240,15 +253,13 @@ impl Writer {
             self.reserve.fill(self.appender.segment_bytes());
         }
         let (storage, rules, era, now) = (&*self.storage, &self.storage.rules, self.era, self.now);
-        self.appender.transact(|transaction| {
+        let result = self.appender.transact(|transaction| {
             write_loss(transaction, changes, (era, now))?;
             let mut changed = BTreeSet::from_iter(Ingest::new(transaction, changes, era, now).run(storage)?);
-            changed.extend(eviction::enforce(
-                transaction,
-                rules,
-                now,
-                EVICTIONS_MAX + transaction.record_count(),
-            )?);
+            let count = EVICTIONS_MAX + transaction.record_count();
+            let quota = Quota { evictions: count, passes: count };
+            changed.extend(eviction::enforce(transaction, (storage, &mut self.held), now, quota)?);
+            self.held.save(transaction)?;
             outbox::write(transaction, changes)?;
             write_revocations(transaction, changes, now)?;
             write_retention(transaction, rules, self.clock.state())?;
@@ -260,7 +271,12 @@ impl Writer {
                     .transpose()
             };
             changed.iter().filter_map(|name| listed(name).transpose()).collect()
-        })
+        });
+        if result.is_err() {
+            // The scan has passed batches that were not evicted after all.
+            self.held.restart(now.steady_ms);
+        }
+        result
     }
 
     /// Frees space on a full disk by evicting the data that exceeds the retention limits. The disk space that
@@ -271,16 +287,28 @@ impl Writer {
         }
         if self.eviction_due_in_ms() == Some(0) {
             let (storage, now) = (self.storage.clone(), self.now);
-            let evict = |count| {
-                let rules = &storage.rules;
+            let held = RefCell::new(std::mem::take(&mut self.held));
+            let evict = |evictions| {
+                let (storage, held) = (&*storage, &held);
                 move |transaction: &mut Transaction<'_>| {
-                    eviction::enforce(transaction, rules, now, count).map(drop)
+                    // Each attempt starts over, since the one before has failed.
+                    let held = &mut *held.borrow_mut();
+                    held.restart(now.steady_ms);
+                    eviction::enforce(
+                        transaction,
+                        (storage, held),
+                        now,
+                        Quota { evictions, passes: usize::MAX },
+                    )
+                    .map(drop)
                 }
             };
-            match self.with_reserve(|writer| writer.appender.transact(evict(EVICTIONS_MAX))) {
+            let result = match self.with_reserve(|writer| writer.appender.transact(evict(EVICTIONS_MAX))) {
                 Err(fault) if fault.is_full() => self.force(evict(FORCED_EVICTIONS_MAX)),
                 result => result,
-            }?;
+            };
+            self.held = held.into_inner();
+            result.inspect_err(|_| self.held.restart(now.steady_ms))?;
             Fault::unless_full(self.erase())?;
         }
         Ok(())
@@ -372,7 +400,9 @@ impl Writer {
     }
 
     fn eviction_due_in_ms(&self) -> Option<u64> {
-        self.storage.index.read(|view| eviction::due_in_ms(view.meta, &self.storage.rules, self.now))
+        self.storage
+            .index
+            .read(|view| eviction::due_in_ms(view.meta, (&self.storage.rules, &self.held), self.now))
     }
 
     /// Reassigns every entry to the eviction pool of the retention rule that now matches its channel. Does
@@ -386,7 +416,7 @@ impl Writer {
         }
         self.update_rows(STREAMS, |update, name, row| update.reassign_stream(name, row))?;
         self.update_rows(BATCHES, |update, row_key, row| update.reassign_batch(row_key, row))?;
-        self.update_rows(VALUES, |update, name, row| update.reassign_value(name, row))?;
+        self.update_rows(VALUES, |update, _, row| update.reassign_value(row))?;
         self.storage.index.update(&self.storage.rules, |update| {
             update.meta_mut().fingerprint = fingerprint;
             Ok(())

@@ -1,0 +1,193 @@
+//! The batches that eviction passes over because of [`Holds`].
+//!
+//! Held batches stay in their eviction queue, so nothing on disk records them. Each pool remembers how far its queue
+//! has been scanned and what the held part costs. A new scan finds the batches whose holds have ended.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use peerchannel_wire::Headers;
+
+use super::transaction::Transaction;
+use crate::engine::Storage;
+use crate::engine::index::View;
+use crate::engine::index::schema::{BatchRow, Cost, PoolRow};
+use crate::engine::record::{self, Property};
+use crate::error::Fault;
+use crate::holds::{HeldUsage, Holds};
+
+/// How long holds last unless they are renewed. It is also the time that their owner has to set them after a restart.
+const LEASE_MS: u64 = 10 * 60 * 1000;
+
+/// Held batches that may be scanned again per ms on average, which takes about a twentieth of the writer's time.
+const RESCANS_PER_MS: u64 = 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    lease: Option<Lease>,
+    /// Whether the holds have changed since the current scan began.
+    is_outdated: bool,
+    scan: Scan,
+    /// The result of the last scan that was complete.
+    usage: HeldUsage,
+}
+
+#[derive(Debug)]
+struct Lease {
+    /// `None` from the opening of the store until the owner has set them.
+    holds: Option<Arc<dyn Holds>>,
+    /// No batch that was stored from this time is evicted, because it may yet get a hold.
+    known_until_ms: u64,
+    /// The end by the steady clock. `None` until the first commit.
+    ends_ms: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Scan {
+    began_ms: u64,
+    batches: u64,
+    pools: BTreeMap<u64, Passed>,
+    /// The hold of each stream with a held batch. Its later batches stay too, because a stream loses only its oldest.
+    streams: HashMap<u64, u64>,
+    bytes_by_hold: BTreeMap<u64, u64>,
+}
+
+/// The part of a pool's queue that the scan has passed.
+#[derive(Debug, Default)]
+struct Passed {
+    cost: Cost,
+    end: Vec<u8>,
+    is_paused: bool,
+}
+
+/// What eviction does with a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Evict,
+    Pass,
+    /// It is not known yet whether this and later batches are held.
+    Pause,
+}
+
+impl Held {
+    /// If the store had holds when it was closed, no message is evicted until they are set again or have lapsed.
+    pub(super) fn restore(view: View<'_>) -> Result<Self, Fault> {
+        let had_holds = view.property::<bool>(Property::Holds, [])?.is_some();
+        let lease = had_holds.then_some(Lease { holds: None, known_until_ms: 0, ends_ms: None });
+        Ok(Self { lease, ..Self::default() })
+    }
+
+    pub(super) fn renew(&mut self, holds: &Arc<dyn Holds>, known_until_ms: u64) {
+        let previous = self.lease.take().and_then(|lease| lease.holds);
+        self.is_outdated |= previous.is_none_or(|previous| !Arc::ptr_eq(&previous, holds));
+        self.lease = Some(Lease { holds: Some(holds.clone()), known_until_ms, ends_ms: None });
+    }
+
+    /// Ends a lease that has lapsed, and begins a new scan if one is due.
+    pub(super) fn advance(&mut self, steady_ms: u64) {
+        if self
+            .lease
+            .as_mut()
+            .is_some_and(|lease| steady_ms >= *lease.ends_ms.get_or_insert(steady_ms + LEASE_MS))
+        {
+            *self = Self::default();
+        }
+        // Purges and copies of old batches change the passed part too.
+        let interval_ms = if self.is_outdated { self.scan.batches / RESCANS_PER_MS } else { LEASE_MS };
+        if steady_ms >= self.scan.began_ms + interval_ms {
+            self.restart(steady_ms);
+        }
+    }
+
+    pub(super) fn restart(&mut self, steady_ms: u64) {
+        self.scan = Scan { began_ms: steady_ms, ..Scan::default() };
+        self.is_outdated = false;
+    }
+
+    /// Stores whether there are holds, if that has changed.
+    pub(super) fn save(&self, transaction: &mut Transaction<'_>) -> Result<(), Fault> {
+        match (transaction.view().property::<bool>(Property::Holds, [])?, &self.lease) {
+            (None, Some(_)) => transaction.add(Property::Holds.record([], &true)),
+            (Some(_), None) => transaction.remove(Property::Holds, []),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the cost of a pool without its held batches, and the queue key from which eviction continues.
+    pub(super) fn rest<'a>(&'a self, number: u64, pool: &'a PoolRow) -> (Cost, &'a [u8]) {
+        let Some(passed) = self.scan.pools.get(&number) else { return (pool.cost, &pool.floor) };
+        let mut cost = pool.cost;
+        cost.subtract(passed.cost);
+        (cost, pool.floor.as_slice().max(&passed.end))
+    }
+
+    /// Decides on the oldest batch of a pool that the scan has not passed.
+    pub(super) fn judge(
+        &mut self,
+        (transaction, storage): (&Transaction<'_>, &Storage),
+        pool: u64,
+        (stream, batch): (u64, &BatchRow),
+    ) -> Result<Verdict, Fault> {
+        let Some(lease) = &self.lease else { return Ok(Verdict::Evict) };
+        let Some(holds) = lease.holds.as_ref().filter(|_| batch.times.stored_ms < lease.known_until_ms)
+        else {
+            return Ok(Verdict::Pause);
+        };
+        let hold = match self.scan.streams.get(&stream) {
+            Some(hold) => Some(*hold),
+            // The batch cannot be read before the commit.
+            None if !transaction.is_committed(batch.location) => return Ok(Verdict::Pause),
+            None => {
+                let (channel, _) = record::split_key(&transaction.view().stream(stream)?.0)?;
+                holds.find(&channel, batch.times.stored_ms, &mut || {
+                    headers(storage, batch).unwrap_or_default()
+                })
+            }
+        };
+        let Some(hold) = hold else { return Ok(Verdict::Evict) };
+        let cost = batch.cost();
+        let passed = &mut self.scan.pools.entry(pool).or_default().cost;
+        passed.nominal += cost.nominal;
+        passed.disk += cost.disk;
+        self.scan.batches += 1;
+        self.scan.streams.insert(stream, hold);
+        *self.scan.bytes_by_hold.entry(hold).or_default() += cost.nominal.max(cost.disk);
+        Ok(Verdict::Pass)
+    }
+
+    /// Records where the scan of a pool has stopped, and whether it is waiting there although the pool is too large.
+    pub(super) fn note_stop(&mut self, pool: u64, end: &[u8], is_paused: bool) {
+        let passed = self.scan.pools.entry(pool).or_default();
+        passed.is_paused = is_paused;
+        if passed.cost.nominal > 0 {
+            passed.end = end.to_vec();
+        }
+    }
+
+    pub(super) fn has_passed(&self, pool: u64) -> bool {
+        self.scan.pools.get(&pool).is_some_and(|passed| passed.cost.nominal > 0)
+    }
+
+    pub(super) fn is_paused(&self, pool: u64) -> bool {
+        self.scan.pools.get(&pool).is_some_and(|passed| passed.is_paused)
+    }
+
+    /// Publishes the result of the scan, which has nothing left to do.
+    pub(super) fn note_complete(&mut self) {
+        let holds = &self.scan.bytes_by_hold;
+        let largest = holds.iter().max_by_key(|(_, bytes)| **bytes).map(|(hold, _)| *hold);
+        self.usage = HeldUsage { bytes: holds.values().sum(), largest };
+    }
+
+    pub(super) const fn usage(&self) -> HeldUsage {
+        self.usage
+    }
+}
+
+fn headers(storage: &Storage, row: &BatchRow) -> Option<Vec<Headers>> {
+    if row.is_damaged {
+        return None;
+    }
+    let batch = record::parse_batch(storage.body(row.location).ok()??).ok()?;
+    Some(batch.messages().map(|(sequence, _)| batch.attributes(sequence).headers).collect())
+}
