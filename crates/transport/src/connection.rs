@@ -19,6 +19,7 @@ use crate::ending::Ending;
 use crate::liveness::Liveness;
 use crate::path::Path;
 use crate::reason::{CloseReason, ConnectionLost};
+use crate::refusals::Refusals;
 use crate::registry::{self, Registry};
 use crate::routes::{Pinned, Routes, is_virtual};
 use crate::stats::{ConnectionStats, Meter};
@@ -90,6 +91,7 @@ pub(crate) struct Setup<'a> {
     pub(crate) ticks: Ticks,
     pub(crate) windows: Windows,
     pub(crate) watchdog: Arc<Watchdog>,
+    pub(crate) refusals: Weak<Refusals>,
 }
 
 /// The TLS exporter failed because the connection has closed.
@@ -101,7 +103,7 @@ impl Connection {
     /// Wraps a QUIC connection. Returns `None` if the peer presented no valid key, which the TLS
     /// configuration rules out, or if the connection's tunnel is gone.
     pub(crate) fn new(quic: quinn::Connection, setup: Setup<'_>) -> Option<Self> {
-        let Setup { config, routes, meter, ticks, windows, watchdog } = setup;
+        let Setup { config, routes, meter, ticks, windows, watchdog, refusals } = setup;
         let identity = quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
         let peer = node_id_from_spki(identity.first()?)?;
         let remote = quic.remote_address();
@@ -115,6 +117,7 @@ impl Connection {
             liveness: Liveness::new(Instant::now(), config, ticks, quic.side()),
             ending: ending.clone(),
             tunnel: routes.tunnel(remote),
+            refusals: refusals.upgrade().is_some_and(|refusals| refusals.is_enabled()).then_some(refusals),
         });
         let inner = Inner {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),

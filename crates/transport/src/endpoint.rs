@@ -25,6 +25,7 @@ use crate::datagram_socket::{CustomSocket, DatagramSocket, Released};
 use crate::dial::{Dial, Target};
 use crate::gate::{Gate, GatedRuntime, GatedSocket};
 use crate::reason::{CloseReason, ConnectionLost};
+use crate::refusals::Refusals;
 use crate::routed_socket::{RoutedSocket, in_family_of};
 use crate::routes::{Routes, is_virtual};
 use crate::stats::{EndpointCounters, EndpointStats, Meter};
@@ -76,6 +77,7 @@ pub(crate) struct EndpointShared {
     tls: Tls,
     closing: AtomicBool,
     established: Established,
+    refusals: Weak<Refusals>,
     // Owned by quinn. The port is freed when quinn drops it.
     socket: Weak<GatedSocket>,
 }
@@ -91,6 +93,7 @@ impl EndpointShared {
         Connection::new(
             quic,
             Setup {
+                refusals: self.refusals.clone(),
                 config: &self.config,
                 routes: &self.routes,
                 meter: &self.meter,
@@ -245,6 +248,7 @@ impl Endpoint {
         let gate = Gate::new(probe);
         let (routes, injected) = Routes::new();
         let socket = Arc::new(RoutedSocket::new(socket, local_address, routes.clone(), injected));
+        let refusals = socket.refusals();
         let socket = Arc::new(GatedSocket::new(socket, gate.clone()));
         let of_quic = Arc::downgrade(&socket);
         let runtime = Arc::new(GatedRuntime::new(gate.clone()));
@@ -263,6 +267,7 @@ impl Endpoint {
             tls,
             closing: AtomicBool::new(false),
             established: Established::default(),
+            refusals,
             socket: of_quic,
         });
         // Capacity one, so that further waiting connections still count as handshakes.
@@ -290,6 +295,15 @@ impl Endpoint {
     #[must_use]
     pub fn is_low_power(&self) -> bool {
         self.inner.shared.config.low_power
+    }
+
+    /// Makes later connections time out within a fraction of a second if the peer is silent and its host reports that
+    /// the port is closed, as it does after a crash of the process. Has an effect only for an OS socket on Linux.
+    pub fn heed_refusals(&self) {
+        let shared = &self.inner.shared;
+        if let Some((refusals, socket)) = shared.refusals.upgrade().zip(shared.gate.duplicate_socket()) {
+            refusals.enable(socket);
+        }
     }
 
     /// Dials a node. Takes at most [`handshake_timeout`](EndpointConfig::handshake_timeout). Dropping the

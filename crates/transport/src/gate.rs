@@ -76,6 +76,11 @@ impl Gate {
         Arc::new(Self { state: Mutex::new(state) })
     }
 
+    /// Returns another handle of the OS socket, if there is one.
+    pub(crate) fn duplicate_socket(&self) -> Option<UdpSocket> {
+        self.state().probe.as_ref()?.try_clone().ok()
+    }
+
     /// Lets connection tasks run from now on, and drops the duplicate socket handle. Called when the endpoint
     /// stops reading the socket.
     pub(crate) fn end(&self) {

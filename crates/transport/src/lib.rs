@@ -86,6 +86,7 @@ mod quic;
 mod reader;
 mod readiness;
 mod reason;
+mod refusals;
 mod registry;
 mod repoll;
 mod routed_socket;

@@ -33,6 +33,10 @@ const SILENCE_DIVISOR: u32 = 6;
 /// Minimum idle timeout in round trips, in place of QUIC's three probe timeouts (RFC 9000 section 10.1).
 const TIMEOUT_ROUND_TRIPS: u32 = 6;
 
+/// Silence, in addition to two round trips, after which a peer whose host refuses datagrams counts as dead. It is four
+/// times the delay of an acknowledgement.
+const REFUSED_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// A QUIC datagram that belongs to the connection instead of a link. Its content is never a link number,
 /// which is the id of a bidirectional stream, so earlier releases acknowledge and drop it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -166,6 +170,11 @@ impl Liveness {
     /// Returns when to call [`poll`](Self::poll) again, if nothing is sent or received before.
     pub(crate) fn deadline(&self) -> Instant {
         self.signal_at().min(self.timeout_at())
+    }
+
+    /// Returns since when the peer owes an answer, and when it counts as dead if its host has refused a datagram since.
+    pub(crate) fn silence(&self) -> Option<(Instant, Instant)> {
+        self.unanswered_since.map(|since| (since, since + REFUSED_TIMEOUT + 2 * self.activity.rtt))
     }
 
     pub(crate) fn is_low_power(&self) -> bool {

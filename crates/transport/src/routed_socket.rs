@@ -7,13 +7,14 @@
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::mpsc;
 
+use crate::refusals::Refusals;
 use crate::routes::{Received, Routes, is_virtual};
 
 #[derive(Debug)]
@@ -21,6 +22,8 @@ pub(crate) struct RoutedSocket {
     socket: Arc<dyn AsyncUdpSocket>,
     local_address: SocketAddr,
     routes: Arc<Routes>,
+    /// Only this is a strong reference, so that the port is freed together with the socket.
+    refusals: Arc<Refusals>,
     injected: Mutex<Injected>,
 }
 
@@ -39,7 +42,12 @@ impl RoutedSocket {
         routes: Arc<Routes>,
         datagrams: mpsc::Receiver<Received>,
     ) -> Self {
-        Self { socket, local_address, routes, injected: Mutex::new(Injected { datagrams, has_turn: false }) }
+        let injected = Mutex::new(Injected { datagrams, has_turn: false });
+        Self { socket, local_address, routes, refusals: Arc::default(), injected }
+    }
+
+    pub(crate) fn refusals(&self) -> Weak<Refusals> {
+        Arc::downgrade(&self.refusals)
     }
 
     fn poll_relays(
@@ -90,6 +98,7 @@ impl AsyncUdpSocket for RoutedSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.refusals.read();
         if !is_virtual(transmit.destination) {
             return self.socket.try_send(transmit);
         }

@@ -3,7 +3,7 @@
 //! It runs in the connection's own task, after quinn has handled the received packets. It therefore needs no
 //! task of its own, and never times out a peer whose packets are still queued.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::Waker;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use quinn::FrameStats;
 use crate::ending::Ending;
 use crate::liveness::{Action, Activity, Liveness, Signal};
 use crate::reason::CloseReason;
+use crate::refusals::Refusals;
 use crate::tunnel::TunnelState;
 
 /// Free bytes in the datagram send buffer below which a signal is skipped, so that it evicts no message.
@@ -41,6 +42,8 @@ pub(crate) struct Watched {
     pub(crate) liveness: Liveness,
     pub(crate) ending: Arc<Ending>,
     pub(crate) tunnel: Option<Arc<TunnelState>>,
+    /// `None` unless the endpoint heeds them.
+    pub(crate) refusals: Option<Weak<Refusals>>,
 }
 
 impl Watchdog {
@@ -78,7 +81,8 @@ impl Watchdog {
         }
         let received = eliciting(&stats.frame_rx) + stats.frame_rx.acks;
         let activity = Activity { received, sent: eliciting(&stats.frame_tx), rtt: stats.path.rtt };
-        match watched.liveness.poll(now, activity) {
+        let action = watched.liveness.poll(now, activity);
+        match watched.heed_refusals(now, action) {
             Action::Wait { until } => Some(until),
             Action::Send(signal) => {
                 watched.send(signal);
@@ -119,6 +123,25 @@ impl Watchdog {
 }
 
 impl Watched {
+    /// Ends a wait early if the peer is silent and its host refuses datagrams.
+    fn heed_refusals(&self, now: Instant, action: Action) -> Action {
+        let (Action::Wait { until }, Some(refusals), Some((since, dead_at))) =
+            (action, &self.refusals, self.liveness.silence())
+        else {
+            return action;
+        };
+        if now < dead_at {
+            Action::Wait { until: until.min(dead_at) }
+        } else if refusals
+            .upgrade()
+            .is_some_and(|refusals| refusals.has_refused(self.quic.remote_address(), since))
+        {
+            Action::TimeOut
+        } else {
+            action
+        }
+    }
+
     fn send(&self, signal: Signal) {
         // The datagrams in a full buffer elicit an acknowledgement too.
         if self.quic.datagram_send_buffer_space() >= BUFFER_SPACE_MIN {
