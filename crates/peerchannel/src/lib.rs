@@ -266,6 +266,8 @@ pub mod store {
     pub use peerchannel_store::{
         Damage, Disk, Health, Limits, Loss, RuleUsage, SimulatedDisk, Usage as StoreUsage,
     };
+    #[doc(hidden)]
+    pub use peerchannel_store::{HeldUsage, Holds};
     pub use peerchannel_wire::{ArchiveDiagnostics, ArchiveFailure, RuleDiagnostics, StreamId, StreamRange};
 
     pub use crate::types::{StoreId, StoreOptions, StoreStats, StoreStatus};

@@ -192,18 +192,7 @@ impl Epochs {
         let reaction = self.recovery.react(now, env.cx.me.epoch, notice, online);
         match reaction {
             Reaction::Ignore => return,
-            Reaction::Overtake => {
-                self.recovery.phase = Phase::Draining {
-                    known: notice.epoch(),
-                    until: now
-                        + if env.links.flooding().any(|link| link.status.is_custodian()) {
-                            DRAIN_MAX
-                        } else {
-                            DRAIN_MAX_TRANSIENT
-                        },
-                };
-                return self.events.push_back(EpochsEvent::Overtaking);
-            }
+            Reaction::Overtake => return self.overtake(env, now, notice.epoch()),
             Reaction::Report | Reaction::Yield => {}
         }
         let displaced = reaction == Reaction::Yield;
@@ -221,6 +210,20 @@ impl Epochs {
                 EpochsEvent::Displaced
             });
         }
+    }
+
+    /// Begins a move above this node's own epoch, unless another process holds its identity.
+    pub(crate) fn renew(&mut self, env: &mut Env<'_>, now: Time) {
+        if self.recovery.phase == Phase::Current && !env.cx.is_closing() && !env.cx.is_suspended() {
+            self.overtake(env, now, env.cx.me.epoch);
+        }
+    }
+
+    fn overtake(&mut self, env: &Env<'_>, now: Time, known: Epoch) {
+        let has_custodian = env.links.flooding().any(|link| link.status.is_custodian());
+        let until = now + if has_custodian { DRAIN_MAX } else { DRAIN_MAX_TRANSIENT };
+        self.recovery.phase = Phase::Draining { known, until };
+        self.events.push_back(EpochsEvent::Overtaking);
     }
 
     /// Returns whether this node must refuse the incoming link `id` because another process holds this node's

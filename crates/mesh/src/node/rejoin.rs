@@ -39,6 +39,13 @@ impl Node {
         true
     }
 
+    /// Makes this node ask for a higher epoch with [`Event::EpochStale`](crate::Event::EpochStale), once its
+    /// messages in flight are acknowledged. Idle channels then no longer count against the limit of one join.
+    pub fn renew_epoch(&mut self, now: Time) {
+        self.epochs.renew(&mut epochs_env!(self), now);
+        self.dispatch(now);
+    }
+
     pub(super) fn on_rejoin_deadline(&mut self, now: Time) {
         if !self.epochs.drain_epoch(&mut epochs_env!(self), now, self.publish.has_uncommitted_sent()) {
             self.release_messages(now);

@@ -345,6 +345,14 @@ impl Publisher {
         publishing.update(channel, number).unwrap_or_default()
     }
 
+    /// Frees the send state of all idle channels, whose streams end with the epoch.
+    pub(super) fn release_all_idle(&mut self, env: &mut Env<'_>) {
+        for channel in self.publishing.idle.clone() {
+            self.publishing.release(&channel);
+            env.broadcast.remove_acks(env.links, &channel);
+        }
+    }
+
     /// Frees the send state of channels that have been idle for a minute.
     pub(crate) fn release_idle(&mut self, env: &mut Env<'_>) {
         for channel in self.publishing.idle.clone() {

@@ -40,6 +40,9 @@ pub(super) const BATCH_COST_MIN: usize = 192;
 /// Payload bytes at which a batch counts as full. A full batch is signed without a pacing delay.
 const FULL_BATCH_BYTES: usize = BATCH_BYTES_MAX;
 
+/// The number of messages for which a queue first makes room.
+const SMALL_BUFFER: usize = 4;
+
 /// Maximum difference between a keyed value's timestamp and the current time, in ms, if the value is to be
 /// batched with unkeyed messages. The limit exists because all messages of a batch share one timestamp.
 const STAMP_SHARED_MS: u64 = 1000;
@@ -183,6 +186,17 @@ impl Outgoing {
             if self.pending_values.get(key).is_some_and(|(last, _)| *last == sequence) {
                 self.pending_values.remove(key);
             }
+        }
+        self.free_buffers();
+    }
+
+    /// Frees the buffers if they are empty and have never grown. They take 1.4 kB, and many channels are rarely used.
+    fn free_buffers(&mut self) {
+        let is_empty = self.gathering.is_empty() && self.held.is_empty() && self.pending_values.is_empty();
+        if is_empty && self.gathering.capacity() <= SMALL_BUFFER {
+            self.gathering = VecDeque::new();
+            self.held = VecDeque::new();
+            self.pending_values = BTreeMap::new();
         }
     }
 

@@ -330,6 +330,7 @@ impl Publisher {
         let mut positions = Vec::new();
         let committed = |channel: &ChannelName| self.publishing.position(channel, |own| own.committed);
         self.queries.renumber(now, committed);
+        self.release_all_idle(env);
         for channel in self.publishing.channels.keys().cloned().collect::<Vec<_>>() {
             let stream = env.cx.own_stream(&channel);
             let restarted = self.publishing.update(&channel, |outgoing| {

@@ -68,7 +68,8 @@ pub(crate) struct Values {
     limit: usize,
     bytes: usize,
     next: u64,
-    channels: BTreeMap<ChannelName, BTreeMap<Bytes, Value>>,
+    // Boxed, because most channels have one value, and a map allocates room for eleven.
+    channels: BTreeMap<ChannelName, BTreeMap<Bytes, Box<Value>>>,
     // Invariant: indexes every value by its update order.
     turns: BTreeMap<u64, (ChannelName, Bytes)>,
     // Invariant: indexes every value by its message id.
@@ -174,7 +175,7 @@ impl Values {
     }
 
     fn value_of(&self, channel: &ChannelName, key: &[u8]) -> Option<&Value> {
-        self.channels.get(channel)?.get(key)
+        self.channels.get(channel)?.get(key).map(Box::as_ref)
     }
 
     /// Returns whether the channel may have values that [`list`](Self::list) omits.
@@ -205,7 +206,7 @@ impl Values {
         self.bytes += value.cost(&key);
         self.turns.insert(turn, (stream.channel.clone(), key.clone()));
         self.messages.insert((stream.clone(), sequence), key.clone());
-        self.channels.entry(stream.channel.clone()).or_default().insert(key, value);
+        self.channels.entry(stream.channel.clone()).or_default().insert(key, Box::new(value));
     }
 
     fn remove(&mut self, channel: &ChannelName, key: &Bytes) {
@@ -222,7 +223,7 @@ impl Values {
     /// Returns the message ids of a channel's values, as single-message ranges.
     pub(super) fn list(&self, channel: &ChannelName) -> Vec<StreamRange> {
         let mut values: Vec<&Value> =
-            self.channels.get(channel).into_iter().flat_map(BTreeMap::values).collect();
+            self.channels.get(channel).into_iter().flat_map(BTreeMap::values).map(Box::as_ref).collect();
         if values.len() > LISTED_MAX {
             values.sort_unstable_by_key(|value| std::cmp::Reverse(value.turn));
         }

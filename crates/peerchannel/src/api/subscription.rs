@@ -348,6 +348,13 @@ impl Subscribed<Incoming> {
         self.begin(history, Mode::Echo).await
     }
 
+    /// Like [`history_with_echo`](Self::history_with_echo), but once an archive has answered, the other sources get
+    /// only `grace`, and none is asked twice. A silent one is reported as `HistoryUnanswered`. For the MQTT listener.
+    #[doc(hidden)]
+    pub async fn hasty_history(self, history: History, grace: Duration) -> Result<Self, HistoryError> {
+        self.begin_with(history, Mode::Echo, Some(grace)).await
+    }
+
     /// Resumes a subscription that began with [`History::Latest`]. Like [`History::From`], but it leaves out
     /// superseded values, and yields the latest value of each changed key even if its message has expired.
     ///
@@ -376,7 +383,16 @@ impl Subscribed<Incoming> {
         self.begin(History::From(cursor), Mode::ResumeLatest).await
     }
 
-    async fn begin(self, mut history: History, mode: Mode) -> Result<Self, HistoryError> {
+    async fn begin(self, history: History, mode: Mode) -> Result<Self, HistoryError> {
+        self.begin_with(history, mode, None).await
+    }
+
+    async fn begin_with(
+        self,
+        mut history: History,
+        mode: Mode,
+        grace: Option<Duration>,
+    ) -> Result<Self, HistoryError> {
         let Self { receiver: before, driver, channels, as_message, mut unsealer, .. } = self;
         unsealer.iter_mut().for_each(|(unsealer, _)| unsealer.restart());
         let resumes_latest = mode == Mode::ResumeLatest;
@@ -404,6 +420,7 @@ impl Subscribed<Incoming> {
             history,
             resumes_latest,
             echo: mode == Mode::Echo,
+            grace,
             reply,
         };
         let Started { prelude, receiver, start } = driver.ask(begin).await?;

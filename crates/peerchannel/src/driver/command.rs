@@ -42,6 +42,7 @@ pub(crate) enum Command {
         history: History,
         /// Whether the cursor to resume from belongs to a subscription to latest values.
         resumes_latest: bool,
+        grace: Option<Duration>,
         /// Whether the subscription yields this node's own messages even if the node's echo is off.
         echo: bool,
         reply: oneshot::Sender<Started>,
@@ -70,6 +71,8 @@ pub(crate) enum Command {
     TakeCustody(ChannelName),
     /// Queries the resolvers and tries to open one more link.
     Refresh,
+    /// Moves this node to a higher epoch.
+    RenewEpoch,
     /// Suspends this node: it closes its links but remains a member.
     Suspend,
     /// Ends a suspension.

@@ -19,8 +19,8 @@ impl Driver {
             Command::Publish(request) => {
                 self.publishing.publish(&cx.core, &cx.info, self.links.datagram_limit(), request);
             }
-            Command::History { channels, largest, lossless, history, resumes_latest, echo, reply } => {
-                let request = Request { channels, largest, lossless, history, resumes_latest, echo };
+            Command::History { channels, largest, lossless, history, resumes_latest, echo, grace, reply } => {
+                let request = Request { channels, largest, lossless, history, resumes_latest, echo, grace };
                 if let Some(begun) = self.subscriptions.histories().subscribe(cx, &mut self.tasks, request) {
                     let _ = reply.send(begun);
                 }
@@ -59,6 +59,7 @@ impl Driver {
             }
             Command::TakeCustody(channel) => cx.core.with(|core, _| core.add_custody_channel(channel)),
             Command::Refresh => cx.core.with(Node::refresh),
+            Command::RenewEpoch => cx.core.with(Node::renew_epoch),
             Command::Suspend => cx.core.with(Node::suspend),
             Command::Resume => cx.core.with(Node::resume),
             Command::SetMetadata { metadata, reply } => {

@@ -28,6 +28,8 @@ pub(super) struct Request {
     pub(super) resumes_latest: bool,
     /// Whether the subscription yields this node's own messages even if the node's echo is off.
     pub(super) echo: bool,
+    /// See [`ReplayStart::grace`].
+    pub(super) grace: Option<std::time::Duration>,
 }
 
 /// The subscriptions whose history the core is gathering, keyed by the token that the core assigned to each
@@ -61,7 +63,7 @@ impl Histories {
     /// Subscribes to live messages and requests the earlier ones in a single step, so that no message falls
     /// between the two. Returns `None` for `Channels::All`, which has no history.
     pub(super) fn subscribe(&mut self, cx: &Context, tasks: &mut Tasks, request: Request) -> Option<Started> {
-        let Request { channels, largest, lossless, history, resumes_latest, echo } = request;
+        let Request { channels, largest, lossless, history, resumes_latest, echo, grace } = request;
         let name = match &channels {
             Channels::One(name) => name.clone(),
             Channels::Matching(pattern) => pattern.as_name().clone(),
@@ -82,7 +84,7 @@ impl Histories {
         let ((output, prelude), start) = (prelude(largest), Arc::default());
         let wall_ms = cx.registry.clock().now_ms();
         let pending = Pending {
-            began: ReplayStart { channels, name, history, resumes_latest, echo, wall_ms, arrivals },
+            began: ReplayStart { channels, name, history, resumes_latest, echo, grace, wall_ms, arrivals },
             output,
             beginning,
             inlet,
@@ -266,6 +268,7 @@ mod tests {
             history: History::Last(1),
             resumes_latest: false,
             echo: false,
+            grace: None,
             wall_ms: 0,
             arrivals,
         };

@@ -219,6 +219,13 @@ impl SharedCore {
         let state = &mut *self.lock();
         let rejoined = state.core.rejoin(state.now, epoch, certificate);
         if rejoined {
+            if state.is_standalone {
+                // Such a node can renew its epoch to use new channels. Only receipts still need the old ones.
+                let core = &state.core;
+                state.channels.retain(|channel, own| {
+                    core.last_accepted(channel) > Sequence::ZERO || Arc::strong_count(&own.receiver) > 1
+                });
+            }
             for own in state.channels.values_mut() {
                 own.offset = own.commitment.borrow().through.get();
             }

@@ -238,6 +238,10 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     }
     let ticks = state.endpoint.ticks();
     core.align_timers(clock.time(ticks.after(clock.instant(now))), ticks.period());
+    if plan.config.mesh.standalone {
+        // Such a node serves clients that wait while it waits for a crashed neighbor.
+        state.endpoint.heed_refusals();
+    }
     if state.endpoint.is_low_power() {
         core.confirm_links_after_every_pause();
     }

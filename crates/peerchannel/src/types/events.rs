@@ -238,7 +238,8 @@ pub enum MeshEvent {
     },
     /// Other members knew a higher epoch for this node's identity, so this node moved to an epoch above that
     /// one. This can happen after a restore from a backup, a corrected clock, or the end of an identity
-    /// conflict. Subscriptions continue, and uncommitted messages are sent in the new epoch.
+    /// conflict. An MQTT listener also does it when it has used up its channels. Subscriptions continue, and
+    /// uncommitted messages are sent in the new epoch.
     Rejoined {
         /// The epoch until now.
         previous: Epoch,
@@ -390,7 +391,8 @@ impl fmt::Display for MeshEvent {
             }
             Self::Rejoined { previous, epoch } => write!(
                 f,
-                "rejoined in epoch {}: the mesh remembers another run of this identity at or above {}",
+                "rejoined in epoch {}: the mesh remembers another run of this identity at or above {}, or an MQTT \
+                 listener has used up its channels",
                 epoch.get(),
                 previous.get()
             ),

@@ -217,4 +217,14 @@ impl Mesh {
     pub async fn refresh(&self) -> Result<(), Left> {
         self.driver.command(Command::Refresh).await
     }
+
+    /// Rejoins the mesh in a new epoch, in which this node may publish in other channels. It never returns if the node
+    /// cannot rejoin, so give it a timeout. For the MQTT listener.
+    #[doc(hidden)]
+    pub async fn renew_epoch(&self) -> Result<peerchannel_wire::Epoch, Left> {
+        let mut epochs = self.driver.info().epoch.subscribe();
+        self.driver.command(Command::RenewEpoch).await?;
+        epochs.changed().await.map_err(|_| Left)?;
+        Ok(self.epoch())
+    }
 }

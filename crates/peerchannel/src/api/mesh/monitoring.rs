@@ -91,6 +91,12 @@ impl Mesh {
         self.driver.durable().status()
     }
 
+    /// Sets or renews the holds of this node's store, if it has one. For the MQTT listener.
+    #[doc(hidden)]
+    pub fn hold(&self, holds: std::sync::Arc<dyn peerchannel_store::Holds>, known_until_ms: u64) {
+        self.driver.durable().hold(holds, known_until_ms);
+    }
+
     /// Returns this node's links, addresses and resolvers. Cancel safe.
     ///
     /// # Errors

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use peerchannel_mesh::{Node, Time};
 use peerchannel_runtime::HAS_FILES;
-use peerchannel_store::{Store, StoreError, Usage};
+use peerchannel_store::{Holds, Store, StoreError, Usage};
 use peerchannel_wire::{ChannelName, Channels, MeshId, Revocation, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
@@ -241,6 +241,12 @@ impl Durable {
 
     pub(super) fn store_revocation(&self, revocation: Revocation) {
         self.local.as_ref().inspect(|local| _ = local.writer.submit(|changes| changes.revoke(revocation)));
+    }
+
+    pub(crate) fn hold(&self, holds: Arc<dyn Holds>, known_until_ms: u64) {
+        if let Some(local) = &self.local {
+            _ = local.writer.submit(|changes| changes.hold(holds, known_until_ms));
+        }
     }
 
     /// Serves a session in which a publisher asks this archive to confirm that its messages are on disk.

@@ -26,7 +26,7 @@ use tokio::sync::Semaphore;
 use super::awaited::Awaited;
 use super::draft::{CursorAdditions, Draft};
 use super::follow::Follower;
-use super::inquiry::{self, Recall};
+use super::inquiry::{self, Inquiry, Recall};
 use super::ledger::Outlook;
 use super::output::{Output, Target, report};
 use super::part::Part;
@@ -71,6 +71,8 @@ pub(crate) struct ReplayStart {
     pub(crate) resumes_latest: bool,
     /// Whether the subscription yields this node's own messages even if the node's echo is off.
     pub(crate) echo: bool,
+    /// For a replay in a hurry, how long it waits for further sources once an archive has answered.
+    pub(crate) grace: Option<Duration>,
     /// The subscription's start time in ms since 1970.
     pub(crate) wall_ms: u64,
     pub(crate) arrivals: Arc<Arrivals>,
@@ -95,6 +97,7 @@ pub(crate) struct Replay {
     deferred_values: Cut,
     started: bool,
     echo: bool,
+    grace: Option<Duration>,
     /// Whether the replay has stopped requesting further pages of the archives' stream listings. It stops if
     /// only an absent archive knows which of the listed messages the subscription has already read.
     is_blocked: bool,
@@ -119,7 +122,8 @@ impl Replay {
         sender: PreludeSender<Incoming>,
         former: Beginning<Incoming>,
     ) -> Self {
-        let ReplayStart { channels, name, mut history, resumes_latest, echo, wall_ms, arrivals } = began;
+        let ReplayStart { channels, name, mut history, resumes_latest, echo, grace, wall_ms, arrivals } =
+            began;
         former.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         former.abandon();
         let (silent, sender) = ((!echo && !host.config.echo).then_some(host.info.node), Arc::new(sender));
@@ -130,6 +134,7 @@ impl Replay {
             deferred_values: Cut::new(),
             started: false,
             echo,
+            grace,
             is_blocked: false,
             surveyed: None,
             host,
@@ -395,11 +400,15 @@ impl Replay {
                 continue;
             }
             is_unanswered |= draft.doubt().is_some();
+            is_unanswered |= self.grace.is_some() && survey.sources.iter().any(|(_, end)| end.is_none());
             let is_complete =
                 !survey.has_silent_archive() && draft.advances() && survey.more_since_ms().is_none();
             self.surveyed = is_complete.then_some(disruptions);
             let unavailable = draft.unavailable();
             match delays.next().filter(|_| is_unanswered || !draft.holes().is_empty()) {
+                _ if is_unanswered && self.grace.is_some() => {
+                    break (survey, is_unanswered, value_sources, draft);
+                }
                 Some(delay) => sleep(delay).await,
                 None if recall.is_none() && !unavailable.is_empty() => {}
                 None => break (survey, is_unanswered, value_sources, draft),
@@ -497,7 +506,10 @@ impl Replay {
     /// each with its last sequence.
     async fn survey(&mut self, recall: Recall, known: &[&Cut]) -> Survey {
         let _turn = self.output.turn().await;
-        let ask = |progress: &Progress| progress.inquiry(&self.channels, recall.clone(), 0);
+        let ask = |progress: &Progress| Inquiry {
+            grace: self.grace.unwrap_or(inquiry::GRACE),
+            ..progress.inquiry(&self.channels, recall.clone(), 0)
+        };
         let survey = inquiry::survey(&self.host, &mut self.progress, ask, known).await;
         match self.latest.as_mut().map(Latest::staleness) {
             Some(staleness) if self.started => staleness.note_survey(&survey),

@@ -29,7 +29,7 @@ use crate::types::StreamError;
 
 /// How long a survey waits for the remaining sources once an archive or custodian has answered. Without this
 /// limit, a crashed member would stall the survey until its failure is detected, which takes some seconds.
-const GRACE: Duration = Duration::from_secs(3);
+pub(super) const GRACE: Duration = Duration::from_secs(3);
 
 /// Capacity of the channel that carries the sources' reply frames to the task that collects them.
 const FRAMES_MAX: usize = 256;
@@ -59,6 +59,8 @@ pub(super) struct Inquiry {
     /// How recently an archive must have stored a message for it to count as new, in ms before the start of
     /// [`run`](Self::run). See [`Scan::age_ms`].
     pub(super) age_ms: Option<u64>,
+    /// Usually [`GRACE`].
+    pub(super) grace: Duration,
 }
 
 /// Selects the messages that members are asked to list from their memory. Archives are queried in every case.
@@ -90,6 +92,7 @@ impl Survey {
             watermarks: None,
             known: None,
             age_ms: None,
+            grace: GRACE,
         };
         inquiry.run(host, is_relevant, |_| Vec::new()).await
     }
@@ -272,7 +275,7 @@ impl Inquiry {
         while !open.is_empty() && Instant::now() < limit {
             let has_members = !wants_archive && survey.has_custodian() && !survey.lacks_senior();
             if grace.is_none() && (survey.is_archived() || has_members) {
-                grace = Some(Instant::now() + GRACE);
+                grace = Some(Instant::now() + self.grace);
             }
             let until = grace.filter(|_| answering.is_empty()).unwrap_or(limit);
             let Ok(Some((index, frame))) = timeout_at(until, frames.recv()).await else { break };

@@ -109,16 +109,15 @@ impl Progress {
 
     /// Builds the next query for the sources' stream listings. `age_ms` is the subscription's age.
     pub(super) fn inquiry(&self, channels: &Channels, recall: Recall, age_ms: u64) -> Inquiry {
+        let plain_age_ms = self.plain.as_ref().map(|plain| plain.age_ms(age_ms));
         Inquiry {
             query: ReplayQuery { window: self.window(), ..ReplayQuery::new(channels.clone()) },
             scan_window: self.plain.as_ref().map_or(self.window(), |plain| Window::Since(plain.floor_ms())),
             recall,
+            grace: super::inquiry::GRACE,
             watermarks: Some(self.ledger.scanned().clone()),
             known: self.plain.is_none().then(|| self.ledger.known().clone()),
-            age_ms: match &self.plain {
-                Some(plain) => Some(plain.age_ms(age_ms)),
-                None => self.is_open().then_some(CLOCKS_DIFFER_MS),
-            },
+            age_ms: plain_age_ms.or_else(|| self.is_open().then_some(CLOCKS_DIFFER_MS)),
         }
     }
 
