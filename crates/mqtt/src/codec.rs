@@ -102,6 +102,15 @@ impl Frame {
         self.control == 0x10
     }
 
+    pub(crate) const fn is_connack(self) -> bool {
+        self.control == 0x20
+    }
+
+    /// Returns what follows the header, or `None` if the packet is incomplete.
+    pub(crate) fn body(self, bytes: &[u8]) -> Option<&[u8]> {
+        bytes.get(self.header_len..self.len)
+    }
+
     pub(crate) const fn is_publish(self) -> bool {
         self.control >> 4 == 3
     }
@@ -134,7 +143,7 @@ impl Frame {
 
     /// Decodes the packet, which must be complete in `bytes`.
     pub(crate) fn decode(self, bytes: &[u8], version: Version) -> Result<Packet, Fault> {
-        let mut body = Cow::from(bytes.get(self.header_len..self.len).ok_or(Fault::MALFORMED)?);
+        let mut body = Cow::from(self.body(bytes).ok_or(Fault::MALFORMED)?);
         if self.is_connect()
             && let Some((name, _)) = self.protocol(bytes)
             && let Some([level, flags, ..]) = body.to_mut().get_mut(2 + name.len()..)
@@ -162,6 +171,16 @@ impl Frame {
             None => header.decode_buffer(body, &mut offset)?,
         };
         if offset == body.len() { Ok(packet) } else { Err(Fault::MALFORMED) }
+    }
+}
+
+/// Sets the flag of a Mosquitto bridge in an encoded CONNECT.
+pub(crate) fn flag_bridge(connect: &mut [u8]) {
+    if let Ok(Some(frame)) = Frame::parse(connect)
+        && let Some((name, _)) = frame.protocol(connect)
+    {
+        let level = frame.header_len + 2 + name.len();
+        connect[level] |= BRIDGE;
     }
 }
 
@@ -249,7 +268,7 @@ pub(crate) fn encode(packet: Packet, version: Version, out: &mut Vec<u8>) {
     }
 }
 
-fn downgrade(packet: Packet) -> Option<v3::Packet> {
+pub(crate) fn downgrade(packet: Packet) -> Option<v3::Packet> {
     Some(match packet {
         Packet::Connack(connack) => {
             let code = match connack.reason_code {

@@ -214,7 +214,7 @@ impl World {
 
     /// Passes an engine's writes to the other one, and confirms them.
     fn commit(&mut self, side: usize, is_stored: bool) {
-        let (ticket, _) = self.engines[side].commit().unwrap();
+        let (ticket, _) = self.engines[side].batches().commit().unwrap();
         let outbox = self.engines[side].uplink();
         let (messages, records) = (std::mem::take(&mut outbox.messages), std::mem::take(&mut outbox.records));
         messages.iter().for_each(|logged| _ = self.engines[1 - side].on_message(message(logged)));

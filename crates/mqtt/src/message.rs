@@ -22,6 +22,7 @@ pub(crate) const RETAINED_KEY: &[u8] = b"retained";
 pub(crate) const QOS: &str = "mqtt-qos";
 const TOPIC: &str = "mqtt-topic";
 const CLIENT: &str = "mqtt-client";
+const RECIPIENT: &str = "mqtt-to";
 const ORDER: &str = "mqtt-order";
 const EXPIRY: &str = "mqtt-expiry";
 const FORMAT: &str = "mqtt-payload-format";
@@ -95,6 +96,10 @@ pub(crate) struct Publication<'a> {
     pub(crate) retry_id: Option<String>,
     /// Set together with `retry_id`.
     pub(crate) exchange: Option<Exchange>,
+    /// The id of the only client that gets the message, which is from an imported queue.
+    pub(crate) recipient: Option<Arc<str>>,
+    /// Whether the open batch waits until the message is stored.
+    pub(crate) is_confirmed: bool,
 }
 
 impl Publication<'_> {
@@ -103,6 +108,7 @@ impl Publication<'_> {
         *self.packet.topic_name != *channel
             || self.client.is_some()
             || self.order.is_some()
+            || self.recipient.is_some()
             || self.packet.properties != PublishProperties::default()
     }
 
@@ -112,6 +118,7 @@ impl Publication<'_> {
         let values = [
             (TOPIC, (**topic_name != *channel).then(|| topic_name.to_string())),
             (CLIENT, self.client.as_deref().map(str::to_owned)),
+            (RECIPIENT, self.recipient.as_deref().map(str::to_owned)),
             (ORDER, self.order.map(|order| order.to_string())),
             (EXPIRY, properties.message_expiry_interval.map(|seconds| seconds.to_string())),
             (FORMAT, properties.payload_is_utf8.map(|is_utf8| u8::from(is_utf8).to_string())),
@@ -153,6 +160,8 @@ pub(crate) struct Message {
     pub(crate) expires_ms: Option<u64>,
     /// See [`Publication::client`].
     pub(crate) client: Option<Arc<str>>,
+    /// See [`Publication::recipient`].
+    pub(crate) recipient: Option<ClientKey>,
     /// The position in its stream, or `None` if the mesh cannot replay it.
     pub(crate) id: Option<Position>,
     pub(crate) message_id: Option<MessageId>,
@@ -194,6 +203,7 @@ impl Message {
             properties,
             expires_ms,
             client: None,
+            recipient: None,
             id: None,
             message_id: None,
             replayed: None,
@@ -231,9 +241,7 @@ impl Message {
     /// Like [`from_mesh`](Self::from_mesh), but the result has no position.
     pub(crate) fn convert(received: &Received<'_>) -> Option<Self> {
         let Received { channel, key, headers, payload, published } = *received;
-        // A header cannot move a message to the topic of another channel.
-        let belongs = |topic: &&str| channel == OVERFLOW_CHANNEL || topic::channel_of(topic) == channel;
-        let topic = headers.get(TOPIC).filter(|topic| !topic.is_empty()).filter(belongs).unwrap_or(channel);
+        let topic = topic_of(channel, headers);
         // The payload is copied, because it may be a small part of a large frame.
         let mut packet = Publish::new(
             mqtt_proto::QosPid::Level0,
@@ -245,7 +253,7 @@ impl Message {
             match name {
                 QOS => qos = value.parse().ok().and_then(|qos| QoS::from_u8(qos).ok()).unwrap_or(qos),
                 CLIENT => client = Some(value.into()),
-                TOPIC | ORDER => {}
+                TOPIC | ORDER | RECIPIENT => {}
                 EXPIRY => properties.message_expiry_interval = value.parse().ok(),
                 FORMAT => properties.payload_is_utf8 = Some(value == "1" && str::from_utf8(payload).is_ok()),
                 CONTENT_TYPE => properties.content_type = Some(value.into()),
@@ -260,7 +268,8 @@ impl Message {
             }
         }
         let retain = key == RETAINED_KEY && channel != OVERFLOW_CHANNEL;
-        Some(Self { qos, retain, client, ..Self::new(packet, unix_ms(published)) })
+        let recipient = headers.get(RECIPIENT).map(ClientKey::of);
+        Some(Self { qos, retain, client, recipient, ..Self::new(packet, unix_ms(published)) })
     }
 
     /// Returns the memory that the message takes, in bytes.
@@ -271,6 +280,13 @@ impl Message {
     pub(crate) fn is_expired(&self, wall_ms: u64) -> bool {
         self.expires_ms.is_some_and(|expires_ms| expires_ms < wall_ms)
     }
+}
+
+/// Returns the topic of a message in a channel.
+pub(crate) fn topic_of<'a>(channel: &'a str, headers: &'a Headers) -> &'a str {
+    // A header cannot move a message to the topic of another channel.
+    let belongs = |topic: &&str| channel == OVERFLOW_CHANNEL || topic::channel_of(topic) == channel;
+    headers.get(TOPIC).filter(|topic| !topic.is_empty()).filter(belongs).unwrap_or(channel)
 }
 
 fn encode_properties(properties: &PublishProperties) -> Bytes {
@@ -290,9 +306,17 @@ mod tests {
     use super::*;
 
     fn through_mesh(packet: &Publish, channel: &str) -> Option<Message> {
-        let headers = Publication { packet, client: None, order: Some(1), retry_id: None, exchange: None }
-            .headers(channel)
-            .unwrap();
+        let headers = Publication {
+            packet,
+            client: None,
+            order: Some(1),
+            retry_id: None,
+            exchange: None,
+            recipient: None,
+            is_confirmed: true,
+        }
+        .headers(channel)
+        .unwrap();
         let (payload, published) = (&packet.payload, UNIX_EPOCH);
         Message::convert(&Received { channel, key: &[], headers: &headers, payload, published })
     }

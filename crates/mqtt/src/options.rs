@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::{fmt, io};
 
 use peerchannel::error::ParseAddressError;
 use peerchannel::options::parse_address;
 use thiserror::Error;
+use tokio::io::DuplexStream;
 
 use crate::mosquitto::MosquittoConf;
 
@@ -21,7 +23,23 @@ pub struct BrokerOptions {
     pub(crate) conf: MosquittoConf,
     pub(crate) copies: Option<usize>,
     pub(crate) sessions_max: usize,
+    pub(crate) held_bytes_max: u64,
+    pub(crate) dialer: Option<Dialer>,
 }
+
+/// Opens the stream of a bridge in place of a TCP connection.
+#[derive(Clone)]
+pub(crate) struct Dialer(pub(crate) Arc<dyn Fn() -> Option<DuplexStream> + Send + Sync>);
+
+impl fmt::Debug for Dialer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Dialer")
+    }
+}
+
+// It keeps the options unwind safe, as they were released.
+impl std::panic::UnwindSafe for Dialer {}
+impl std::panic::RefUnwindSafe for Dialer {}
 
 /// Who may connect to an endpoint, and how.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -66,6 +84,8 @@ impl Default for BrokerOptions {
             conf: MosquittoConf::default(),
             copies: None,
             sessions_max: 100_000,
+            held_bytes_max: crate::driver::HELD_BYTES_MAX,
+            dialer: None,
         }
     }
 }
@@ -123,8 +143,8 @@ impl BrokerOptions {
         self
     }
 
-    /// Adds the endpoints of a `mosquitto.conf`, each with its own users and certificates, and applies its size
-    /// limits. The options for users and certificates do not affect those endpoints. Default: none.
+    /// Adds the endpoints of a `mosquitto.conf`, each with its own users and certificates, applies its size limits,
+    /// runs its bridges, and imports its `mosquitto.db` once. The options for users and certificates do not affect those endpoints. Default: none.
     pub fn mosquitto_conf(mut self, conf: MosquittoConf) -> Self {
         self.conf = conf;
         self
@@ -153,6 +173,20 @@ impl BrokerOptions {
     /// Sets the maximum number of sessions, connected or not. Default: 100,000.
     pub const fn max_sessions(mut self, sessions: usize) -> Self {
         self.sessions_max = sessions;
+        self
+    }
+
+    /// Sets the bytes that the store holds for absent clients, for tests.
+    #[doc(hidden)]
+    pub const fn held_bytes(mut self, bytes: u64) -> Self {
+        self.held_bytes_max = bytes;
+        self
+    }
+
+    /// Connects bridges through pipes, for tests on a simulated network. `None` is a refused connection.
+    #[doc(hidden)]
+    pub fn dial_with(mut self, dial: impl Fn() -> Option<DuplexStream> + Send + Sync + 'static) -> Self {
+        self.dialer = Some(Dialer(Arc::new(dial)));
         self
     }
 

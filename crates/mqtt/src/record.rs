@@ -12,7 +12,10 @@ pub(crate) const LISTENERS_CHANNEL: &str = "$mqtt/listeners";
 /// The channel of all other records, and of claims. One channel keeps a listener's writes in order.
 pub(crate) const STATE_CHANNEL: &str = "$mqtt/state";
 
-/// The pattern of both.
+/// The start of the channels that record the imports of Mosquitto's databases.
+pub(crate) const IMPORTS_PREFIX: &str = "$mqtt/imports/";
+
+/// The pattern of all these.
 pub(crate) const ALL_RECORDS: &str = "$mqtt/#";
 
 /// The random id of one run of a listener.
@@ -77,7 +80,7 @@ impl Key {
 pub(crate) struct ListenerRecord {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) node: Bytes,
-    /// The node's epoch when the listener started.
+    /// The node's epoch when the listener started, or last renewed it.
     #[prost(uint64, tag = "2")]
     pub(crate) epoch: u64,
     #[prost(bool, tag = "3")]
@@ -94,6 +97,23 @@ pub(crate) struct ListenerRecord {
     pub(crate) sent: u64,
     #[prost(uint64, tag = "9")]
     pub(crate) lost: u64,
+    #[prost(message, repeated, tag = "10")]
+    pub(crate) bridges: Vec<BridgeRecord>,
+}
+
+/// A bridge in a listener's configuration.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct BridgeRecord {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    /// When the listener started. The oldest live one runs the bridge.
+    #[prost(uint64, tag = "2")]
+    pub(crate) started_ms: u64,
+    /// The host name in the bridge's default client id. All listeners take over the one that was chosen first.
+    #[prost(string, tag = "3")]
+    pub(crate) host: String,
+    #[prost(uint64, tag = "4")]
+    pub(crate) host_chosen_ms: u64,
 }
 
 /// A position in all channels, from which a session's messages can be read again.

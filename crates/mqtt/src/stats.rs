@@ -50,6 +50,8 @@ stats! {
         subscriptions: "Subscriptions of those sessions",
         retained: "Retained messages",
         queued_bytes: "Memory of the messages that wait for clients",
+        held_bytes: "Bytes that the store keeps beyond its limits, because sessions wait for them",
+        bridges: "Bridges that this listener has connected to other brokers",
     }
     counters {
         connects: "Accepted CONNECT packets",

@@ -34,7 +34,7 @@ pub(crate) fn channel_of(topic: &str) -> Cow<'_, str> {
 }
 
 /// Returns whether a topic is the overflow channel, or looks like the channel of an escaped topic.
-fn is_reserved(topic: &str) -> bool {
+pub(crate) fn is_reserved(topic: &str) -> bool {
     let hash = topic.rsplit('/').next().and_then(|level| level.strip_prefix('~'));
     topic == OVERFLOW_CHANNEL || hash.is_some_and(|hash| hash.len() == 2 * HASH_BYTES)
 }

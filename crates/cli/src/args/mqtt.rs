@@ -38,7 +38,7 @@ pub(crate) struct MqttArgs {
 /// The options of an MQTT listener.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct MqttOptions {
-    /// Open the listeners of this Mosquitto configuration, with their users and certificates
+    /// Open the listeners and bridges of this Mosquitto configuration, and import its mosquitto.db once
     #[arg(long, value_name = "FILE", help_heading = MQTT, value_parser = path())]
     mosquitto_conf: Option<PathBuf>,
     /// Accept MQTT clients here; mqtts://, ws:// or wss:// before it selects TLS or WebSocket (repeatable); default

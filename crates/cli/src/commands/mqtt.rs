@@ -24,6 +24,9 @@ const ENDPOINT: &str = "127.0.0.1:1883";
 /// The default of `max_message`. It fits a camera's image, and is half of what other members accept by default.
 const MESSAGE_MAX: usize = 8 << 20;
 
+/// The default of `--keep` for the store of a `mosquitto.conf`, whose disk was not sized for history.
+const HISTORY_OF_CONF: &str = "#,bytes=256MiB";
+
 /// Minimum interval between two `mqtt_stats` lines.
 const STATS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -71,6 +74,9 @@ pub(super) fn prepare(
             "the store is {folder:?}, because mosquitto.conf asks for persistence; --store names another"
         ));
         options.store = Some(folder.to_owned());
+        if complete.keep.is_empty() {
+            options.keep.extend(HISTORY_OF_CONF.parse());
+        }
     }
     if !tuning::limits_messages(&complete.tuning) {
         let bytes = plan.conf.max_message().unwrap_or_default().clamp(MESSAGE_MAX, tuning::MESSAGE_MAX);

@@ -18,7 +18,7 @@ use super::uplink::Receipt;
 const BATCHES_MAX: usize = 4;
 
 /// How long a batch may wait for its archives. It exceeds the time in which a failed one is detected.
-const STORE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Delay before a commit is tried again under backpressure.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -36,7 +36,7 @@ pub(super) async fn run(shared: Arc<Shared>, copies: Option<usize>) {
                 engine.uplink().note_stored(&stored.unwrap_or_default());
             }),
             () = due, if batches.len() < BATCHES_MAX => {
-                let batch = shared.with(|engine| Some((engine.commit()?, engine.uplink().take_receipts())));
+                let batch = shared.with(|engine| Some((engine.batches().commit()?, engine.uplink().take_receipts())));
                 is_busy = batch.is_none();
                 if let Some(((ticket, is_accepted), receipts)) = batch {
                     let mesh = shared.mesh();
@@ -48,6 +48,14 @@ pub(super) async fn run(shared: Arc<Shared>, copies: Option<usize>) {
                 }
             }
         }
+    }
+}
+
+/// Waits until everything that was written so far is stored, or has failed.
+pub(super) async fn flush(shared: &Shared) {
+    let ticket = shared.with(|engine| engine.batches().ticket());
+    while !shared.with(|engine| engine.batches().is_confirmed(ticket)) {
+        sleep(RETRY_DELAY).await;
     }
 }
 

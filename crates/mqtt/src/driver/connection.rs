@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::gate::Gate;
 use super::shared::Shared;
@@ -32,6 +32,11 @@ const RETRY_MAX: Duration = Duration::from_millis(64);
 /// How long a closed connection waits for the client to read its last packets, and then to close its side.
 const LINGER: Duration = Duration::from_secs(10);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a client that changes listeners waits for the last record of its session, which has all that it has
+/// acknowledged. That record never comes if the other listener has failed.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(200);
+const HANDOVER_POLL: Duration = Duration::from_millis(5);
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -90,10 +95,18 @@ async fn authenticate(
     password: Option<Bytes>,
 ) {
     let Registration { shared, id, .. } = registration;
+    let admit = async {
+        let deadline = Instant::now() + HANDOVER_TIMEOUT;
+        let login = registration.gate().authenticate(certified, user, password).await?;
+        while Instant::now() < deadline && shared.with(|engine| engine.awaits_handover(*id)) {
+            sleep(HANDOVER_POLL).await;
+        }
+        Ok(login)
+    };
     tokio::select! {
         biased;
         () = registration.closed() => {}
-        login = registration.gate().authenticate(certified, user, password) => {
+        login = admit => {
             // Under the lock, so that a reload either precedes this check or sees the session.
             shared.with(|engine| engine.authenticate(*id, login.and_then(|login| registration.gate().confirm(login))));
         }

@@ -1,8 +1,9 @@
 //! The tasks that connect the [`Engine`](crate::engine::Engine) to sockets, the mesh and the clock.
 //!
 //! All of them call the engine under one lock, through [`Shared::with`]. There is one task for each connection,
-//! endpoint, shared subscription and running replay, and a fixed number of others.
+//! endpoint, bridge, shared subscription and running replay, and a fixed number of others.
 
+mod channels;
 mod shared;
 mod uplink;
 
@@ -16,10 +17,14 @@ mod websocket;
 
 mod commit;
 mod feed;
+mod holds;
 mod rebase;
 mod records;
 mod replay;
 mod shares;
+
+mod bridge;
+mod import;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,12 +40,13 @@ use tokio::time::{sleep, timeout};
 pub(crate) use self::accept::{accept, bind, serve};
 use self::feed::Feed;
 pub(crate) use self::gate::Gate;
+pub(crate) use self::holds::HELD_BYTES_MAX;
 use self::records::Records;
 pub(crate) use self::shared::Shared;
 use self::uplink::MeshUplink;
 use crate::engine::{Engine, Setup};
 use crate::message::unix_ms;
-use crate::options::{BrokerOptions, Endpoint, StartError};
+use crate::options::{BrokerOptions, Endpoint, Policy, StartError};
 use crate::record::{ALL_RECORDS, CheckpointRecord, ListenerRecord};
 use crate::stats;
 
@@ -61,7 +67,7 @@ const PACKET_OVERHEAD: usize = 8 << 10;
 pub(crate) async fn start(
     mesh: &Mesh,
     (options, endpoints): (&BrokerOptions, &[Endpoint]),
-    gates: Vec<Gate>,
+    mut gates: Vec<Gate>,
     tasks: &mut JoinSet<()>,
 ) -> Result<Arc<Shared>, StartError> {
     if timeout(MESH_TIMEOUT, mesh.wait_online()).await.is_ok() {
@@ -72,12 +78,16 @@ pub(crate) async fn start(
             "no other member is online, so no MQTT message can be acknowledged with {copies} copies yet"
         );
     }
+    for conf in &options.conf.bridges {
+        bridge::check(conf).await?;
+    }
     let wall_ms = unix_ms(mesh.wall_time());
     let mut records = Records::open(mesh).await.map_err(|_| StartError::Left)?;
     let listener = ListenerRecord {
         node: Bytes::copy_from_slice(mesh.node_id().as_bytes()),
         epoch: mesh.epoch().get(),
         endpoints: endpoints.iter().map(ToString::to_string).collect(),
+        bridges: options.conf.bridges.iter().map(|bridge| bridge::record(bridge, wall_ms)).collect(),
         ..ListenerRecord::default()
     };
     let setup = Setup {
@@ -89,6 +99,9 @@ pub(crate) async fn start(
         payload_max: options.conf.payload_max,
     };
     let policies = 0..gates.len();
+    // No password or ACL file applies to the bridges.
+    let bridge_policy = gates.len();
+    gates.push(Gate::load(bridge_policy, Policy::default()).await?);
     let shared =
         Arc::new(Shared::new(mesh, Engine::new(setup, MeshUplink::new(mesh, options.copies)), gates));
     for policy in policies {
@@ -104,6 +117,12 @@ pub(crate) async fn start(
     tasks.spawn(replay::run(shared.clone()));
     tasks.spawn(shares::run(shared.clone()));
     tasks.spawn(tick(shared.clone()));
+    tasks.spawn(channels::run(shared.clone()));
+    tasks.spawn(holds::run(shared.clone(), options.held_bytes_max));
+    if let Some(path) = &options.conf.database {
+        Box::pin(import::run(&shared, path)).await?;
+    }
+    bridge::start(&shared, bridge_policy, options, tasks).await;
     Ok(shared)
 }
 

@@ -29,6 +29,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// its checkpoint.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How long the first replay of a session waits for other members once this listener's store has answered. One of them
+/// has probably just failed, and the mesh takes seconds to notice.
+const HASTY_GRACE: Duration = Duration::from_millis(150);
+
 /// How much earlier than a checkpoint without a cursor a replay starts, to allow for clocks and delays.
 const TIME_MARGIN: Duration = Duration::from_secs(60);
 
@@ -55,14 +59,19 @@ pub(super) async fn run(shared: Arc<Shared>) {
 /// Returns `None` if the replay is incomplete.
 async fn read(shared: &Shared, replay: &Replay) -> Option<()> {
     let listener_since_ms = shared.start_time.since_ms();
-    let Some(mut history) = open(shared.mesh(), replay.from.record()).await else {
+    let is_hasty = replay.is_first && shared.mesh().store_status().is_some();
+    let Some(mut history) = open(shared.mesh(), replay.from.record(), is_hasty).await else {
         // The node has left the mesh, and the listener is about to stop.
         sleep(STALL_TIMEOUT).await;
         return None;
     };
     let (mut window, mut bytes, mut lacks_archive) = (Vec::new(), 0, false);
     while let Some(item) = history.next_in_history().await {
-        let converted = convert(shared, item, &mut lacks_archive);
+        // A source that was too slow may have the messages, so the next replay decides whether they are lost.
+        if is_hasty && is_loss(shared, replay, &item) {
+            return None;
+        }
+        let converted = convert(shared, replay, item, &mut lacks_archive);
         bytes += converted.as_ref().map_or(0, Message::size);
         window.extend(converted);
         if window.len() >= WINDOW_MAX || bytes >= WINDOW_BYTES_MAX {
@@ -95,27 +104,42 @@ async fn pass_on(shared: &Shared, replay: &Replay, mut history: Subscription) ->
     loop {
         let first = history.next().await?;
         let items = std::iter::once(first).chain(std::iter::from_fn(|| history.try_next()).take(BATCH_MAX));
-        let messages = items.filter_map(|item| convert(shared, item, &mut false)).collect();
+        let messages = items.filter_map(|item| convert(shared, replay, item, &mut false)).collect();
         deliver(shared, replay, restore_order(messages)).await?;
     }
 }
 
 /// Returns the message of an item if a session may need it, and reports a loss unless an archive may yet repair it.
-fn convert(shared: &Shared, item: Incoming, lacks_archive: &mut bool) -> Option<Message> {
-    match item {
-        Incoming::Message(message) => {
-            message.id().inspect(|id| shared.with(|engine| engine.on_message_id(id)));
-            return Message::from_history(&message).filter(|message| message.qos > mqtt_proto::QoS::Level0);
-        }
-        report if rebase::lacks_archive(shared.mesh(), &report) => *lacks_archive = true,
-        loss => shared.with(|engine| feed::report(engine, &loss)),
+fn convert(shared: &Shared, replay: &Replay, item: Incoming, lacks_archive: &mut bool) -> Option<Message> {
+    if let Incoming::Message(message) = &item {
+        message.id().inspect(|id| shared.with(|engine| engine.on_message_id(id)));
+        return Message::from_history(message).filter(|message| message.qos > mqtt_proto::QoS::Level0);
+    }
+    *lacks_archive |= rebase::lacks_archive(shared.mesh(), &item);
+    if is_loss(shared, replay, &item) {
+        shared.with(|engine| feed::report(engine, &item));
     }
     None
 }
 
-async fn open(mesh: &Mesh, checkpoint: &CheckpointRecord) -> Option<Subscription> {
+fn is_loss(shared: &Shared, replay: &Replay, item: &Incoming) -> bool {
+    match item {
+        Incoming::Message(_) => false,
+        Incoming::Gap(gap) => shared.with(|engine| engine.replay_wants(replay, gap.channel.as_str())),
+        report => !rebase::lacks_archive(shared.mesh(), report),
+    }
+}
+
+async fn open(mesh: &Mesh, checkpoint: &CheckpointRecord, is_hasty: bool) -> Option<Subscription> {
+    let subscribe = async |history| {
+        if is_hasty {
+            mesh.subscribe_matching("#").ok()?.lossless().hasty_history(history, HASTY_GRACE).await.ok()
+        } else {
+            feed::subscribe(mesh, history).await.ok()
+        }
+    };
     if let Ok(cursor) = Cursor::from_bytes(&checkpoint.cursor)
-        && let Ok(history) = feed::subscribe(mesh, History::From(cursor)).await
+        && let Some(history) = subscribe(History::From(cursor)).await
     {
         return Some(history);
     }

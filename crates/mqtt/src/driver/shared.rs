@@ -142,14 +142,14 @@ impl Shared {
             while tasks.try_join_next().is_some() {}
             !tasks.is_empty()
         });
-        !has_connections && self.shares.is_idle() && self.with(|engine| engine.is_settled())
+        !has_connections && self.shares.is_idle() && self.with(|engine| engine.batches().is_settled())
     }
 
     /// Aborts the connections, and writes the listener's last records without waiting for them.
     pub(crate) fn abandon(&self) {
         self.with(|engine| {
             engine.stop();
-            engine.commit()
+            engine.batches().commit()
         });
         let tasks = lock(&self.connections).take();
         drop(tasks);

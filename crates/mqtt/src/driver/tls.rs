@@ -48,7 +48,7 @@ impl Tls {
     }
 }
 
-fn identity(
+pub(super) fn identity(
     chain_path: &Path,
     key_path: &Path,
     provider: &CryptoProvider,
@@ -97,7 +97,7 @@ fn verifier(
     Ok(Arc::new(Verifier::new(others, trust, algorithms)))
 }
 
-fn parse(path: &Path) -> Result<X509File, StartError> {
+pub(super) fn parse(path: &Path) -> Result<X509File, StartError> {
     X509File::parse(&read(path)?).map_err(invalid(path))
 }
 

@@ -1,30 +1,23 @@
 //! Publishing into the mesh for the engine, and the receipts of the open batch.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use mqtt_proto::TopicFilter;
 use mqtt_proto::v5::PubackReasonCode;
-use mqtt_proto::{QoS, TopicName};
+use mqtt_proto::{QoS, TopicFilter};
 use peerchannel::channel::ChannelPattern;
 use peerchannel::channel::{ChannelName, Channels, Headers};
 use peerchannel::error::MissingRight;
 use peerchannel::error::{PublishError, PublishRejectReason};
-use peerchannel::membership::Epoch;
 use peerchannel::security::{Right, Rights};
-use peerchannel::{Channel, Mesh, Published};
+use peerchannel::{Mesh, Published};
 
-use crate::engine::{Accepted, Placement, Rejection, Uplink};
+use super::channels::Targets;
+use crate::engine::{Accepted, HoldIndex, Placement, Rejection, Uplink};
 use crate::message::{self, Exchange, Position, Publication, RETAINED_KEY};
 use crate::record::{Key, LISTENERS_CHANNEL, STATE_CHANNEL};
-use crate::topic::{self, OVERFLOW_CHANNEL};
-
-/// Number of channels after which most new topics share the overflow channel. It is half of what a node may use in
-/// one join, by default.
-const USUAL_CHANNELS_MAX: usize = 16_384;
-
-/// Number of channels after which no topic gets its own. The rest is for records and consumer groups.
-const CHANNELS_MAX: usize = 30_720;
+use crate::topic;
 
 /// Maximum number of QoS 2 messages whose receipts are kept for a retry.
 const UNCONFIRMED_MAX: usize = 65_536;
@@ -39,19 +32,11 @@ pub(super) struct Receipt {
     exchange: Option<Exchange>,
 }
 
-/// A channel that this listener publishes in.
-struct Target {
-    channel: Channel,
-    /// The hash of this node's stream in the channel, and the epoch that it is valid for.
-    stream: Option<(Epoch, u64)>,
-}
-
 pub(crate) struct MeshUplink {
     mesh: Mesh,
-    series: u64,
-    /// The topics that have their own channel. The mesh limits their number.
-    targets: HashMap<TopicName, Target>,
-    overflow: Target,
+    targets: Targets,
+    /// The holds whose topics refuse messages, while the store holds too much.
+    refused: Option<Arc<HoldIndex>>,
     /// The headers of a message without properties, by its QoS.
     plain_headers: [Headers; 3],
     /// Whether an acknowledgement waits even if the node has no neighbor.
@@ -67,15 +52,22 @@ impl MeshUplink {
     pub(super) fn new(mesh: &Mesh, copies: Option<usize>) -> Self {
         Self {
             mesh: mesh.clone(),
-            series: message::series(mesh.node_id(), mesh.epoch(), ""),
-            targets: HashMap::new(),
-            overflow: Target { channel: mesh.channel(OVERFLOW_CHANNEL), stream: None },
+            targets: Targets::new(mesh),
+            refused: None,
             plain_headers: [QoS::Level0, QoS::Level1, QoS::Level2].map(message::qos_header),
             needs_archive: copies.map_or(mesh.store_status().is_some(), |copies| copies > 0),
             needs_copies: copies.is_some_and(|copies| copies > 0),
             receipts: Vec::new(),
             unconfirmed: BTreeMap::new(),
         }
+    }
+
+    pub(super) const fn targets(&mut self) -> &mut Targets {
+        &mut self.targets
+    }
+
+    pub(super) fn refuse_held(&mut self, holds: Option<Arc<HoldIndex>>) {
+        self.refused = holds;
     }
 
     pub(super) fn take_receipts(&mut self) -> Vec<Receipt> {
@@ -95,26 +87,23 @@ impl Uplink for MeshUplink {
         publication: &Publication<'_>,
         placement: Placement,
     ) -> Result<Accepted, Rejection> {
-        let (packet, used, mut new) = (publication.packet, self.targets.len(), None);
-        let target = match (self.targets.get_mut(&packet.topic_name), placement) {
-            (Some(target), _) => target,
-            // The overflow channel must not bypass the rights in the topic's own.
-            (None, _) if let Err(missing) = check_publish(self.mesh.rights(), &packet.topic_name) => {
-                return Err(refusal(&missing.into()));
-            }
-            (None, Placement::Usual) if used >= USUAL_CHANNELS_MAX => return Err(Rejection::Crowded),
-            (None, Placement::Reserve) if used >= CHANNELS_MAX => {
-                let problem =
-                    format!("this listener has used {CHANNELS_MAX} channels since its start: restart it");
-                return Err(Rejection::Refused(PubackReasonCode::QuotaExceeded, problem));
-            }
-            (None, Placement::Overflow) => &mut self.overflow,
-            (None, _) => new.insert(Target {
-                channel: self.mesh.channel(topic::channel_of(&packet.topic_name)),
-                stream: None,
-            }),
-        };
-        let channel = target.channel.name().map_err(|error| refusal(&error.clone().into()))?;
+        let packet = publication.packet;
+        // The overflow channel must not bypass the rights in the topic's own.
+        if self.mesh.rights().is_restricted() {
+            check_publish(self.mesh.rights(), &packet.topic_name)
+                .map_err(|missing| refusal(&missing.into()))?;
+        }
+        if publication.is_confirmed
+            && let Some(hold) = self.refused.as_ref().and_then(|holds| holds.oldest(&packet.topic_name))
+        {
+            return Err(Rejection::Full(format!(
+                "the store is full of messages for absent clients, one of which has subscribed to {:?}: let them \
+                 connect, or raise --keep",
+                hold.filter
+            )));
+        }
+        let target = self.targets.select(&packet.topic_name, placement)?;
+        let channel = target.channel.name().map_err(|error| refusal(&error.clone().into()))?.clone();
         let (name, qos) = (channel.as_str(), packet.qos_pid.qos());
         // Waiting for its copies would fail the whole batch. Without any archive, the client should retry instead.
         if self.needs_copies
@@ -137,30 +126,17 @@ impl Uplink for MeshUplink {
         }
         let published = message.now().map_err(|error| refusal(&error))?.ok_or(Rejection::Busy)?;
 
-        let stream = target.stream.filter(|(epoch, _)| *epoch == published.epoch);
-        let series = stream.map_or_else(
-            || message::series(self.mesh.node_id(), published.epoch, name),
-            |(_, series)| series,
-        );
-        target.stream = Some((published.epoch, series));
+        let series = target.note_published(&self.mesh, published.epoch, name);
         let id = Position { series, number: published.sequence.get() };
-        let is_pending = qos > QoS::Level0 && (self.needs_archive || self.mesh.is_online());
+        let is_pending = publication.is_confirmed && (self.needs_archive || self.mesh.is_online());
         if is_pending {
             let exchange = publication.exchange;
-            let receipt = Receipt { published, channel: channel.clone(), is_keyed: packet.retain, exchange };
+            let receipt = Receipt { published, channel, is_keyed: packet.retain, exchange };
             self.unconfirmed.extend(exchange.map(|exchange| (exchange, receipt.clone())));
             if self.unconfirmed.len() > UNCONFIRMED_MAX {
                 self.unconfirmed.pop_first();
             }
             self.receipts.push(receipt);
-        }
-        if let Some(target) = new {
-            self.targets.insert(packet.topic_name.clone(), target);
-            if self.targets.len() == USUAL_CHANNELS_MAX {
-                tracing::warn!(
-                    "clients have published on {USUAL_CHANNELS_MAX} topics: further ones share the channel \"~\""
-                );
-            }
         }
         Ok(Accepted { id, is_pending })
     }
@@ -210,7 +186,7 @@ impl Uplink for MeshUplink {
     }
 
     fn series(&self) -> u64 {
-        self.series
+        message::series(self.mesh.node_id(), self.mesh.epoch(), "")
     }
 }
 

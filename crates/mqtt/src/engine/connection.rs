@@ -69,7 +69,8 @@ pub(super) struct Connection {
     pub(super) phase: Phase,
     pub(super) peer: Peer,
     pub(super) policy: PolicyId,
-    /// Whether the client is a Mosquitto bridge with MQTT 3, which has no subscription options to ask for.
+    /// Whether the client is a Mosquitto bridge with MQTT 3, which has no subscription options to ask for, or one of
+    /// this listener's own bridges.
     pub(super) is_bridge: bool,
     /// The remote address, for the log.
     pub(super) address: Box<str>,
@@ -174,7 +175,7 @@ impl Connection {
     /// Checks a new QoS 2 message against the Receive Maximum. Its client cannot be slowed down instead, because
     /// the PUBREL packets that would make room are behind the message.
     pub(super) fn check_window(&self) -> Result<(), Fault> {
-        if self.unreleased >= WINDOW && self.peer.version == Version::V5 {
+        if self.unreleased >= WINDOW && self.peer.version == Version::V5 && !self.is_bridge {
             let code = DisconnectReasonCode::ReceiveMaximumExceeded;
             return Err(Fault::new(code, "more unfinished QoS 2 messages than the Receive Maximum"));
         }
@@ -189,9 +190,9 @@ impl Connection {
         self.unreleased = self.unreleased.saturating_sub(1);
     }
 
-    /// Returns whether a SUBACK waits for a confirmation.
+    /// Returns whether a SUBACK waits for a confirmation, or for the rest of its SUBSCRIBE.
     pub(super) fn owes_suback(&self) -> bool {
-        self.held.iter().any(|held| held.has_suback)
+        !self.granted.is_empty() || self.held.iter().any(|held| held.has_suback)
     }
 
     /// Records that the connection waits for a ticket. Returns `false` if it already did.

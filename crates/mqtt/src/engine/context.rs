@@ -34,7 +34,7 @@ pub(crate) struct Now {
 pub(crate) enum Effect {
     /// The connection has something to send, or was closed.
     Wake(ConnectionId),
-    /// Call `Engine::commit`.
+    /// Call `Batches::commit`.
     Commit,
     /// Call `Engine::begin_replay`.
     Replay,
@@ -76,6 +76,10 @@ pub(super) struct Context {
     unsaved: BTreeSet<Key>,
     closed: Ticket,
     confirmed: Ticket,
+    /// Whether the mesh has refused a record of the open batch.
+    pub(super) has_failed_write: bool,
+    /// The number of batches that could not be stored.
+    pub(super) failures: u64,
     is_commit_due: bool,
     next_warning_ms: [u64; 4],
 }

@@ -6,15 +6,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use mqtt_proto::SHARED_PREFIX;
 use mqtt_proto::v5::Publish;
 use prost::Message as _;
 
 use super::context::{Context, Effect, Now};
+use super::holds::{Hold, Needs};
 use super::late_wills::LateWill;
 use super::session::has_passed;
 use crate::record::{
     CheckpointRecord, ClientKey, Key, ListenerRecord, Owner, Run, SessionRecord, WillRecord, decode_will,
 };
+use crate::topic;
 
 /// Maximum bytes of all records. It is twice what an archive keeps by default.
 const BYTES_MAX: usize = 256 << 20;
@@ -241,6 +244,50 @@ impl Directory {
         self.sharing.iter().filter_map(session).flatten()
     }
 
+    /// Adds the holds of the sessions that lag or have no listener. Returns `None` while the records are incomplete.
+    pub(super) fn add_needs(&self, needs: &mut Needs, now: Now) -> Option<()> {
+        if self.is_loading {
+            return None;
+        }
+        for (_, stored) in self.records.range(Key::Session(ClientKey::MIN)..Key::Floor(0)) {
+            let Record::Session(session) = &stored.record else { continue };
+            let since_ms = match self.records.get(&Key::Floor(stored.run)) {
+                Some(Stored { record: Record::Checkpoint(floor), .. }) if session.progress.pin.is_none() => {
+                    floor.wall_ms
+                }
+                _ => session.progress.checkpoint_ms,
+            };
+            if session.progress.pin.is_none() && self.is_live(stored.run) {
+                needs.floor_ms = needs.floor_ms.min(since_ms);
+            } else if session.expiry_s > 0 && !self.is_expired(session, now) {
+                let queued = session
+                    .subscriptions
+                    .iter()
+                    .filter(|it| it.qos > 0 && !it.filter.starts_with(SHARED_PREFIX));
+                let valid = queued.filter(|it| topic::is_within_limits(&it.filter));
+                needs.holds.extend(valid.map(|it| Hold { since_ms, filter: it.filter.as_str().into() }));
+            }
+        }
+        Some(())
+    }
+
+    /// Returns whether a client's record says that it is connected to another listener, which is alive.
+    pub(super) fn is_connected(&self, client: ClientKey) -> bool {
+        self.records.get(&Key::Session(client)).is_some_and(|stored| {
+            matches!(&stored.record, Record::Session(session) if session.disconnected_ms.is_none())
+                && self.is_live(stored.run)
+        })
+    }
+
+    /// Returns the records of other listeners, each with its run and whether that is alive.
+    pub(super) fn listeners(&self) -> impl Iterator<Item = (Run, &ListenerRecord, bool)> {
+        self.runs.keys().filter_map(|run| Some((*run, self.listener(*run)?, self.is_live(*run))))
+    }
+
+    fn is_live(&self, run: Run) -> bool {
+        self.runs.get(&run).is_some_and(|state| state.stopped_ms.is_none())
+    }
+
     pub(super) fn has_sessions(&self) -> bool {
         self.records.range(Key::Session(ClientKey::MIN)..Key::Floor(0)).next().is_some()
     }
@@ -416,7 +463,7 @@ fn decode(key: Key, value: Bytes) -> Option<(Record, Run)> {
 }
 
 fn shares_of(session: &SessionRecord) -> impl Iterator<Item = (&str, u64)> {
-    let shared = session.subscriptions.iter().filter(|it| it.filter.starts_with(mqtt_proto::SHARED_PREFIX));
+    let shared = session.subscriptions.iter().filter(|it| it.filter.starts_with(SHARED_PREFIX));
     shared.map(|subscription| (subscription.filter.as_str(), subscription.since_ms))
 }
 

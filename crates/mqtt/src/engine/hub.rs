@@ -41,7 +41,7 @@ pub(super) enum Origin {
 pub(super) struct Hub {
     sessions: Slab<Session>,
     ids: HashMap<ClientKey, SessionId>,
-    router: Router,
+    router: Router<Options>,
     shares: Shares,
     /// The ACL of each policy that has one.
     acls: BTreeMap<PolicyId, Arc<Acl>>,
@@ -149,6 +149,14 @@ impl Hub {
     ) -> Option<SessionId> {
         let mut matches = std::mem::take(&mut self.matches);
         self.router.find(&message.topic, &mut matches);
+        if let Some(recipient) = message.recipient {
+            let id = self.find(recipient);
+            matches.retain(|(other, _)| Some(*other) == id);
+            if matches.is_empty() {
+                // The message was queued for a subscription that has ended since.
+                matches.extend(id.map(|id| (id, Options::PLAIN)));
+            }
+        }
         matches.retain(|(id, options)| {
             let session = &self.sessions[*id];
             let is_wanted = match origin {
@@ -214,7 +222,7 @@ impl Hub {
         job: JobId,
         message: &Arc<Message>,
     ) {
-        if !topic::covers(topic::unshared(filter), &message.topic) {
+        if message.recipient.is_some() || !topic::covers(topic::unshared(filter), &message.topic) {
             return cx.emit(Effect::AcknowledgeJob(job));
         }
         let (sessions, acls) = (&self.sessions, &self.acls);
@@ -380,7 +388,7 @@ impl std::ops::IndexMut<SessionId> for Hub {
 }
 
 fn index(
-    router: &mut Router,
+    router: &mut Router<Options>,
     shares: &mut Shares,
     (id, filter): (SessionId, &TopicFilter),
     options: Options,

@@ -3,7 +3,7 @@
 //! By then a device has often reconnected and announced itself, under a new client id if it picks random ones. Its old
 //! will must not declare it offline.
 
-use std::collections::HashMap;
+use std::collections::{BinaryHeap, HashMap};
 
 use bytes::Bytes;
 use mqtt_proto::TopicName;
@@ -34,16 +34,21 @@ pub(super) fn select(
     current: impl Iterator<Item = (Publish, u64)>,
     retained: &Retained,
 ) -> Vec<Publish> {
-    let mut newest = HashMap::<(TopicName, Bytes), u64>::new();
+    let mut successors = HashMap::<(TopicName, Bytes), BinaryHeap<u64>>::new();
     for (will, connected_ms) in current {
-        let newest_ms = newest.entry((will.topic_name, will.payload)).or_default();
-        *newest_ms = connected_ms.max(*newest_ms);
+        successors.entry((will.topic_name, will.payload)).or_default().push(connected_ms);
     }
     let mut due = Vec::new();
     let mut dropped = 0_usize;
     for will in wills {
-        let successor_ms = newest.get(&(will.packet.topic_name.clone(), will.packet.payload.clone()));
-        if successor_ms.is_some_and(|ms| will.precedes(*ms)) || will.is_overwritten(retained) {
+        // Devices can have equal wills, so each client that has connected since stands for only one of them.
+        let successors =
+            successors.entry((will.packet.topic_name.clone(), will.packet.payload.clone())).or_default();
+        let has_returned = successors.peek().is_some_and(|ms| will.precedes(*ms));
+        if has_returned {
+            successors.pop();
+        }
+        if has_returned || will.is_overwritten(retained) {
             tracing::debug!(topic = ?&*will.packet.topic_name, "dropped an outdated will");
             dropped += 1;
         } else {

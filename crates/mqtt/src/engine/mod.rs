@@ -18,6 +18,10 @@ mod connections;
 mod handshake;
 mod requests;
 
+mod batches;
+mod bridges;
+mod import;
+
 mod publisher;
 mod retained;
 mod status;
@@ -35,6 +39,7 @@ mod queue;
 
 mod checkpoints;
 mod directory;
+mod holds;
 mod late_wills;
 mod sessions;
 
@@ -43,8 +48,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mqtt_proto::TopicFilter;
 use mqtt_proto::v5::{ConnectReasonCode, DisconnectReasonCode};
-use prost::Message as _;
 
+use self::batches::Batches;
+use self::bridges::Bridges;
 pub(crate) use self::connection::ConnectionId;
 use self::connection::{Peer, Phase};
 use self::connections::Connections;
@@ -52,8 +58,10 @@ use self::context::{Context, Incident};
 pub(crate) use self::context::{Effect, JobId, Now, ShareChange, Ticket};
 pub(crate) use self::directory::{Liveness, Written};
 use self::handshake::Opening;
+pub(crate) use self::holds::{Hold, HoldIndex, Needs};
 use self::hub::Origin;
 pub(crate) use self::hub::SessionId;
+use self::import::Import;
 use self::publisher::Publisher;
 pub(crate) use self::publisher::{Accepted, Placement, Rejection, Uplink};
 use self::requests::{Outcome, Request};
@@ -63,7 +71,7 @@ use self::status::Status;
 use crate::auth::{Acl, Login, PolicyId};
 use crate::codec::{Fault, Frame, Version};
 use crate::message::Message;
-use crate::record::{CheckpointRecord, Claim, ClientKey, Key, ListenerRecord, Run};
+use crate::record::{CheckpointRecord, Claim, ClientKey, ListenerRecord, Run};
 use crate::stats::BrokerStats;
 
 /// The settings of an [`Engine`].
@@ -101,8 +109,6 @@ pub(crate) struct Engine<U> {
     status: Status,
     sessions_max: usize,
     packet_max: usize,
-    /// Whether the mesh has refused a record of the open batch.
-    has_failed_write: bool,
 }
 
 /// Connections.
@@ -120,7 +126,6 @@ impl<U: Uplink> Engine<U> {
             status: Status::new(run, listener),
             sessions_max,
             packet_max,
-            has_failed_write: false,
         }
     }
 
@@ -242,6 +247,12 @@ impl<U: Uplink> Engine<U> {
             }
         }
         Ok(Flow::Read)
+    }
+
+    /// Returns whether a CONNECT resumes a session whose listener has yet to report the end of its connection.
+    pub(crate) fn awaits_handover(&mut self, id: ConnectionId) -> bool {
+        let Phase::Authenticating(connect) = &self.connections.get(id).phase else { return false };
+        !connect.clean_start && self.sessions.directory().is_connected(ClientKey::of(&connect.client_id))
     }
 
     /// Completes a CONNECT with the result of checking its credentials.
@@ -454,6 +465,10 @@ impl<U: Uplink> Engine<U> {
         self.sessions.replay_has_room(replay)
     }
 
+    pub(crate) fn replay_wants(&self, replay: &Replay, channel: &str) -> bool {
+        self.sessions.replay_wants(replay, channel)
+    }
+
     pub(crate) fn on_replayed(&mut self, replay: &Replay, message: Message) {
         let origin = Origin::Replay(replay.id, replay.from.record().wall_ms);
         self.sessions.hub_mut().route(&mut self.cx, &Arc::new(message), origin);
@@ -484,37 +499,9 @@ impl<U: Uplink> Engine<U> {
 
 /// Writes and timers.
 impl<U: Uplink> Engine<U> {
-    /// Writes the records of the open batch, and closes it. Returns its ticket and whether the mesh has accepted
-    /// all of it, or `None` if the mesh is busy.
-    pub(crate) fn commit(&mut self) -> Option<(Ticket, bool)> {
-        while let Some(claim) = self.sessions.claims().front().map(Claim::encode_to_vec) {
-            self.write(None, claim)?;
-            self.sessions.claims().pop_front();
-        }
-        while let Some(key) = self.cx.next_unsaved() {
-            let is_own = key == Key::Listener(self.run);
-            if let Some(value) =
-                if is_own { Some(self.status.record().encode_to_vec()) } else { self.sessions.record(key) }
-            {
-                let is_deletion = value.is_empty();
-                self.write(Some(key), value)?;
-                self.sessions.count_deletions(is_deletion);
-            }
-            self.cx.note_saved(key);
-        }
-        Some((self.cx.close_batch(), !std::mem::take(&mut self.has_failed_write)))
-    }
-
-    fn write(&mut self, key: Option<Key>, value: Vec<u8>) -> Option<()> {
-        match self.publisher.uplink().write(key, value.into()) {
-            Ok(()) => {}
-            Err(Rejection::Busy | Rejection::Crowded) => return None,
-            Err(Rejection::Refused(_, problem)) => {
-                tracing::warn!(key = key.map(Key::encode), "cannot save an MQTT record: {problem}");
-                self.has_failed_write = true;
-            }
-        }
-        Some(())
+    pub(crate) const fn batches(&mut self) -> Batches<'_, U> {
+        let Self { cx, sessions, publisher, status, run, .. } = self;
+        Batches { cx, sessions, publisher, status, run: *run }
     }
 
     /// Handles the result of a batch. Batches must be confirmed in order.
@@ -530,12 +517,8 @@ impl<U: Uplink> Engine<U> {
                 );
             }
         }
+        self.cx.failures += u64::from(!is_stored);
         self.cx.confirm(ticket);
-    }
-
-    /// Returns whether everything that was written is confirmed.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.cx.is_settled() && !self.publisher.has_wills()
     }
 
     /// Handles timeouts. The driver calls it several times a second.
@@ -570,6 +553,29 @@ impl<U: Uplink> Engine<U> {
     pub(crate) fn stats(&mut self) -> BrokerStats {
         let (sessions, retained) = (self.sessions.hub().len() as u64, self.publisher.retained().len() as u64);
         BrokerStats { sessions, retained, ..self.cx.stats }
+    }
+
+    /// Returns the counters, of which the driver keeps some gauges.
+    pub(crate) const fn gauges(&mut self) -> &mut BrokerStats {
+        &mut self.cx.stats
+    }
+
+    pub(crate) const fn status(&mut self) -> &mut Status {
+        &mut self.status
+    }
+
+    /// See [`Sessions::needs`].
+    pub(crate) fn needs(&self) -> Option<Needs> {
+        self.sessions.needs(&self.cx)
+    }
+
+    pub(crate) const fn import(&mut self) -> Import<'_, U> {
+        Import { cx: &mut self.cx, sessions: &mut self.sessions, publisher: &mut self.publisher }
+    }
+
+    pub(crate) const fn bridges(&mut self) -> Bridges<'_> {
+        let Self { cx, connections, sessions, status, run, .. } = self;
+        Bridges { cx, connections, sessions, status, run: *run }
     }
 
     pub(crate) const fn uplink(&mut self) -> &mut U {

@@ -68,6 +68,8 @@ pub(super) struct Progress {
     backlog: Backlog,
     /// Whether a mark has advanced since the last checkpoint.
     has_advanced: bool,
+    /// Whether the session was adopted, and no replay has begun since.
+    is_new: bool,
 }
 
 impl Progress {
@@ -78,6 +80,7 @@ impl Progress {
             copies: Copies::default(),
             backlog: Backlog::Live,
             has_advanced: false,
+            is_new: false,
         }
     }
 
@@ -89,7 +92,14 @@ impl Progress {
         };
         let marks = record.streams.iter().copied().zip(record.acknowledged.iter().map(mark)).collect();
         let copies = Copies::restore(&record.message_ids);
-        Self { backlog: Backlog::Behind(pin.slot()), pin: Some(pin), marks, copies, has_advanced: false }
+        Self {
+            backlog: Backlog::Behind(pin.slot()),
+            pin: Some(pin),
+            marks,
+            copies,
+            has_advanced: false,
+            is_new: true,
+        }
     }
 
     pub(super) fn record(&self, checkpoints: &Checkpoints) -> ProgressRecord {
@@ -156,6 +166,7 @@ impl Progress {
     }
 
     pub(super) fn begin_replay(&mut self, id: ReplayId) {
+        self.is_new = false;
         if let Backlog::Behind(since) = self.backlog {
             self.backlog = Backlog::Replaying { id, since, held: Queue::default(), missed: None };
         }
@@ -220,6 +231,10 @@ impl Progress {
             Backlog::Live => None,
             Backlog::Behind(since) | Backlog::Replaying { since, .. } => Some(since),
         }
+    }
+
+    pub(super) const fn is_new(&self) -> bool {
+        self.is_new
     }
 
     pub(super) const fn is_live(&self) -> bool {

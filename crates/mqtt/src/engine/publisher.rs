@@ -15,7 +15,7 @@ use super::hub::SessionId;
 use super::retained::Retained;
 use super::sessions::Sessions;
 use crate::message::{Exchange, Message, MessageId, Position, Publication};
-use crate::record::Key;
+use crate::record::{ClientKey, Key};
 use crate::topic::{TOPIC_MAX, covers};
 
 /// The only topics of `$SYS` that clients may write. A Mosquitto bridge reports there whether it is connected.
@@ -59,7 +59,7 @@ pub(crate) enum Placement {
     Usual,
     /// Its own.
     Reserve,
-    /// The overflow channel.
+    /// The overflow channel, even if the topic has its own.
     Overflow,
 }
 
@@ -76,12 +76,29 @@ pub(crate) enum Rejection {
     Busy,
     /// [`Placement::Usual`] has no channel left.
     Crowded,
+    /// A budget is used up, so the message may succeed later.
+    Full(String),
+    /// The message exceeds the `message_size_limit` of a `mosquitto.conf`.
+    Oversized(String),
     Refused(PubackReasonCode, String),
+}
+
+/// What is known of a message apart from its packet.
+#[derive(Debug, Default)]
+pub(super) struct Sender {
+    /// The client's id, if the client must not get the message back through No Local.
+    pub(super) client: Option<Arc<str>>,
+    /// The exchange of a QoS 2 message from a persistent session, and its id.
+    pub(super) retry: Option<(Exchange, u64)>,
+    /// See [`Publication::recipient`].
+    pub(super) recipient: Option<Arc<str>>,
+    pub(super) is_import: bool,
 }
 
 /// The result of a publish.
 #[derive(Debug, Default)]
 pub(super) struct Published {
+    pub(super) id: Position,
     /// The ticket for the acknowledgement.
     pub(super) ticket: Ticket,
     /// A subscriber that the client should wait for.
@@ -118,26 +135,29 @@ impl<U: Uplink> Publisher<U> {
         }
     }
 
-    /// Publishes a packet. `client` is set if the client must not get it back through No Local.
     pub(super) fn publish(
         &mut self,
         cx: &mut Context,
         sessions: &mut Sessions,
         packet: Publish,
-        (client, retry): (Option<Arc<str>>, Option<(Exchange, u64)>),
+        Sender { client, retry, recipient, is_import }: Sender,
     ) -> Result<Published, Rejection> {
         self.check(&packet)?;
         let is_ordered = packet.qos_pid.qos() > QoS::Level0 && sessions.has_seen_persistent();
         let order = is_ordered.then_some(self.count + 1);
         let (exchange, retry_id) = retry.unzip();
+        // Subscribers of the topic's channel have no use for a copy from one client's queue.
+        let placement = if recipient.is_some() { Placement::Overflow } else { Placement::Usual };
         let publication = Publication {
             packet: &packet,
             client,
             order,
             retry_id: retry_id.map(|id| format!("{id:016x}")),
             exchange,
+            recipient,
+            is_confirmed: is_import || packet.qos_pid.qos() > QoS::Level0,
         };
-        let accepted = match self.uplink.publish(&publication, Placement::Usual) {
+        let accepted = match self.uplink.publish(&publication, placement) {
             // Latest values and consumer groups find a topic only in its own channel.
             Err(Rejection::Crowded) if packet.retain || sessions.is_shared(&packet.topic_name) => {
                 self.uplink.publish(&publication, Placement::Reserve)
@@ -152,12 +172,14 @@ impl<U: Uplink> Publisher<U> {
         let message_id =
             publication.retry_id.map(|id| MessageId::new(&packet.topic_name, &id, cx.now.wall_ms));
         let (client, id) = (publication.client, Some(accepted.id));
-        let message = Arc::new(Message { client, id, message_id, ..Message::new(packet, cx.now.wall_ms) });
+        let recipient = publication.recipient.as_deref().map(ClientKey::of);
+        let message =
+            Arc::new(Message { client, recipient, id, message_id, ..Message::new(packet, cx.now.wall_ms) });
         if message.retain {
             self.retained.set_local(message.clone(), cx.now.ms);
         }
         let ticket = if accepted.is_pending { cx.ticket() } else { 0 };
-        Ok(Published { ticket, congested: sessions.route(cx, &message) })
+        Ok(Published { id: accepted.id, ticket, congested: sessions.route(cx, &message) })
     }
 
     fn check(&self, Publish { topic_name: topic, retain, payload, .. }: &Publish) -> Result<(), Rejection> {
@@ -166,12 +188,11 @@ impl<U: Uplink> Publisher<U> {
         } else if topic.is_shared() || (topic.is_sys() && !covers(BRIDGE_STATES, topic)) {
             (PubackReasonCode::NotAuthorized, "clients cannot publish below $SYS/ or $share/".to_owned())
         } else if let Some(limit) = self.payload_max.filter(|limit| payload.len() > *limit) {
-            (
-                PubackReasonCode::QuotaExceeded,
-                format!("the payload exceeds the message_size_limit of {limit} bytes"),
-            )
+            return Err(Rejection::Oversized(format!(
+                "the payload exceeds the message_size_limit of {limit} bytes"
+            )));
         } else if *retain && !self.retained.has_room(topic, payload.len()) {
-            (PubackReasonCode::QuotaExceeded, "there are too many retained messages: delete some".to_owned())
+            return Err(Rejection::Full("there are too many retained messages: delete some".to_owned()));
         } else {
             return Ok(());
         };
@@ -193,9 +214,11 @@ impl<U: Uplink> Publisher<U> {
             }
         }
         while let Some(will) = self.wills.pop_front() {
-            match self.publish(cx, sessions, will.clone(), (None, None)) {
+            match self.publish(cx, sessions, will.clone(), Sender::default()) {
                 Ok(_) => {}
-                Err(Rejection::Refused(_, problem)) => {
+                Err(
+                    Rejection::Refused(_, problem) | Rejection::Full(problem) | Rejection::Oversized(problem),
+                ) => {
                     cx.report(
                         Incident::Lost(1),
                         &will.topic_name,

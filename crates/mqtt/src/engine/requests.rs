@@ -13,7 +13,7 @@ use super::connection::Connection;
 use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
 use super::progress::Progress;
-use super::publisher::{Published, Publisher, Rejection, Uplink};
+use super::publisher::{Published, Publisher, Rejection, Sender, Uplink};
 use super::session::{Options, Session, Start};
 use super::sessions::Sessions;
 use crate::auth::Access;
@@ -128,24 +128,45 @@ impl<U: Uplink> Request<'_, U> {
         } else if retry.is_some_and(|(_, id)| self.publisher.is_published(id)) {
             Ok(Published::default())
         } else {
-            self.publisher.publish(self.cx, self.sessions, packet, (client, retry))
+            self.publisher.publish(
+                self.cx,
+                self.sessions,
+                packet,
+                Sender { client, retry, ..Sender::default() },
+            )
         };
-        match result {
-            Ok(Published { ticket, congested }) => {
+        let (code, problem) = match &result {
+            Ok(Published { ticket, congested, .. }) => {
                 // A client that waited for itself could not send its acknowledgements.
                 self.connection.blocked_by = congested.filter(|id| *id != self.id);
-                Ok(self.acknowledge(qos_pid, ticket))
+                return Ok(self.acknowledge(qos_pid, *ticket));
             }
-            Err(Rejection::Busy | Rejection::Crowded) => Ok(Outcome::Deferred),
-            Err(Rejection::Refused(code, problem)) => {
-                let (client, topic) = (self.session().client_id.clone(), abbreviate(&topic));
-                self.cx.report(
-                    Incident::Rejected,
-                    &client,
-                    format_args!("cannot publish on {topic:?}: {problem}"),
-                );
-                self.refuse(qos_pid, code, &problem)
+            Err(Rejection::Busy | Rejection::Crowded) => return Ok(Outcome::Deferred),
+            Err(Rejection::Full(problem) | Rejection::Oversized(problem)) => {
+                (PubackReasonCode::QuotaExceeded, problem)
             }
+            Err(Rejection::Refused(code, problem)) => (*code, problem),
+        };
+        let (client, topic) = (self.session().client_id.clone(), abbreviate(&topic));
+        self.cx.report(Incident::Rejected, &client, format_args!("cannot publish on {topic:?}: {problem}"));
+        let is_v3 = self.connection.peer.version == Version::V3;
+        match result {
+            _ if qos_pid == QosPid::Level0 => Ok(Outcome::Handled(0)),
+            // MQTT 3 cannot refuse. Like Mosquitto, acknowledge what would otherwise be sent forever.
+            Err(Rejection::Oversized(_) | Rejection::Refused(PubackReasonCode::NotAuthorized, _))
+                if is_v3 =>
+            {
+                Ok(self.acknowledge(qos_pid, 0))
+            }
+            _ if is_v3 => Err(Fault::new(
+                DisconnectReasonCode::QuotaExceeded,
+                "MQTT 3 has no other way to refuse a message",
+            )),
+            Err(Rejection::Full(_)) if self.connection.is_bridge => Err(Fault::new(
+                DisconnectReasonCode::QuotaExceeded,
+                "the other broker must keep the message for now",
+            )),
+            _ => Ok(self.refuse(qos_pid, code, problem)),
         }
     }
 
@@ -160,20 +181,10 @@ impl<U: Uplink> Request<'_, U> {
         self.reply(Pubrec::new_success(pid), ticket)
     }
 
-    fn refuse(&mut self, qos_pid: QosPid, code: PubackReasonCode, problem: &str) -> Result<Outcome, Fault> {
-        let Some(pid) = qos_pid.pid() else { return Ok(Outcome::Handled(0)) };
-        if self.connection.peer.version == Version::V3 {
-            // MQTT 3 cannot refuse. Like Mosquitto, acknowledge a denied message, which would otherwise be sent forever.
-            return match code {
-                PubackReasonCode::NotAuthorized => Ok(self.acknowledge(qos_pid, 0)),
-                _ => Err(Fault::new(
-                    DisconnectReasonCode::QuotaExceeded,
-                    "MQTT 3 has no other way to refuse a message",
-                )),
-            };
-        }
+    fn refuse(&mut self, qos_pid: QosPid, code: PubackReasonCode, problem: &str) -> Outcome {
+        let Some(pid) = qos_pid.pid() else { return Outcome::Handled(0) };
         let reason: Option<Arc<str>> = self.connection.peer.wants_reasons.then(|| problem.into());
-        Ok(if qos_pid.qos() == QoS::Level1 {
+        if qos_pid.qos() == QoS::Level1 {
             let mut puback = Puback::new(pid, code);
             puback.properties.reason_string = reason;
             self.reply(puback, 0)
@@ -182,7 +193,7 @@ impl<U: Uplink> Request<'_, U> {
             let mut pubrec = Pubrec::new(pid, code);
             pubrec.properties.reason_string = reason;
             self.reply(pubrec, 0)
-        })
+        }
     }
 
     fn subscribe(&mut self, Subscribe { pid, properties, topics }: Subscribe) -> Result<Outcome, Fault> {

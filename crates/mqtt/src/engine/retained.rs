@@ -55,13 +55,15 @@ impl Retained {
 
     /// Applies a latest value of the mesh, unless its date is older, as it can be at the start of a new listing.
     /// Returns `false` if there is no room for it.
-    pub(super) fn update(&mut self, message: Arc<Message>, date_ms: u64, now_ms: u64) -> bool {
+    pub(super) fn update(&mut self, mut message: Arc<Message>, date_ms: u64, now_ms: u64) -> bool {
         if let Some(value) = self.values.get(&*message.topic) {
             if date_ms < value.date_ms {
                 return true;
             }
             self.rivals.remove(&*message.topic);
             match value.message.id.zip(message.id) {
+                // The local copy shares its payload with other holders.
+                Some((current, id)) if current == id => message = value.message.clone(),
                 Some((current, id)) if current.is_up_to(id) => {}
                 Some((current, id)) if id.is_up_to(current) => return true,
                 _ if now_ms < value.awaits_echo_until_ms => {

@@ -3,35 +3,46 @@
 use std::collections::HashMap;
 
 use super::hub::SessionId;
-use super::session::Options;
 
 /// Maximum memory of all subscriptions in bytes, by the estimate of [`cost`].
 const BYTES_MAX: usize = 256 << 20;
 
-/// The subscribers of one filter, sorted by session.
-type Subscribers = Vec<(SessionId, Options)>;
+/// The subscribers of one filter with their options, sorted by session.
+type Subscribers<T> = Vec<(SessionId, T)>;
 
-#[derive(Debug, Default)]
-pub(super) struct Router {
+#[derive(Debug)]
+pub(super) struct Router<T> {
     /// Filters without wildcards, which are the most numerous and need no tree.
-    exact: HashMap<Box<str>, Subscribers>,
-    wildcards: Level,
+    exact: HashMap<Box<str>, Subscribers<T>>,
+    wildcards: Level<T>,
     bytes: usize,
 }
 
-#[derive(Debug, Default)]
-struct Level {
-    subscribers: Subscribers,
+#[derive(Debug)]
+struct Level<T> {
+    subscribers: Subscribers<T>,
     children: HashMap<Box<str>, Self>,
 }
 
-impl Router {
+impl<T> Default for Router<T> {
+    fn default() -> Self {
+        Self { exact: HashMap::new(), wildcards: Level::default(), bytes: 0 }
+    }
+}
+
+impl<T> Default for Level<T> {
+    fn default() -> Self {
+        Self { subscribers: Vec::new(), children: HashMap::new() }
+    }
+}
+
+impl<T: Copy> Router<T> {
     pub(super) fn has_room(&self, filter: &str) -> bool {
         self.bytes + cost(filter) <= BYTES_MAX
     }
 
     /// Adds a subscription, or replaces its options.
-    pub(super) fn insert(&mut self, filter: &str, session: SessionId, options: Options) {
+    pub(super) fn insert(&mut self, filter: &str, session: SessionId, options: T) {
         let subscribers = if has_wildcard(filter) {
             let levels = filter.split('/');
             &mut levels
@@ -60,7 +71,7 @@ impl Router {
     }
 
     /// Replaces the contents of `matches` by the subscriptions for a topic, sorted by session.
-    pub(super) fn find(&self, topic: &str, matches: &mut Subscribers) {
+    pub(super) fn find(&self, topic: &str, matches: &mut Subscribers<T>) {
         matches.clear();
         matches.extend(self.exact.get(topic).into_iter().flatten());
         self.wildcards.find(Some(topic), !topic.starts_with('$'), matches);
@@ -72,9 +83,9 @@ impl Router {
     }
 }
 
-impl Level {
+impl<T: Copy> Level<T> {
     /// `rest` holds the topic's remaining levels. A wildcard does not match a leading `$`.
-    fn find(&self, rest: Option<&str>, allows_wildcards: bool, matches: &mut Subscribers) {
+    fn find(&self, rest: Option<&str>, allows_wildcards: bool, matches: &mut Subscribers<T>) {
         let wildcard = |name| self.children.get(name).filter(|_| allows_wildcards);
         matches.extend(wildcard("#").into_iter().flat_map(|level| &level.subscribers));
         let Some((name, rest)) = rest.map(split_level) else { return matches.extend(&self.subscribers) };
@@ -98,7 +109,7 @@ impl Level {
 }
 
 /// Returns whether no subscriber is left.
-fn remove(subscribers: &mut Subscribers, session: SessionId) -> bool {
+fn remove<T>(subscribers: &mut Subscribers<T>, session: SessionId) -> bool {
     if let Ok(index) = subscribers.binary_search_by_key(&session, |(session, _)| *session) {
         subscribers.remove(index);
     }

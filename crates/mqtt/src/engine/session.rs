@@ -33,6 +33,17 @@ pub(super) struct Options {
     pub(super) start: Start,
 }
 
+impl Options {
+    /// The options that leave a message as it is.
+    pub(super) const PLAIN: Self = Self {
+        qos: QoS::Level2,
+        no_local: false,
+        retain_as_published: false,
+        id: None,
+        start: Start { last_publish: Position { series: 0, number: 0 }, wall_ms: 0, skips_before_ms: 0 },
+    };
+}
+
 /// When a subscription was made. A replay can begin earlier, and must skip what precedes the subscription.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Start {
@@ -304,6 +315,10 @@ impl Inbound {
     pub(super) fn insert(&mut self, pid: u16) {
         self.pids.insert(pid);
         self.count = self.count.wrapping_add(1);
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.pids.clear();
     }
 
     pub(super) fn release(&mut self, pid: u16) -> bool {

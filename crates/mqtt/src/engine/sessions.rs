@@ -3,21 +3,22 @@
 //! The listener that a client last connected to owns its session, and writes its record. There is no arbiter: of
 //! two listeners that both hold a session, the one with the lower [`Owner`] gives it up when it hears of the other.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mqtt_proto::TopicFilter;
 use mqtt_proto::v5::{Connect, DisconnectReasonCode, Publish};
+use mqtt_proto::{QoS, TopicFilter};
 use prost::Message as _;
 
 use super::checkpoints::{Checkpoint, Checkpoints};
 use super::connection::ConnectionId;
 use super::context::{Context, Effect, Incident, ShareChange, Ticket};
 use super::directory::{Directory, Written};
+use super::holds::{Hold, Needs};
 use super::hub::{Hub, Origin, SessionId};
 use super::late_wills;
-use super::progress::ReplayId;
+use super::progress::{Progress, ReplayId};
 use super::retained::Retained;
 use super::session::{Options, Session, Will};
 use crate::auth::{Access, Login, PolicyId};
@@ -44,6 +45,8 @@ pub(super) const TAKEN_OVER: Fault =
 pub(crate) struct Replay {
     pub(crate) id: ReplayId,
     pub(crate) from: Arc<Checkpoint>,
+    /// Whether its sessions have just been adopted, perhaps because their listener has failed.
+    pub(crate) is_first: bool,
     sessions: Vec<SessionId>,
 }
 
@@ -142,6 +145,32 @@ impl Sessions {
         session.restore(record, pin, cx.now.ms);
         cx.stats.adopted += 1;
         true
+    }
+
+    /// Adds a disconnected session that continues from `checkpoint`.
+    pub(super) fn import(
+        &mut self,
+        cx: &mut Context,
+        client_id: &str,
+        record: SessionRecord,
+        checkpoint: CheckpointRecord,
+    ) -> SessionId {
+        let owner = Owner { generation: cx.now.wall_ms, run: self.run };
+        let mut session = Session::new(client_id.into(), owner, record.expiry_s, cx.now);
+        session.restore(record, self.checkpoints.adopt(cx, checkpoint), cx.now.ms);
+        let id = self.hub.insert(session);
+        self.save(cx, id);
+        id
+    }
+
+    /// Prepares for sessions that are about to be imported, and returns a checkpoint for them.
+    pub(super) fn expect_persistent(&mut self) -> CheckpointRecord {
+        self.has_seen_persistent = true;
+        self.checkpoints.floor().record().clone()
+    }
+
+    pub(super) fn knows(&self, client: ClientKey) -> bool {
+        self.hub.find(client).is_some() || self.directory.contains(Key::Session(client))
     }
 
     fn accept_will(
@@ -419,6 +448,32 @@ impl Sessions {
         }
     }
 
+    /// Returns what the sessions of all listeners need from a store, or `None` while some are unknown.
+    pub(super) fn needs(&self, cx: &Context) -> Option<Needs> {
+        let mut needs = Needs { holds: BTreeSet::new(), floor_ms: self.checkpoints.floor().record().wall_ms };
+        for (_, session) in self.hub.sessions() {
+            let Some(progress) = session.outbound.progress().filter(|progress| progress.is_lagging()) else {
+                continue;
+            };
+            let since_ms = progress.checkpoint(&self.checkpoints).record().wall_ms;
+            let queued = session
+                .subscriptions
+                .iter()
+                .filter(|(filter, it)| it.qos > QoS::Level0 && !filter.is_shared());
+            needs.holds.extend(queued.map(|(filter, _)| Hold { since_ms, filter: (**filter).into() }));
+        }
+        self.directory.add_needs(&mut needs, cx.now)?;
+        Some(needs)
+    }
+
+    /// Returns whether a session of a replay may want messages of a channel.
+    pub(super) fn replay_wants(&self, replay: &Replay, channel: &str) -> bool {
+        let mut subscriptions = self.members_of(replay).flat_map(|id| self.hub[id].subscriptions.iter());
+        topic::is_reserved(channel)
+            || subscriptions
+                .any(|(filter, options)| options.qos > QoS::Level0 && topic::covers(filter, channel))
+    }
+
     /// Starts one replay for all connected sessions that are behind the same checkpoint.
     pub(super) fn begin_replay(&mut self, cx: &mut Context) -> Option<Replay> {
         let mut sessions =
@@ -429,10 +484,12 @@ impl Sessions {
         let first = *sessions.get(self.last_replay as usize % sessions.len().max(1))?;
         let from = checkpoint(first)?.clone();
         sessions.retain(|id| checkpoint(*id).is_some_and(|other| Arc::ptr_eq(other, &from)));
+        let is_first =
+            sessions.iter().any(|id| self.hub[*id].outbound.progress().is_some_and(Progress::is_new));
         self.last_replay += 1;
         cx.stats.replays += 1;
         sessions.iter().for_each(|id| self.hub[*id].outbound.begin_replay(self.last_replay));
-        Some(Replay { id: self.last_replay, from, sessions })
+        Some(Replay { id: self.last_replay, from, is_first, sessions })
     }
 
     /// Returns whether any session of a replay has room for more messages, or `None` if all have left it.

@@ -4,7 +4,7 @@ use super::context::Context;
 use super::publisher::{Publisher, Uplink};
 use super::sessions::Sessions;
 use super::sys::{Sample, Sys};
-use crate::record::{Key, ListenerRecord, Run};
+use crate::record::{BridgeRecord, Key, ListenerRecord, Run};
 use crate::stats::BrokerStats;
 
 /// Interval between updates of `$SYS`, and of the record if it has changed.
@@ -14,7 +14,7 @@ const INTERVAL_MS: u64 = 10_000;
 const REFRESH_INTERVAL_MS: u64 = 120_000;
 
 #[derive(Debug)]
-pub(super) struct Status {
+pub(crate) struct Status {
     run: Run,
     record: ListenerRecord,
     sys: Sys,
@@ -33,6 +33,14 @@ impl Status {
 
     pub(super) const fn stop(&mut self) {
         self.record.is_stopped = true;
+    }
+
+    pub(crate) const fn set_epoch(&mut self, epoch: u64) {
+        self.record.epoch = epoch;
+    }
+
+    pub(super) fn bridge(&mut self, name: &str) -> Option<&mut BridgeRecord> {
+        self.record.bridges.iter_mut().find(|bridge| bridge.name == name)
     }
 
     pub(super) const fn is_due(&self, now_ms: u64) -> bool {

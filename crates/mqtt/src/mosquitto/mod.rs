@@ -3,14 +3,18 @@
 //! Every directive is honored, has no effect in Mosquitto either, or is named. One that would leave the listener less
 //! protected than Mosquitto is an error, and any other is a warning.
 
+pub(crate) mod bridge;
+pub(crate) mod database;
 mod listener;
 mod reader;
+pub(crate) mod rule;
 mod unsupported;
 
 #[cfg(test)]
 mod tests;
 
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use crate::options::{Endpoint, Policy, StartError};
 
@@ -29,6 +33,9 @@ pub struct MosquittoConf {
     pub(crate) endpoints: Vec<(Endpoint, Policy)>,
     pub(crate) payload_max: Option<usize>,
     pub(crate) packet_max: Option<usize>,
+    pub(crate) bridges: Vec<bridge::BridgeConf>,
+    /// Where Mosquitto would keep its state.
+    pub(crate) database: Option<PathBuf>,
     store: Option<PathBuf>,
     warnings: Vec<String>,
 }
@@ -40,6 +47,13 @@ impl MosquittoConf {
     /// [`StartError::File`], which lists every line that is invalid, or concerns security and cannot be honored.
     pub fn read(path: impl AsRef<Path>) -> Result<Self, StartError> {
         reader::read(path.as_ref())
+    }
+
+    /// Leaves out the listeners, for tests on a simulated network.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_endpoints(self) -> Self {
+        Self { endpoints: Vec::new(), ..self }
     }
 
     /// Returns the other directives that cannot be honored, each with its line and the reason. A starting broker logs
@@ -97,6 +111,19 @@ impl<'a> Value<'a> {
             "false" | "0" => Ok(false),
             _ => Err(Objection::error("expected true or false")),
         }
+    }
+
+    /// Returns what follows the first word.
+    fn rest(self) -> Self {
+        Self(crate::files::split_word(self.0).1)
+    }
+
+    fn text(self) -> Result<String, Objection> {
+        if self.0.is_empty() { Err(Objection::error("expected a value")) } else { Ok(self.0.to_owned()) }
+    }
+
+    fn number<T: FromStr>(self) -> Result<T, Objection> {
+        self.word().parse().map_err(|_| Objection::error("expected a number of seconds"))
     }
 
     fn port(self) -> Result<u16, Objection> {

@@ -3,6 +3,7 @@
 use std::net::{Ipv6Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 
+use super::bridge::BridgeConf;
 use super::listener::{Listener, Security};
 use super::{MosquittoConf, Objection, Value, unsupported};
 use crate::files::{self, split_word};
@@ -16,6 +17,7 @@ pub(super) fn read(path: &Path) -> Result<MosquittoConf, StartError> {
     reader.read_file(path)?;
     reader.translate_listeners();
     reader.translate_persistence();
+    reader.check_bridges();
     if reader.errors.is_empty() {
         return Ok(reader.conf);
     }
@@ -30,7 +32,6 @@ struct Reader {
     /// The listener to which directives apply.
     current: usize,
     is_in_included_file: bool,
-    has_bridge: bool,
     has_per_listener_settings: bool,
     security: Security,
     is_persistent: bool,
@@ -71,6 +72,11 @@ impl Reader {
         if let Some(result) = security.set(name, value).or_else(|| listener.set(name, value)) {
             return result;
         }
+        if let Some(bridge) = self.conf.bridges.last_mut()
+            && bridge.set(name, value)?
+        {
+            return Ok(());
+        }
         match name {
             "include_dir" => self.include(&value.path()?)?,
             "listener" => self.begin_listener(place, value)?,
@@ -94,13 +100,7 @@ impl Reader {
             "persistence" | "retained_persistence" => self.is_persistent = value.switch()?,
             "persistence_location" => self.persistence_location = value.path()?,
             "persistence_file" => self.persistence_file = Some(value.path()?),
-            "connection" => {
-                self.has_bridge = true;
-                return Err(Objection::warning(
-                    "this bridge is not opened, because a listener does not dial out: let the other broker connect",
-                ));
-            }
-            _ if self.has_bridge && unsupported::is_of_bridge(name) => {}
+            "connection" => self.conf.bridges.push(BridgeConf::new(place, value)?),
             _ => unsupported::check(name, value)?,
         }
         Ok(())
@@ -218,19 +218,21 @@ impl Reader {
         }
     }
 
+    fn check_bridges(&mut self) {
+        for (index, bridge) in self.conf.bridges.iter().enumerate() {
+            let is_duplicate = self.conf.bridges[..index].iter().any(|other| other.name == bridge.name);
+            let problem = if is_duplicate { Some("another bridge has this name") } else { bridge.problem() };
+            self.errors.extend(problem.map(|problem| format!("{}: {problem}", bridge.place)));
+        }
+    }
+
     fn translate_persistence(&mut self) {
         if !self.is_persistent {
             return;
         }
         self.conf.store = Some(self.persistence_location.join("peerchannel.store"));
-        let database = self
-            .persistence_location
-            .join(self.persistence_file.as_deref().unwrap_or("mosquitto.db".as_ref()));
-        if database.exists() {
-            self.conf
-                .warnings
-                .push(format!("the retained messages and sessions in {database:?} are not imported"));
-        }
+        let file = self.persistence_file.as_deref().unwrap_or("mosquitto.db".as_ref());
+        self.conf.database = Some(self.persistence_location.join(file));
     }
 }
 

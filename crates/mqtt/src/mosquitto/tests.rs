@@ -113,10 +113,12 @@ fn persistence_and_size_limits_are_carried_over() {
 #[test]
 fn directive_that_is_left_out_is_named_without_its_value() {
     let conf = read(
-        "max_qos 2\nautosave_interval 5\nmax_qos 1\nconnection far\nremote_password secret\ntopic # both",
+        "max_qos 2\nautosave_interval 5\nmax_qos 1\nconnection far\nstart_type lazy\naddress far\ntopic # both\n\
+         remote_username ann\nremote_password secret",
     );
     let [qos, bridge] = conf.warnings() else { unreachable!("{conf:?}") };
-    assert!(qos.contains("main:3: max_qos: ignored") && bridge.contains("main:4: connection"), "{conf:?}");
+    assert!(qos.contains("main:3: max_qos: ignored") && bridge.contains("main:5: start_type"), "{conf:?}");
+    assert!(!format!("{conf:?}").contains("secret"));
 }
 
 #[test]
@@ -124,6 +126,11 @@ fn what_would_weaken_security_is_an_error() {
     let tls = "allow_anonymous true\nlistener 1\ncertfile DIR/main\nkeyfile DIR/main";
     for (text, expected) in [
         ("plugin x.so\nmount_point a/".into(), "main:2: mount_point: it concerns security"),
+        (
+            "connection far\naddress far\ntopic #\nbridge_psk 00".into(),
+            "main:4: bridge_psk: it concerns security",
+        ),
+        ("connection far\naddress far\ntopic #\nbridge_certfile a\nbridge_keyfile b".into(), "without TLS"),
         ("plugin_opt_password secret".into(), "plugins are not supported"),
         ("pasword_file p".into(), "pasword_file: unknown directive"),
         ("allow_anonymous no".into(), "expected true or false"),

@@ -6,11 +6,16 @@ use super::{Objection, Value};
 const WITHOUT_EFFECT: &[&str] = &[
     "autosave_interval",
     "autosave_on_changes",
+    "bridge_max_topic_alias",
+    "bridge_receive_maximum",
+    "bridge_reload_type",
+    "idle_timeout",
     "packet_buffer_size",
     "retain_expiry_interval",
     "retry_interval",
     "set_tcp_nodelay",
     "store_clean_interval",
+    "threshold",
     "websockets_headers_size",
     "websockets_log_level",
 ];
@@ -19,6 +24,8 @@ const WITHOUT_EFFECT: &[&str] = &[
 const AS_USUAL: &[(&str, &str)] = &[
     ("allow_duplicate_messages", "false"),
     ("allow_zero_length_clientid", "true"),
+    ("bridge_max_packet_size", "0"),
+    ("bridge_require_ocsp", "false"),
     ("check_retain_source", "false"),
     ("enable_control_api", "false"),
     ("log_dest", "stderr"),
@@ -32,6 +39,7 @@ const AS_USUAL: &[(&str, &str)] = &[
     ("proxy_protocol_v2_require_tls", "false"),
     ("queue_qos0_messages", "false"),
     ("retain_available", "true"),
+    ("start_type", "automatic"),
     ("sys_interval", "10"),
     ("tls_keyform", "pem"),
     ("upgrade_outgoing_qos", "false"),
@@ -45,19 +53,16 @@ const OF_BRIDGE: &[&str] = &[
     "addresses",
     "cleansession",
     "clientid",
-    "idle_timeout",
     "keepalive_interval",
     "password",
     "restart_timeout",
     "round_robin",
-    "start_type",
-    "threshold",
     "topic",
     "try_private",
     "username",
 ];
 
-pub(super) fn is_of_bridge(name: &str) -> bool {
+fn is_of_bridge(name: &str) -> bool {
     OF_BRIDGE.contains(&name)
         || ["bridge_", "local_", "remote_", "notification"].iter().any(|it| name.starts_with(it))
 }
@@ -79,7 +84,7 @@ pub(super) fn check(name: &str, value: Value<'_>) -> Result<(), Objection> {
         return Err(Objection::Warning(format!("ignored, because {reason}")));
     }
     Err(Objection::error(if is_of_bridge(name) {
-        "it needs a connection line before it"
+        "it is unknown, or needs a connection line before it"
     } else {
         "unknown directive"
     }))
@@ -92,10 +97,13 @@ fn security_reason(name: &str) -> Option<&'static str> {
         "socket_domain" => {
             "a listener on all addresses accepts IPv4 too: write an IPv6 address after the port"
         }
-        "ciphers" | "ciphers_tls1.3" => {
+        "ciphers" | "ciphers_tls1.3" | "bridge_ciphers" | "bridge_ciphers_tls1.3" => {
             "the cipher suites are fixed; all have forward secrecy and AES-GCM or ChaCha20"
         }
-        "psk_file" | "psk_hint" => "TLS with pre-shared keys is not supported",
+        "psk_file" | "psk_hint" | "bridge_psk" | "bridge_identity" => {
+            "TLS with pre-shared keys is not supported"
+        }
+        "bridge_require_ocsp" => "OCSP is not checked",
         "tls_engine" | "tls_engine_kpass_sha1" | "tls_keyform" => "a key must be in a file",
         "use_subject_as_username" => {
             "only the common name can be the user name: see use_identity_as_username"
@@ -122,12 +130,16 @@ fn other_reason(name: &str) -> Option<&'static str> {
         | "log_timestamp_format"
         | "log_type"
         | "connection_messages" => "the log goes to stderr, and RUST_LOG sets its level",
+        "start_type" => "a bridge always stays connected",
+        "bridge_bind_address" => "the routing table selects a bridge's source address",
+        "bridge_max_packet_size" => "a bridge keeps only to the limit that a broker announces in MQTT 5",
+        "bridge_tcp_keepalive" | "bridge_tcp_user_timeout" => "keepalive_interval detects a dead connection",
         "pid_file" => "a listener writes no such file",
         "max_connections" | "global_max_connections" | "global_max_clients" => {
             "only the number of sessions is limited: see --mqtt-max-sessions"
         }
         "max_queued_messages" | "max_queued_bytes" => {
-            "an offline client's queue is the mesh's history: see --keep"
+            "the queues of all absent clients share one budget: see --keep"
         }
         "max_inflight_messages" | "max_inflight_bytes" => {
             "up to 256 messages are in flight, or the client's limit"

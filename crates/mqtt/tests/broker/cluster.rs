@@ -160,3 +160,40 @@ async fn running_listeners_are_listed_with_their_counters() {
         [(first.mesh.node_id(), 1, 1)]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn orderly_change_of_listener_repeats_no_acknowledged_message() {
+    let mut site = Site::new();
+    let (first, second) = (site.stored().await, site.stored().await);
+    let mut subscriber = Client::subscriber(&first, persistent("subscriber"), "t", Level1).await;
+    let mut publisher = Client::connect(&first, clean("publisher")).await;
+    wait(3).await;
+    for number in numbers(0..5) {
+        publisher.publish("t", number, Level1).await;
+    }
+    assert_eq!(subscriber.texts(5).await, numbers(0..5));
+    subscriber.disconnect().await;
+    let mut subscriber = Client::resume(&second, "subscriber").await;
+    publisher.publish("t", "new", Level1).await;
+    assert_eq!(subscriber.rest().await, ["new"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_flow_within_a_second_of_a_failover() {
+    let mut site = Site::new();
+    let (first, second, _third) = (site.stored().await, site.stored().await, site.stored().await);
+    let mut subscriber = Client::subscriber(&first, persistent("subscriber"), "t", Level1).await;
+    let mut publisher = Client::connect(&second, clean("publisher")).await;
+    publisher.publish("t", "old", Level1).await;
+    assert_eq!(subscriber.texts(1).await, ["old"]);
+    wait(5).await;
+    site.kill(first);
+    let failed = tokio::time::Instant::now();
+    publisher.publish("t", "missed", Level1).await;
+    let mut subscriber = Client::resume(&second, "subscriber").await;
+    publisher.publish("t", "new", Level1).await;
+    assert_eq!(subscriber.texts(2).await, ["missed", "new"]);
+    assert!(failed.elapsed().as_millis() < 1000, "{:?}", failed.elapsed());
+    wait(30).await;
+    assert_eq!((subscriber.rest().await, second.stats().lost), (Vec::new(), 0));
+}

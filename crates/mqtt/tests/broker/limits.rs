@@ -2,7 +2,7 @@
 
 use mqtt_proto::QoS::{Level0, Level1, Level2};
 use mqtt_proto::v5::{
-    self, ConnectReasonCode, Packet, Publish, SubscribeReasonCode, SubscriptionOptions, UserProperty,
+    self, ConnectReasonCode, Packet, SubscribeReasonCode, SubscriptionOptions, UserProperty,
 };
 use peerchannel_mqtt::{Broker, BrokerOptions, StartError};
 use tokio::time::Instant;
@@ -263,17 +263,34 @@ mod full {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn retained_topics_leave_channels_for_sessions_and_other_topics() {
-        let listener = alone().await;
-        let (mut client, mut refused) = (Client::connect(&listener, clean("client")).await, 0);
+    async fn retained_topics_are_not_limited_by_the_channels_of_a_join() {
+        let mut site = Site::new();
+        let listener = site.listener(None).await;
+        let mut absent = Client::subscriber(&listener, persistent("absent"), "new", Level1).await;
+        absent.publish("new", "before", Level1).await;
+        drop(absent);
+        let (mut client, epoch) = (Client::connect(&listener, clean("client")).await, listener.mesh.epoch());
         for number in 0..33_000 {
-            let publish = Publish { retain: true, ..client.message(&number.to_string(), "", Level1) };
-            refused += usize::from(client.try_publish(publish).await == Some(0x97));
+            client.retain(&number.to_string(), "").await;
         }
-        assert_eq!(refused, 33_000 - 30_720);
-        let mut subscriber = Client::subscriber(&listener, persistent("subscriber"), "new", Level1).await;
-        client.publish("new", "works", Level1).await;
-        assert_eq!(subscriber.texts(1).await, ["works"]);
+        assert!(listener.mesh.epoch() > epoch);
+        client.retain("new", "after").await;
+        assert_eq!(Client::resume(&listener, "absent").await.rest().await, ["before", "after"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_topics_get_their_own_channels_again_once_most_are_unused() {
+        let mut site = Site::new();
+        let first = site.listener(None).await;
+        let mut publisher = Client::connect(&first, clean("publisher")).await;
+        for number in 0..16_384 {
+            publisher.publish(&format!("replies/{number}"), "", Level0).await;
+        }
+        wait(2 * 3600 + 60).await;
+        let second = site.listener(None).await;
+        let mut native = second.mesh.channel("new").subscribe();
+        publisher.publish("new", "1", Level1).await;
+        assert_eq!(native.next().await.unwrap().message().unwrap().text(), "1");
     }
 
     #[tokio::test(start_paused = true)]

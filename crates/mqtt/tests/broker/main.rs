@@ -4,7 +4,10 @@
 mod client;
 mod site;
 
+mod bridges;
+mod budgets;
 mod cluster;
+mod import;
 mod limits;
 mod protocol;
 mod recovery;

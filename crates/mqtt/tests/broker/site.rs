@@ -4,14 +4,16 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::time::{Duration, UNIX_EPOCH};
 
-use peerchannel::store::{SimulatedDisk, StoreOptions};
+use peerchannel::store::{Limits, SimulatedDisk, StoreOptions};
 use peerchannel::{Join, Mesh};
-use peerchannel_mqtt::{Broker, BrokerOptions};
+use peerchannel_mqtt::{Broker, BrokerOptions, MosquittoConf};
 use peerchannel_simnet::{Conditions, Network};
 use tokio::time::{Instant, sleep};
 
 pub(crate) struct Site {
     pub(crate) network: Network,
+    /// The limits of all topics in the stores of new listeners.
+    pub(crate) limits: Option<Limits>,
     began: Instant,
     addresses: Vec<SocketAddr>,
 }
@@ -38,6 +40,13 @@ pub(crate) fn numbers(range: std::ops::Range<usize>) -> Vec<String> {
     range.map(|number| number.to_string()).collect()
 }
 
+/// Returns the options of a `mosquitto.conf`, without its endpoints.
+pub(crate) fn configured(text: &str) -> BrokerOptions {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    BrokerOptions::default().mosquitto_conf(MosquittoConf::read(&file).unwrap().without_endpoints())
+}
+
 /// Starts a listener without a store or a neighbor.
 pub(crate) async fn alone() -> Listener {
     Site::new().listener(None).await
@@ -48,7 +57,7 @@ impl Site {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(5));
-        Self { network, began: Instant::now(), addresses: Vec::new() }
+        Self { network, limits: None, began: Instant::now(), addresses: Vec::new() }
     }
 
     /// Prepares a node that knows the addresses of all earlier ones.
@@ -79,7 +88,12 @@ impl Site {
         disk: Option<SimulatedDisk>,
         options: BrokerOptions,
     ) -> Listener {
-        let join = disk.clone().map(StoreOptions::on_disk).into_iter().fold(self.join(), Join::store_with);
+        let store = |disk| match self.limits {
+            Some(limits) => StoreOptions::on_disk(disk).keep("#".parse().unwrap(), limits),
+            None => StoreOptions::on_disk(disk),
+        };
+        let store = disk.clone().map(store);
+        let join = store.into_iter().fold(self.join(), Join::store_with);
         let mesh = join.standalone().await.unwrap();
         let broker = Broker::start(&mesh, options).await.unwrap();
         wait(1).await;

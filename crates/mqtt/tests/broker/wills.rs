@@ -64,3 +64,19 @@ async fn will_replaces_what_its_own_device_has_just_retained() {
     wait(30).await;
     assert_eq!(Client::subscriber(&listener, clean(""), "status", Level0).await.rest().await, ["gone"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn returning_device_stands_for_only_one_of_several_equal_wills() {
+    let mut site = Site::new();
+    let listener = site.stored().await;
+    let mut devices = Vec::new();
+    for id in ["a", "b", "c"] {
+        devices.push(Client::connect(&listener, device(id, false)).await);
+    }
+    wait(2).await;
+    let listener = site.restart(listener).await;
+    let _returned = Client::connect(&listener, device("d", false)).await;
+    let mut watcher = Client::subscriber(&listener, clean("watcher"), "status", Level1).await;
+    wait(30).await;
+    assert_eq!(watcher.rest().await, ["gone", "gone"]);
+}

@@ -1,0 +1,154 @@
+//! The TCP connection and TLS handshake of a bridge.
+
+use std::sync::Arc;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::SingleCertAndKey;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tokio::net::TcpStream;
+use tokio::task::spawn_blocking;
+use tokio_rustls::TlsConnector;
+
+use crate::driver::connection::Stream;
+use crate::driver::tls;
+use crate::files::invalid;
+use crate::mosquitto::bridge::{BridgeConf, TlsConf};
+use crate::options::{Dialer, StartError};
+
+/// Checks that a bridge's certificates can be read.
+pub(crate) async fn check(conf: &BridgeConf) -> Result<(), StartError> {
+    load(&conf.tls).await.map(drop)
+}
+
+/// Connects to one of a bridge's addresses. The certificates are read each time, since they may have been renewed.
+pub(super) async fn open(
+    conf: &BridgeConf,
+    index: usize,
+    dialer: Option<&Dialer>,
+) -> Result<Box<dyn Stream>, String> {
+    if let Some(Dialer(dial)) = dialer {
+        return Ok(Box::new(dial().ok_or("the connection is refused")?));
+    }
+    let config = load(&conf.tls).await.map_err(|error| error.to_string())?;
+    let (host, port) = &conf.addresses[index];
+    let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(|error| error.to_string())?;
+    let _ = stream.set_nodelay(true);
+    let Some(config) = config else { return Ok(Box::new(stream)) };
+    let name = ServerName::try_from(host.clone()).map_err(|_| "its address is no valid name for TLS")?;
+    match TlsConnector::from(Arc::new(config)).connect(name, stream).await {
+        Ok(stream) => Ok(Box::new(stream)),
+        Err(error) => {
+            let advice = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+                Some(rustls::Error::InvalidCertificate(error)) if is_wrong_name(error) => {
+                    "; the name must be a subjectAltName of the certificate, unless bridge_insecure is true"
+                }
+                Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                    "; check bridge_cafile"
+                }
+                Some(rustls::Error::InvalidCertificate(CertificateError::Other(_))) => {
+                    "; the broker needs a certificate of X.509 version 3 that is not its CA's own"
+                }
+                _ => "",
+            };
+            Err(format!("the TLS handshake failed: {error}{advice}"))
+        }
+    }
+}
+
+async fn load(conf: &TlsConf) -> Result<Option<ClientConfig>, StartError> {
+    if !conf.is_enabled() {
+        return Ok(None);
+    }
+    let conf = conf.clone();
+    spawn_blocking(move || configure(&conf)).await.map_err(|_| StartError::Left)?.map(Some)
+}
+
+fn configure(conf: &TlsConf) -> Result<ClientConfig, StartError> {
+    let source =
+        conf.ca_file.as_deref().or(conf.ca_folder.as_deref()).unwrap_or("bridge_tls_use_os_certs".as_ref());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots(conf)?.into(), provider.clone()).build();
+    let verifier = verifier.map_err(|_| invalid(source)("it has no certificate of an authority"))?;
+    let versions = if conf.requires_tls13 { &[&rustls::version::TLS13] } else { rustls::DEFAULT_VERSIONS };
+    let builder = ClientConfig::builder_with_provider(provider.clone());
+    let builder = builder.with_protocol_versions(versions).map_err(invalid(source))?;
+    let builder = if conf.ignores_name {
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyName(verifier)))
+    } else {
+        builder.with_webpki_verifier(verifier)
+    };
+    let mut config = match conf.chain.as_ref().zip(conf.key.as_ref()) {
+        Some((chain, key)) => {
+            let identity = SingleCertAndKey::from(tls::identity(chain, key, &provider)?);
+            builder.with_client_cert_resolver(Arc::new(identity))
+        }
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols.extend(conf.alpn.clone().map(String::into_bytes));
+    Ok(config)
+}
+
+fn roots(conf: &TlsConf) -> Result<RootCertStore, StartError> {
+    let mut roots = RootCertStore::empty();
+    if let Some(path) = &conf.ca_file {
+        roots.add_parsable_certificates(tls::parse(path)?.certificates().map(|der| der.to_vec().into()));
+    }
+    if let Some(folder) = &conf.ca_folder {
+        folder.read_dir().map_err(invalid(folder))?;
+        roots.add_parsable_certificates(rustls_native_certs::load_certs_from_paths(None, Some(folder)).certs);
+    }
+    if conf.trusts_system {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    Ok(roots)
+}
+
+const fn is_wrong_name(error: &CertificateError) -> bool {
+    matches!(error, CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. })
+}
+
+/// Accepts a valid certificate for any name, as `bridge_insecure` asks. The name is the last thing that is verified.
+#[derive(Debug)]
+struct AnyName(Arc<WebPkiServerVerifier>);
+
+impl ServerCertVerifier for AnyName {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        issuers: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        match self.0.verify_server_cert(own, issuers, name, ocsp, now) {
+            Err(rustls::Error::InvalidCertificate(error)) if is_wrong_name(&error) => {
+                Ok(ServerCertVerified::assertion())
+            }
+            result => result,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}

@@ -1,0 +1,268 @@
+//! Bridges, by which a listener connects to other brokers.
+//!
+//! ```text
+//!  engine ◄─ pipe ─► Local ◄─► Relay ◄─► Remote ◄─ TCP, TLS ─► other broker
+//! ```
+//!
+//! A bridge is a client of both brokers, and stores nothing. It passes each packet on with its packet identifier, so a
+//! message is acknowledged only by the broker that gets it, and waits in the sender's session until then. The local
+//! session belongs to the mesh like any other, which lets another listener continue even a QoS 2 exchange.
+
+mod dial;
+mod local;
+mod relay;
+mod remote;
+mod wire;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mqtt_proto::v5::{Connect, LastWill};
+use mqtt_proto::{QoS, TopicName};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+pub(super) use self::dial::check;
+use self::local::Local;
+use self::relay::Relay;
+use self::remote::{HandshakeError, Remote};
+use super::shared::Shared;
+use crate::auth::PolicyId;
+use crate::codec::Version;
+use crate::mosquitto::bridge::BridgeConf;
+use crate::options::{BrokerOptions, Dialer};
+use crate::record::BridgeRecord;
+
+/// Interval at which a listener checks whether it is its turn.
+const TURN_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The longest time for a connection and its CONNACK.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The longest wait until a bridge's local session is stored.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Interval at which a bridge that uses a further address tries the first one again.
+const FAILBACK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Time after which a connection counts as stable, so that the delay before the next one starts over.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+
+pub(super) fn record(conf: &BridgeConf, wall_ms: u64) -> BridgeRecord {
+    BridgeRecord { name: conf.name.clone(), started_ms: wall_ms, host: host_name(), host_chosen_ms: wall_ms }
+}
+
+fn host_name() -> String {
+    #[cfg(unix)]
+    return rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    return std::env::var("COMPUTERNAME").unwrap_or_default();
+}
+
+/// Spawns the bridges' tasks. Their local sessions exist afterwards, so that they miss no message of a client.
+pub(super) async fn start(
+    shared: &Arc<Shared>,
+    policy: PolicyId,
+    options: &BrokerOptions,
+    tasks: &mut JoinSet<()>,
+) {
+    for conf in &options.conf.bridges {
+        let mut bridge = Bridge {
+            shared: shared.clone(),
+            policy,
+            conf: conf.clone(),
+            dialer: options.dialer.clone(),
+            is_private: conf.tries_private && conf.version == Version::V3,
+        };
+        let host = bridge.turn();
+        if let Some(host) = &host {
+            bridge.prepare(&bridge.names(host)).await;
+        }
+        tasks.spawn(async move { bridge.run(host).await });
+    }
+}
+
+struct Bridge {
+    shared: Arc<Shared>,
+    policy: PolicyId,
+    conf: BridgeConf,
+    dialer: Option<Dialer>,
+    /// Whether the CONNECT has Mosquitto's flag for bridges.
+    is_private: bool,
+}
+
+/// The names that depend on the host's.
+struct Names {
+    remote_id: String,
+    local_id: String,
+    /// The topic that shows whether the bridge is connected.
+    state: Option<TopicName>,
+}
+
+impl Bridge {
+    /// `prepared` is the host name for which the local session is prepared already.
+    async fn run(&mut self, mut prepared: Option<String>) {
+        loop {
+            let Some(host) = self.turn() else {
+                prepared = None;
+                sleep(TURN_INTERVAL).await;
+                continue;
+            };
+            let names = self.names(&host);
+            if prepared.take().as_ref() != Some(&host) {
+                self.prepare(&names).await;
+            }
+            let (shared, name) = (self.shared.clone(), self.conf.name.clone());
+            let turn_ended = async {
+                while shared.with(|engine| engine.bridges().turn(&name)).as_ref() == Some(&host) {
+                    sleep(TURN_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = turn_ended => {}
+                () = Box::pin(self.stay_connected(&names)) => {}
+            }
+        }
+    }
+
+    fn turn(&self) -> Option<String> {
+        self.shared.with(|engine| engine.bridges().turn(&self.conf.name))
+    }
+
+    /// The defaults are Mosquitto's, so that its sessions continue.
+    fn names(&self, host: &str) -> Names {
+        let conf = &self.conf;
+        let remote_id = conf.remote_id.clone().unwrap_or_else(|| format!("{host}.{}", conf.name));
+        let local_id = conf.local_id.clone().unwrap_or_else(|| format!("local.{remote_id}"));
+        let default_state = || format!("$SYS/broker/connection/{remote_id}/state").as_str().try_into().ok();
+        let state = if conf.notifies { conf.notification_topic.clone().or_else(default_state) } else { None };
+        Names { remote_id, local_id, state }
+    }
+
+    /// Subscribes locally, so that messages are queued until the other broker can be reached.
+    async fn prepare(&self, names: &Names) {
+        let prepare = async {
+            let local =
+                Local::connect(&self.shared, self.policy, &self.conf, self.local_connect(names)).await?;
+            local.subscribe_and_leave(&self.conf, names.state.as_ref()).await
+        };
+        if let Ok(Err(problem)) = timeout(PREPARE_TIMEOUT, Box::pin(prepare)).await {
+            tracing::warn!(bridge = self.conf.name, "an MQTT bridge cannot queue messages yet: {problem}");
+        }
+    }
+
+    /// Never returns.
+    async fn stay_connected(&mut self, names: &Names) {
+        let (mut index, mut delay, mut last_problem) = (0, self.conf.restart.0, String::new());
+        loop {
+            let (began, was_private) = (Instant::now(), self.is_private);
+            let (host, port) = self.conf.addresses[index].clone();
+            let (bridge, address) = (self.conf.name.clone(), format!("{host}:{port}"));
+            let problem = match timeout(CONNECT_TIMEOUT, self.connect(index, names)).await {
+                Ok(Ok(relay)) => {
+                    if !std::mem::take(&mut last_problem).is_empty() {
+                        tracing::warn!(bridge, address, "an MQTT bridge is connected again");
+                    }
+                    let problem = tokio::select! {
+                        biased;
+                        problem = relay.run() => problem,
+                        () = self.first_address_returned(index) => "its first address is reachable again".to_owned(),
+                    };
+                    if began.elapsed() >= STABLE_AFTER {
+                        delay = self.conf.restart.0;
+                    }
+                    index = if self.conf.is_round_robin { index + 1 } else { 0 };
+                    problem
+                }
+                Ok(Err(_)) if was_private != self.is_private => continue,
+                failed => {
+                    index += 1;
+                    failed.ok().and_then(Result::err).unwrap_or_else(|| "there is no answer".to_owned())
+                }
+            };
+            if problem != last_problem {
+                tracing::warn!(bridge, address, "an MQTT bridge is down, and will try again: {problem}");
+                last_problem = problem;
+            }
+            index %= self.conf.addresses.len();
+            if index == 0 || self.conf.is_round_robin {
+                sleep(delay).await;
+                delay = self.conf.restart.1.min(2 * delay);
+            }
+        }
+    }
+
+    async fn first_address_returned(&self, index: usize) {
+        if index == 0 || self.conf.is_round_robin {
+            return std::future::pending().await;
+        }
+        loop {
+            sleep(FAILBACK_INTERVAL).await;
+            let dialed = timeout(CONNECT_TIMEOUT, dial::open(&self.conf, 0, self.dialer.as_ref())).await;
+            if matches!(dialed, Ok(Ok(_))) {
+                return;
+            }
+        }
+    }
+
+    async fn connect(&mut self, index: usize, names: &Names) -> Result<Relay, String> {
+        let stream = dial::open(&self.conf, index, self.dialer.as_ref()).await?;
+        let mut remote = Remote::new(stream, self.conf.version, super::packet_max(self.shared.mesh()));
+        let connack = match remote.connect(self.remote_connect(names), self.is_private).await {
+            Ok(connack) => connack,
+            Err(HandshakeError::Version) if self.is_private => {
+                self.is_private = false;
+                return Err("the other broker is no Mosquitto".to_owned());
+            }
+            Err(HandshakeError::Version) => {
+                return Err(
+                    "the other broker refuses the MQTT version: see bridge_protocol_version".to_owned()
+                );
+            }
+            Err(HandshakeError::Closed) if self.is_private => {
+                return Err("the other broker closes the connection: check that the port takes TLS if the bridge uses \
+                            it, and set try_private false unless the broker is a Mosquitto"
+                    .to_owned());
+            }
+            Err(HandshakeError::Closed) => {
+                return Err(
+                    "the other broker closes the connection: check whether its port takes TLS".to_owned()
+                );
+            }
+            Err(HandshakeError::Other(problem)) => return Err(problem),
+        };
+        let mut connect = self.local_connect(names);
+        connect.properties.receive_max = connack.properties.receive_max;
+        connect.last_will = names.state.clone().map(state_will);
+        let local = Local::connect(&self.shared, self.policy, &self.conf, connect).await?;
+        Relay::new(local, remote, (&self.conf, names.state.as_ref()), &connack)
+    }
+
+    fn local_connect(&self, names: &Names) -> Connect {
+        let is_clean = self.conf.is_locally_clean.unwrap_or(self.conf.is_clean);
+        let mut connect =
+            Connect { clean_start: is_clean, ..Connect::new(names.local_id.as_str().into(), 0) };
+        connect.properties.session_expiry_interval = (!is_clean).then_some(u32::MAX);
+        connect
+    }
+
+    fn remote_connect(&self, names: &Names) -> Connect {
+        let conf = &self.conf;
+        let mut connect = Connect::new(names.remote_id.as_str().into(), conf.keep_alive_s);
+        connect.clean_start = conf.is_clean;
+        connect.username = conf.user.as_deref().map(Into::into);
+        connect.password = conf.password.clone().map(|password| password.0);
+        connect.properties.session_expiry_interval =
+            conf.session_expiry_s.or((!conf.is_clean).then_some(u32::MAX));
+        connect.properties.max_packet_size = super::packet_max(self.shared.mesh()).try_into().ok();
+        if let Some(topic) = names.state.clone().filter(|_| !conf.notifies_only_locally) {
+            connect.last_will = Some(LastWill { retain: conf.sends_retain, ..state_will(topic) });
+        }
+        connect
+    }
+}
+
+fn state_will(topic: TopicName) -> LastWill {
+    LastWill { retain: true, ..LastWill::new(QoS::Level1, topic, "0".into()) }
+}

@@ -1,0 +1,235 @@
+//! The passing of packets between the two connections of a bridge.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::task::Poll;
+
+use bytes::Buf as _;
+use mqtt_proto::v5::{
+    Connack, Packet, Puback, Publish, Pubrec, PubrecReasonCode, RetainHandling, Subscribe,
+    SubscriptionOptions, Unsubscribe,
+};
+use mqtt_proto::{Pid, QoS, QosPid, TopicFilter, TopicName};
+use tokio::time::sleep_until;
+
+use super::local::{self, Local};
+use super::remote::{Remote, SendError};
+use crate::mosquitto::bridge::BridgeConf;
+use crate::mosquitto::rule::{self, Direction, Rule};
+
+/// Unsent bytes for one side at which the other side is no longer read.
+const OUTPUT_MAX: usize = 1 << 20;
+
+pub(super) struct Relay {
+    local: Local,
+    remote: Remote,
+    name: String,
+    rules: Vec<Rule>,
+    sends_retain: bool,
+    /// The filters of the subscriptions that the other broker has yet to answer.
+    subscribing: BTreeMap<Pid, TopicFilter>,
+    /// Whether the next local message waits, because a request has its packet identifier.
+    is_blocked: bool,
+}
+
+impl Relay {
+    /// Subscribes at both brokers, and reports in the topic `state` that the bridge is connected.
+    pub(super) fn new(
+        local: Local,
+        remote: Remote,
+        (conf, state): (&BridgeConf, Option<&TopicName>),
+        Connack { session_present, properties, .. }: &Connack,
+    ) -> Result<Self, String> {
+        local.shared.with(|engine| {
+            engine.gauges().bridges += 1;
+            if !session_present {
+                engine.bridges().forget_inbound(local.id());
+            }
+        });
+        let mut relay = Self {
+            local,
+            remote,
+            name: conf.name.clone(),
+            rules: conf.rules.clone(),
+            sends_retain: conf.sends_retain && properties.retain_available != Some(false),
+            subscribing: BTreeMap::new(),
+            is_blocked: false,
+        };
+        let qos_max = properties.max_qos.unwrap_or(QoS::Level2);
+        relay.local.subscribe(conf, qos_max, RetainHandling::SendAtSubscribe);
+        // Sessions count up from 1, so these identifiers are rarely in use.
+        let mut pid = Pid::default();
+        let is_incoming = |filter: &TopicFilter| {
+            conf.rules.iter().any(|rule| rule.applies(Direction::In) && rule.source(Direction::In) == filter)
+        };
+        for rule in &conf.rules {
+            let filter = rule.source(Direction::In).clone();
+            pid -= 1;
+            if rule.applies(Direction::In) {
+                let no_local = !filter.is_shared();
+                let options = SubscriptionOptions {
+                    no_local,
+                    retain_as_published: true,
+                    ..SubscriptionOptions::new(rule.qos)
+                };
+                relay.subscribing.insert(pid, filter.clone());
+                relay.request(pid, Subscribe::new(pid, vec![(filter, options)]).into())?;
+            } else if conf.unsubscribes && !is_incoming(&filter) {
+                relay.request(pid, Unsubscribe::new(pid, vec![filter]).into())?;
+            }
+        }
+        if let Some(topic) = state {
+            let connected =
+                Publish { retain: true, ..Publish::new(QosPid::Level0, topic.clone(), "1".into()) };
+            relay.local.send(connected.clone());
+            if !conf.notifies_only_locally {
+                relay.send(Publish { retain: relay.sends_retain, ..connected }.into())?;
+            }
+        }
+        Ok(relay)
+    }
+
+    /// Runs until a connection fails, and returns why.
+    pub(super) async fn run(mut self) -> String {
+        loop {
+            if let Err(problem) = self.step().await {
+                return problem;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    async fn step(&mut self) -> Result<(), String> {
+        while let Some(packet) = self.remote.receive()? {
+            self.on_remote(packet)?;
+        }
+        self.is_blocked = false;
+        while !self.is_blocked
+            && let Some((packet, len)) = self.local.peek()?
+        {
+            self.on_local(packet)?;
+            if !self.is_blocked {
+                self.local.wire.input.advance(len);
+            }
+        }
+        let reads_local = !self.is_blocked && self.remote.wire.output.len() < OUTPUT_MAX;
+        let reads_remote = self.local.wire.output.len() < OUTPUT_MAX;
+        let deadline = self.remote.deadline();
+        let progress = poll_fn(|cx| {
+            let remote = self.remote.wire.poll(cx, reads_remote).map_err(|error| match error.kind() {
+                std::io::ErrorKind::UnexpectedEof => "the other broker has closed the connection".to_owned(),
+                _ => error.to_string(),
+            })?;
+            let local = self.local.wire.poll(cx, reads_local).map_err(|_| local::CLOSED.to_owned())?;
+            if remote.is_ready() || local.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        });
+        let timer = async {
+            match deadline {
+                Some(deadline) => sleep_until(deadline).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = timer => self.remote.on_timeout(reads_remote),
+            result = progress => result,
+        }
+    }
+
+    fn on_remote(&mut self, packet: Packet) -> Result<(), String> {
+        match &packet {
+            Packet::Publish(publish) => {
+                // The engine refuses and reports a topic that is too long.
+                let mapped = rule::map(&self.rules, Direction::In, &publish.topic_name);
+                let mut publish =
+                    Publish { topic_name: mapped.unwrap_or(publish.topic_name.clone()), ..publish.clone() };
+                publish.properties.subscription_id = None;
+                self.local.send(publish);
+                return Ok(());
+            }
+            Packet::Suback(suback) => {
+                let filter = self.subscribing.remove(&suback.pid);
+                if let Some((filter, code)) =
+                    filter.zip(suback.topics.first()).filter(|(_, code)| **code as u8 >= 0x80)
+                {
+                    let (bridge, filter) = (&self.name, &*filter);
+                    tracing::warn!(
+                        bridge,
+                        "the other broker refuses the subscription to {filter:?}: {code:?}"
+                    );
+                }
+                return Ok(());
+            }
+            Packet::Disconnect(disconnect) => {
+                return Err(format!("the other broker disconnects with {:?}", disconnect.reason_code));
+            }
+            Packet::Puback(Puback { reason_code: code, .. }) if *code as u8 >= 0x80 => {
+                self.report_loss(format_args!("the other broker refuses it with {code:?}"));
+            }
+            Packet::Pubrec(Pubrec { reason_code: code, .. }) if *code as u8 >= 0x80 => {
+                self.report_loss(format_args!("the other broker refuses it with {code:?}"));
+            }
+            _ => {}
+        }
+        self.local.send(packet);
+        Ok(())
+    }
+
+    fn on_local(&mut self, packet: Packet) -> Result<(), String> {
+        match packet {
+            Packet::Publish(publish) => self.forward(publish),
+            // The engine has logged the subscriptions that it refuses.
+            Packet::Suback(_) => Ok(()),
+            Packet::Disconnect(disconnect) => Err(format!("{}: {:?}", local::CLOSED, disconnect.reason_code)),
+            acknowledgement => self.send(acknowledgement),
+        }
+    }
+
+    fn forward(&mut self, publish: Publish) -> Result<(), String> {
+        let (qos_pid, topic) = (publish.qos_pid, publish.topic_name.clone());
+        if qos_pid.pid().is_some_and(|pid| !self.remote.reserve(pid)) {
+            self.is_blocked = true;
+            return Ok(());
+        }
+        let retain = publish.retain && self.sends_retain;
+        let problem = match rule::map(&self.rules, Direction::Out, &topic) {
+            Some(topic_name) => match self.remote.send(Publish { topic_name, retain, ..publish }.into()) {
+                Ok(()) => return Ok(()),
+                Err(SendError::TooLarge) => "exceeds the other broker's Maximum Packet Size",
+                Err(SendError::Failed(problem)) => return Err(problem),
+            },
+            None => "has no valid topic at the other broker",
+        };
+        self.report_loss(format_args!("the one on {:?} {problem}", &*topic));
+        match qos_pid {
+            QosPid::Level0 => return Ok(()),
+            QosPid::Level1(pid) => self.local.send(Puback::new_success(pid)),
+            QosPid::Level2(pid) => self.local.send(Pubrec::new(pid, PubrecReasonCode::UnspecifiedError)),
+        }
+        qos_pid.pid().into_iter().for_each(|pid| self.remote.release(pid));
+        Ok(())
+    }
+
+    fn request(&mut self, pid: Pid, packet: Packet) -> Result<(), String> {
+        self.remote.reserve(pid);
+        self.send(packet)
+    }
+
+    fn send(&mut self, packet: Packet) -> Result<(), String> {
+        self.remote.send(packet).map_err(|error| match error {
+            SendError::TooLarge => "a request exceeds the other broker's Maximum Packet Size".to_owned(),
+            SendError::Failed(problem) => problem,
+        })
+    }
+
+    fn report_loss(&self, cause: std::fmt::Arguments<'_>) {
+        let cause = format!("the bridge {:?} cannot pass on a message: {cause}", self.name);
+        self.local.shared.with(|engine| engine.on_loss(1, &cause));
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.local.shared.with(|engine| engine.gauges().bridges -= 1);
+    }
+}

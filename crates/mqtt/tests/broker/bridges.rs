@@ -1,0 +1,137 @@
+//! Tests of bridges from listeners to another broker, which is a listener in a mesh of its own.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use mqtt_proto::QoS::{Level0, Level1, Level2};
+use peerchannel::store::SimulatedDisk;
+use peerchannel_mqtt::BrokerOptions;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::client::{Client, clean, persistent, text};
+use crate::site::{Listener, Site, alone, configured, numbers, wait};
+
+const VERSIONS: [&str; 2] = ["mqttv311", "mqttv50"];
+
+/// The other broker, and the connections to it. They are `None` while it is unreachable.
+struct Far {
+    broker: Listener,
+    connections: Mutex<Option<JoinSet<()>>>,
+}
+
+impl Far {
+    async fn start() -> Arc<Self> {
+        Arc::new(Self { broker: alone().await, connections: Mutex::new(Some(JoinSet::new())) })
+    }
+
+    fn set_reachable(&self, is_reachable: bool) {
+        *self.connections.lock().unwrap() = is_reachable.then(JoinSet::new);
+    }
+
+    fn bridge(self: &Arc<Self>, version: &str, rules: &str) -> BrokerOptions {
+        let far = self.clone();
+        let text = format!(
+            "connection far\naddress far\nremote_clientid home\nrestart_timeout 1\nbridge_protocol_version {version}\n{rules}"
+        );
+        configured(&text).dial_with(move || {
+            let ((near, mut inner), (mut outer, served)) = (tokio::io::duplex(64), tokio::io::duplex(64));
+            let mut connections = far.connections.lock().unwrap();
+            connections
+                .as_mut()?
+                .spawn(async move { _ = tokio::io::copy_bidirectional(&mut inner, &mut outer).await });
+            far.broker.serve(served, "bridge");
+            Some(near)
+        })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_cross_once_with_their_prefixes_and_retain_flags() {
+    for version in VERSIONS {
+        let (mut site, far) = (Site::new(), Far::start().await);
+        let near =
+            site.listener_with(None, far.bridge(version, "topic # both 1 here/ there/\ntopic up out")).await;
+        let mut local = Client::subscriber(&near, clean("local"), "#", Level1).await;
+        let mut remote = Client::subscriber(&far.broker, clean("remote"), "#", Level1).await;
+        local.retain("here/a", "1").await;
+        local.publish("private", "2", Level1).await;
+        local.publish("up", "3", Level0).await;
+        wait(1).await;
+        remote.publish("there/b", "4", Level1).await;
+        remote.publish("up", "5", Level1).await;
+        assert_eq!(local.rest().await, ["1", "2", "3", "4"], "{version}");
+        assert_eq!(remote.rest().await, ["1", "3", "4", "5"], "{version}");
+        let retained = Client::subscriber(&far.broker, clean(""), "#", Level0).await.receive().await;
+        assert_eq!((&*retained.topic_name, text(&retained).as_str()), ("there/a", "1"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn state_is_shown_at_both_brokers() {
+    let (mut site, far) = (Site::new(), Far::start().await);
+    let near = site.listener_with(None, far.bridge(VERSIONS[0], "topic a")).await;
+    let topic = "$SYS/broker/connection/home/state";
+    let local = Client::subscriber(&near, clean(""), topic, Level1).await;
+    let remote = Client::subscriber(&far.broker, clean(""), topic, Level1).await;
+    // Pings keep an idle connection open.
+    wait(600).await;
+    assert_eq!(near.stats().bridges, 1);
+    far.set_reachable(false);
+    for mut client in [local, remote] {
+        assert_eq!(client.rest().await, ["1", "0"]);
+    }
+    assert_eq!(near.stats().bridges, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn qos2_messages_cross_once_through_outages_and_a_failover() {
+    for version in VERSIONS {
+        let (mut site, far) = (Site::new(), Far::start().await);
+        let options = far.bridge(version, "topic up out 2\ntopic down in 2");
+        let first = site.listener_with(Some(SimulatedDisk::default()), options.clone()).await;
+        let second = site.listener_with(Some(SimulatedDisk::default()), options).await;
+        let mut readers = [
+            Client::subscriber(&second, persistent("reader"), "down", Level2).await,
+            Client::subscriber(&far.broker, persistent("reader"), "up", Level2).await,
+        ];
+        let mut local = Client::connect(&second, clean("local")).await;
+        let mut remote = Client::connect(&far.broker, clean("remote")).await;
+        assert_eq!((first.stats().bridges, second.stats().bridges), (1, 0));
+        let mut first = Some(first);
+        for round in 0..20 {
+            for number in numbers(3 * round..3 * round + 3) {
+                local.publish("up", number.clone(), Level2).await;
+                remote.publish("down", number, Level2).await;
+            }
+            // Cuts the connection at another step of the exchanges in each round.
+            sleep(Duration::from_millis(3 * round as u64)).await;
+            if let Some(first) = first.take_if(|_| round == 13) {
+                site.kill(first);
+            }
+            far.set_reachable(round % 4 != 0);
+            wait(3).await;
+        }
+        wait(60).await;
+        for reader in &mut readers {
+            assert_eq!(reader.rest().await, numbers(0..60), "{version}");
+        }
+        assert_eq!((second.stats().bridges, second.stats().lost), (1, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_wait_from_the_first_start_and_across_a_restart() {
+    let (mut site, far) = (Site::new(), Far::start().await);
+    far.set_reachable(false);
+    let options = far.bridge(VERSIONS[0], "topic up out 1");
+    let near = site.listener_with(Some(SimulatedDisk::default()), options.clone()).await;
+    let mut remote = Client::subscriber(&far.broker, clean("remote"), "up", Level1).await;
+    let mut local = Client::connect(&near, clean("local")).await;
+    for number in numbers(0..1000) {
+        local.publish("up", number, Level1).await;
+    }
+    let _near = site.listener_with(site.kill(near), options).await;
+    far.set_reachable(true);
+    assert_eq!(remote.rest().await, numbers(0..1000));
+}
