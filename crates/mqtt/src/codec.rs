@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use mqtt_proto::v5::{self, ConnectReasonCode, DisconnectReasonCode, ErrorV5, Packet, SubscribeReasonCode};
-use mqtt_proto::{Error, Pid, PollHeader, QoS, v3};
+use mqtt_proto::{Error, Pid, PollHeader, QoS, QosPid, v3};
 
 /// The bit that a Mosquitto bridge sets in the protocol level.
 const BRIDGE: u8 = 0x80;
@@ -157,6 +157,30 @@ impl Frame {
             Version::V5 => self.decode_as::<v5::Header>(&body).and_then(check_strings),
             Version::V3 => self.decode_as::<v3::Header>(&body).and_then(upgrade),
         }
+    }
+
+    /// Returns the topic, the QoS and the packet identifier of a PUBLISH, and what `bytes` has of the rest.
+    pub(crate) fn publish_head(self, bytes: &[u8]) -> Option<(&[u8], QosPid, &[u8])> {
+        let (len, rest) = bytes.get(self.header_len..self.len.min(bytes.len()))?.split_first_chunk()?;
+        let (topic, rest) = rest.split_at_checked(u16::from_be_bytes(*len).into())?;
+        let with_pid = match self.control >> 1 & 3 {
+            0 => return Some((topic, QosPid::Level0, rest)),
+            1 => QosPid::Level1,
+            _ => QosPid::Level2,
+        };
+        let (pid, rest) = rest.split_first_chunk()?;
+        Some((topic, with_pid(u16::from_be_bytes(*pid).try_into().ok()?), rest))
+    }
+
+    /// Decodes a PUBLISH of MQTT 5 without its properties. Other brokers pass on invalid ones.
+    pub(crate) fn salvage(self, bytes: &[u8]) -> Option<v5::Publish> {
+        let (topic, qos_pid, rest) = self.publish_head(bytes)?;
+        // The properties have a length like that of a packet.
+        let length = [&[0], &rest[..rest.len().min(4)]].concat();
+        let payload = rest.get(Self::parse(&length).ok()??.len - 1..)?;
+        let topic = str::from_utf8(topic).ok()?.try_into().ok()?;
+        let (dup, retain) = (self.control & 8 != 0, self.control & 1 != 0);
+        Some(v5::Publish { dup, retain, ..v5::Publish::new(qos_pid, topic, payload.to_vec().into()) })
     }
 
     fn decode_as<H: PollHeader>(self, body: &[u8]) -> Result<H::Packet, Fault>

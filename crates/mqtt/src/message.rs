@@ -20,7 +20,7 @@ pub(crate) const RETAINED_KEY: &[u8] = b"retained";
 
 /// The header that every message from an MQTT client has.
 pub(crate) const QOS: &str = "mqtt-qos";
-const TOPIC: &str = "mqtt-topic";
+pub(crate) const TOPIC: &str = "mqtt-topic";
 const CLIENT: &str = "mqtt-client";
 const RECIPIENT: &str = "mqtt-to";
 const ORDER: &str = "mqtt-order";
@@ -100,6 +100,9 @@ pub(crate) struct Publication<'a> {
     pub(crate) recipient: Option<Arc<str>>,
     /// Whether the open batch waits until the message is stored.
     pub(crate) is_confirmed: bool,
+    /// Whether the client is catching up with its own queue. A full store takes its messages all the same, because a
+    /// refusal could disconnect the client that is making room.
+    pub(crate) is_from_reader: bool,
 }
 
 impl Publication<'_> {
@@ -314,6 +317,7 @@ mod tests {
             exchange: None,
             recipient: None,
             is_confirmed: true,
+            is_from_reader: false,
         }
         .headers(channel)
         .unwrap();

@@ -50,6 +50,16 @@ impl RoutedSocket {
         Arc::downgrade(&self.refusals)
     }
 
+    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.refusals.read();
+        match self.socket.try_send(transmit) {
+            // After a queued error, tokio reports the socket as writable for good, so quinn would spin. A loss slows
+            // the connection down instead.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock && self.refusals.is_enabled() => Ok(()),
+            result => result,
+        }
+    }
+
     fn poll_relays(
         &self,
         datagrams: &mut mpsc::Receiver<Received>,
@@ -98,15 +108,14 @@ impl AsyncUdpSocket for RoutedSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.refusals.read();
         if !is_virtual(transmit.destination) {
-            return self.socket.try_send(transmit);
+            return self.send(transmit);
         }
         let Some(tunnel) = self.routes.tunnel(transmit.destination) else { return Ok(()) };
         let outlets = tunnel.outlets();
         if let Some(direct) = outlets.direct {
             let destination = in_family_of(self.local_address, direct);
-            self.socket.try_send(&Transmit { destination, src_ip: None, ..transmit.clone() })?;
+            self.send(&Transmit { destination, src_ip: None, ..transmit.clone() })?;
         }
         if let Some(send) = outlets.relay {
             let segment = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);

@@ -273,3 +273,43 @@ fn sighup_stops_a_listener_only_if_its_terminal_has_closed() {
     terminal.crash();
     eventually("the listener stops", ONLINE, || TcpStream::connect(&address).is_err());
 }
+
+#[test]
+fn bridge_exchanges_messages_with_mosquitto() {
+    let is_installed = |program: &&str| Command::new(program).arg("-h").output().is_ok();
+    let Some(program) = ["mosquitto", "/usr/sbin/mosquitto"].into_iter().find(is_installed) else {
+        return skip("bridge_exchanges_messages_with_mosquitto", "mosquitto is not installed");
+    };
+    let place = Place::open();
+    // The reservation itself holds the TCP port at 127.0.0.1.
+    let far_port = place.reserve_address().rsplit(':').next().unwrap().to_owned();
+    let conf = format!(
+        "listener 0 127.0.0.1\nallow_anonymous true\nconnection far\naddress 127.0.0.2:{far_port}\nrestart_timeout 1\n\
+         topic # both 2 here/ there/\n"
+    );
+    let conf = place.secret("mosquitto.conf", &conf);
+    let listener = Proc::start("mqtt", command(&["--mosquitto-conf", conf.to_str().unwrap()]));
+    let port = &ports(&listener)[0];
+    run(client("mosquitto_pub", port, &["-q", "2", "-t", "here/a", "-m", "up"]), "", ONLINE).expect(0, &[]);
+    listener.wait_stderr("an MQTT bridge is down", ONLINE);
+
+    // Mosquitto's own bridge returns the message under another topic.
+    let conf = format!(
+        "listener {far_port} 127.0.0.2\nallow_anonymous true\nconnection echo\naddress 127.0.0.1:{port}\n\
+         topic a out 2 there/ echoed/\n"
+    );
+    let mut reader = client("mosquitto_sub", port, &["-t", "+/+", "-F", r#"{"event":"%t %p"}"#]);
+    reader.args(["-q", "2"]);
+    assert!(is_accepted(&retain(port, "reader/ready", &[])));
+    let reader = Proc::start("mosquitto_sub", reader);
+    reader.wait("reader/ready reader/ready", ONLINE);
+    let mut far = Command::new(program);
+    far.arg("-c").arg(place.secret("far.conf", &format!("user root\n{conf}")));
+    let _far = Proc::start("mosquitto", far);
+    reader.wait("echoed/a up", ONLINE);
+    let mut publish = Command::new("mosquitto_pub");
+    publish.args(["-h", "127.0.0.2", "-p", &far_port, "-q", "2", "-r", "-t", "there/b", "-m", "down"]);
+    run(publish, "", ONLINE).expect(0, &[]);
+    reader.wait("here/b down", ONLINE);
+    assert!(reader.all("here/a up").is_empty());
+}

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use mqtt_proto::QoS;
 use mqtt_proto::v5::Publish;
+use peerchannel::channel::{ChannelName, Channels};
 use peerchannel::{Channel, History};
 use tokio::time::sleep;
 
@@ -20,6 +21,7 @@ use crate::message::{Position, RETAINED_KEY, unix_ms};
 use crate::mosquitto::database::{self, Database, SavedSession};
 use crate::options::StartError;
 use crate::record::{FlightRecord, IMPORTS_PREFIX, SessionRecord};
+use crate::topic::OVERFLOW_CHANNEL;
 
 /// Bytes after which the import waits until they are stored. Each message counts [`MESSAGE_BYTES`] more.
 const UNSTORED_MAX: usize = 2 << 20;
@@ -88,7 +90,16 @@ struct Importer<'a> {
 
 impl Importer<'_> {
     async fn import(&mut self, database: Database) -> Result<Tally, String> {
-        let mut tally = Tally::default();
+        let mesh = self.shared.mesh();
+        let is_kept =
+            ChannelName::new(OVERFLOW_CHANNEL).is_ok_and(|name| mesh.has_archive_for(&Channels::One(name)));
+        if mesh.store_status().is_some()
+            && !is_kept
+            && database.sessions.values().any(|it| !it.queue.is_empty())
+        {
+            return Err(format!("its queues would not be stored: add --keep '{OVERFLOW_CHANNEL}'"));
+        }
+        let (mut tally, epoch) = (Tally::default(), mesh.epoch());
         for message in database.retained {
             if self.shared.with(|engine| engine.import().has_retained(&message.topic_name)) {
                 tally.existing += 1;
@@ -97,7 +108,7 @@ impl Importer<'_> {
                 tally.retained += 1;
             }
         }
-        let beginning = self.shared.with(|engine| engine.import().begin_sessions());
+        let beginning = self.shared.with(|engine| engine.import().begin_sessions(mesh.epoch() != epoch));
         let (mut records, mut unreleased) = (Vec::new(), Vec::new());
         for (client_id, mut session) in database.sessions {
             if self.shared.with(|engine| engine.import().has_session(&client_id)) {

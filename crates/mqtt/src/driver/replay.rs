@@ -71,7 +71,7 @@ async fn read(shared: &Shared, replay: &Replay) -> Option<()> {
         if is_hasty && is_loss(shared, replay, &item) {
             return None;
         }
-        let converted = convert(shared, replay, item, &mut lacks_archive);
+        let converted = convert(shared, replay, &item, &mut lacks_archive);
         bytes += converted.as_ref().map_or(0, Message::size);
         window.extend(converted);
         if window.len() >= WINDOW_MAX || bytes >= WINDOW_BYTES_MAX {
@@ -104,20 +104,20 @@ async fn pass_on(shared: &Shared, replay: &Replay, mut history: Subscription) ->
     loop {
         let first = history.next().await?;
         let items = std::iter::once(first).chain(std::iter::from_fn(|| history.try_next()).take(BATCH_MAX));
-        let messages = items.filter_map(|item| convert(shared, replay, item, &mut false)).collect();
+        let messages = items.filter_map(|item| convert(shared, replay, &item, &mut false)).collect();
         deliver(shared, replay, restore_order(messages)).await?;
     }
 }
 
 /// Returns the message of an item if a session may need it, and reports a loss unless an archive may yet repair it.
-fn convert(shared: &Shared, replay: &Replay, item: Incoming, lacks_archive: &mut bool) -> Option<Message> {
-    if let Incoming::Message(message) = &item {
+fn convert(shared: &Shared, replay: &Replay, item: &Incoming, lacks_archive: &mut bool) -> Option<Message> {
+    if let Incoming::Message(message) = item {
         message.id().inspect(|id| shared.with(|engine| engine.on_message_id(id)));
         return Message::from_history(message).filter(|message| message.qos > mqtt_proto::QoS::Level0);
     }
-    *lacks_archive |= rebase::lacks_archive(shared.mesh(), &item);
-    if is_loss(shared, replay, &item) {
-        shared.with(|engine| feed::report(engine, &item));
+    *lacks_archive |= rebase::lacks_archive(shared.mesh(), item);
+    if is_loss(shared, replay, item) {
+        shared.with(|engine| feed::report(engine, item));
     }
     None
 }

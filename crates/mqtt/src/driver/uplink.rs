@@ -94,6 +94,7 @@ impl Uplink for MeshUplink {
                 .map_err(|missing| refusal(&missing.into()))?;
         }
         if publication.is_confirmed
+            && !publication.is_from_reader
             && let Some(hold) = self.refused.as_ref().and_then(|holds| holds.oldest(&packet.topic_name))
         {
             return Err(Rejection::Full(format!(

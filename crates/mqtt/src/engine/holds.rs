@@ -72,16 +72,23 @@ impl peerchannel::store::Holds for HoldIndex {
         headers: &mut dyn FnMut() -> Vec<Headers>,
     ) -> Option<u64> {
         let channel = channel.as_str();
-        let hold_on = |topic: &str| {
-            self.oldest(topic)
-                .filter(|hold| hold.since_ms <= stored_ms.saturating_add(CLOCK_MARGIN_MS))
-                .map(Hold::id)
+        let covering = |hold: Option<&Hold>| {
+            hold.filter(|hold| hold.since_ms <= stored_ms.saturating_add(CLOCK_MARGIN_MS)).map(Hold::id)
         };
         // Most channels are their topics, so that no headers need to be read to rule out a hold.
-        if channel.starts_with('$') || (!topic::is_reserved(channel) && hold_on(channel).is_none()) {
+        let is_topic = !topic::is_reserved(channel);
+        if channel.starts_with('$') || (is_topic && covering(self.oldest(channel)).is_none()) {
             return None;
         }
         let mut queued = headers().into_iter().filter(|headers| headers.get(message::QOS) != Some("0"));
-        queued.find_map(|headers| hold_on(message::topic_of(channel, &headers)))
+        queued.find_map(|headers| {
+            // In a sealed channel the topic is encrypted, and may be any.
+            let is_known = is_topic || headers.get(message::TOPIC).is_some();
+            covering(if is_known {
+                self.oldest(message::topic_of(channel, &headers))
+            } else {
+                self.holds.first()
+            })
+        })
     }
 }

@@ -24,6 +24,7 @@ pub(crate) struct Beginning {
     checkpoint: CheckpointRecord,
     last_publish: Position,
     wall_ms: u64,
+    skips_before_ms: u64,
 }
 
 impl<U: Uplink> Import<'_, U> {
@@ -45,11 +46,13 @@ impl<U: Uplink> Import<'_, U> {
         Ok(self.publisher.publish(self.cx, self.sessions, packet, sender)?.id)
     }
 
-    pub(crate) fn begin_sessions(&mut self) -> Beginning {
+    /// Messages of this listener's epoch are told apart by their order. `has_renewed` says that there was another.
+    pub(crate) fn begin_sessions(&mut self, has_renewed: bool) -> Beginning {
         Beginning {
             checkpoint: self.sessions.expect_persistent(),
             last_publish: self.publisher.position(),
             wall_ms: self.cx.now.wall_ms,
+            skips_before_ms: if has_renewed { self.cx.now.wall_ms } else { 0 },
         }
     }
 
@@ -64,6 +67,7 @@ impl<U: Uplink> Import<'_, U> {
             subscription.since_series = from.last_publish.series;
             subscription.since_number = from.last_publish.number;
             subscription.since_ms = from.wall_ms;
+            subscription.skips_before_ms = from.skips_before_ms;
         }
         let wanted = record.subscriptions.len();
         let id = self.sessions.import(self.cx, client_id, record, from.checkpoint.clone());

@@ -76,7 +76,7 @@ pub(crate) enum Rejection {
     Busy,
     /// [`Placement::Usual`] has no channel left.
     Crowded,
-    /// A budget is used up, so the message may succeed later.
+    /// The store holds too much for absent clients, so the message may succeed later.
     Full(String),
     /// The message exceeds the `message_size_limit` of a `mosquitto.conf`.
     Oversized(String),
@@ -93,6 +93,8 @@ pub(super) struct Sender {
     /// See [`Publication::recipient`].
     pub(super) recipient: Option<Arc<str>>,
     pub(super) is_import: bool,
+    /// See [`Publication::is_from_reader`].
+    pub(super) is_lagging: bool,
 }
 
 /// The result of a publish.
@@ -140,7 +142,7 @@ impl<U: Uplink> Publisher<U> {
         cx: &mut Context,
         sessions: &mut Sessions,
         packet: Publish,
-        Sender { client, retry, recipient, is_import }: Sender,
+        Sender { client, retry, recipient, is_import, is_lagging }: Sender,
     ) -> Result<Published, Rejection> {
         self.check(&packet)?;
         let is_ordered = packet.qos_pid.qos() > QoS::Level0 && sessions.has_seen_persistent();
@@ -155,6 +157,7 @@ impl<U: Uplink> Publisher<U> {
             retry_id: retry_id.map(|id| format!("{id:016x}")),
             exchange,
             recipient,
+            is_from_reader: is_lagging,
             is_confirmed: is_import || packet.qos_pid.qos() > QoS::Level0,
         };
         let accepted = match self.uplink.publish(&publication, placement) {
@@ -192,7 +195,7 @@ impl<U: Uplink> Publisher<U> {
                 "the payload exceeds the message_size_limit of {limit} bytes"
             )));
         } else if *retain && !self.retained.has_room(topic, payload.len()) {
-            return Err(Rejection::Full("there are too many retained messages: delete some".to_owned()));
+            (PubackReasonCode::QuotaExceeded, "there are too many retained messages: delete some".to_owned())
         } else {
             return Ok(());
         };

@@ -123,6 +123,7 @@ impl<U: Uplink> Request<'_, U> {
             packet.topic_name.clone(),
             session.subscriptions.has_no_local().then(|| session.client_id.clone()),
         );
+        let is_lagging = session.outbound.progress().is_some_and(Progress::is_lagging);
         let result = if !self.sessions.hub().allows(self.id, Access::Write, &topic) {
             Err(Rejection::Refused(PubackReasonCode::NotAuthorized, "the ACL denies writing".to_owned()))
         } else if retry.is_some_and(|(_, id)| self.publisher.is_published(id)) {
@@ -132,7 +133,7 @@ impl<U: Uplink> Request<'_, U> {
                 self.cx,
                 self.sessions,
                 packet,
-                Sender { client, retry, ..Sender::default() },
+                Sender { client, retry, is_lagging, ..Sender::default() },
             )
         };
         let (code, problem) = match &result {

@@ -134,6 +134,7 @@ mod tests {
     use mqtt_proto::QoS;
 
     use super::*;
+    use crate::engine::session::Options;
     use crate::topic;
 
     #[test]

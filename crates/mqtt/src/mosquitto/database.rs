@@ -127,9 +127,13 @@ impl Reader {
         };
         let mut encoded = Vec::new();
         delivery.encode(Version::V5, usize::MAX, &mut encoded);
-        let Packet::Publish(message) = Frame::parse(&encoded).ok()??.decode(&encoded, Version::V5).ok()?
-        else {
-            return None;
+        let frame = Frame::parse(&encoded).ok()??;
+        let message = if let Ok(Packet::Publish(message)) = frame.decode(&encoded, Version::V5) {
+            message
+        } else {
+            let message = frame.salvage(&encoded)?;
+            tracing::warn!(?topic, "a message is imported without its properties, which are invalid");
+            message
         };
         self.messages.insert(id, message);
         Some(())

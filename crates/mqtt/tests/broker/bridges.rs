@@ -6,6 +6,7 @@ use std::time::Duration;
 use mqtt_proto::QoS::{Level0, Level1, Level2};
 use peerchannel::store::SimulatedDisk;
 use peerchannel_mqtt::BrokerOptions;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -134,4 +135,27 @@ async fn messages_wait_from_the_first_start_and_across_a_restart() {
     let _near = site.listener_with(site.kill(near), options).await;
     far.set_reachable(true);
     assert_eq!(remote.rest().await, numbers(0..1000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn broker_of_mqtt_3_gets_twenty_messages_at_a_time_and_cannot_block_the_bridge() {
+    let (near, mut far) = tokio::io::duplex(4 << 20);
+    let near = Mutex::new(Some(near));
+    let options = configured("connection far\naddress far\nnotifications false\ntopic t both 1");
+    let listener =
+        Site::new().listener_with(None, options.dial_with(move || near.lock().unwrap().take())).await;
+    let mut client = Client::subscriber(&listener, clean("client"), "t", Level1).await;
+    // A CONNACK, a message of 2 MiB, one with a wildcard in its topic, and a valid one.
+    let large = [&b"\x32\x80\x80\x80\x01\0\x01t\0\x01"[..], &vec![0; (2 << 20) - 5]].concat();
+    let packets = [&b"\x20\x02\0\0"[..], &large, b"\x32\x05\0\x01#\0\x02", b"\x32\x07\0\x01t\0\x03ok"];
+    far.write_all(&packets.concat()).await.unwrap();
+    assert_eq!((client.rest().await, listener.stats().lost), (vec!["ok".to_owned()], 2));
+    for _ in 0..30 {
+        client.publish("t", "marker", Level1).await;
+    }
+    wait(1).await;
+    let mut sent = Vec::with_capacity(4096);
+    far.read_buf(&mut sent).await.unwrap();
+    let count = |part: &[u8]| sent.windows(part.len()).filter(|window| *window == part).count();
+    assert_eq!((count(b"\x40\x02\0"), count(b"marker")), (3, 20));
 }

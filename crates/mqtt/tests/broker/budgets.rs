@@ -117,3 +117,11 @@ async fn retained_messages_are_not_limited_by_the_share_of_latest_values() {
     let listener = site.restart(listener).await;
     assert_eq!(listener.stats().retained, 11);
 }
+
+#[tokio::test(start_paused = true)]
+async fn client_of_a_full_queue_may_publish_while_it_catches_up() {
+    let (listener, _publisher, accepted) = fill(&mut small_site()).await;
+    let mut reader = Client::resume(&listener, "absent").await;
+    reader.publish("bulk", "own", Level1).await;
+    assert_eq!(reader.rest().await.len(), accepted + 1);
+}

@@ -84,6 +84,18 @@ async fn import_replaces_nothing_and_is_not_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn message_with_invalid_properties_is_imported_without_them() {
+    let (mut site, folder) = (Site::new(), tempfile::tempdir().unwrap());
+    // The payload "on" is marked as UTF-8.
+    let mut database = DATABASE.to_vec();
+    let payload = database.windows(11).position(|window| window == b"mqtt/lampon").unwrap() + 9;
+    database[payload] = 0xff;
+    let listener = site.listener_with(None, importing(&folder, &database)).await;
+    let lamp = Client::subscriber(&listener, clean(""), "mqtt/lamp", Level1).await.receive().await;
+    assert_eq!((&*lamp.payload, lamp.properties.payload_is_utf8), (&b"\xffn"[..], None));
+}
+
+#[tokio::test(start_paused = true)]
 async fn unreadable_database_stops_the_start() {
     let (mut site, folder) = (Site::new(), tempfile::tempdir().unwrap());
     let mesh = site.join().standalone().await.unwrap();

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use peerchannel_store::{Changes, ClockReading, Disk as _, Limits, Log as _, Rules, SimulatedDisk, Store};
-use peerchannel_wire::{Channels, LoggedBatch};
+use peerchannel_store::{
+    Changes, ClockReading, Disk as _, Holds, Limits, Log as _, Rules, SimulatedDisk, Store,
+};
+use peerchannel_wire::{ChannelName, Channels, Headers, LoggedBatch};
 
 use crate::common::{
     batch, changes, disk_bytes, everything, history, holds, keep, on, open, scrub, seq, stream, values,
@@ -187,4 +189,33 @@ fn superseded_value_is_erased_from_disk_when_its_message_expires() {
         scrub(&store, now_ms);
     }
     assert!(holds(&folder, "current") && !holds(&folder, "former"));
+}
+
+/// Holds the channel `held`.
+#[derive(Debug)]
+struct OneChannel;
+
+impl Holds for OneChannel {
+    fn find(&self, channel: &ChannelName, _: u64, _: &mut dyn FnMut() -> Vec<Headers>) -> Option<u64> {
+        (channel.as_str() == "held").then_some(1)
+    }
+}
+
+#[test]
+fn held_messages_outlast_their_limit_a_restart_and_a_suspend_but_not_their_lease() {
+    let (disk, rules) = (SimulatedDisk::default(), keep("#", Limits::default().age(Duration::from_secs(1))));
+    let store = on(&disk, rules.clone());
+    let mut first =
+        changes([batch(&stream(1, "held"), 1, 0, &["held"]), batch(&stream(1, "other"), 1, 0, &["other"])]);
+    first.hold(std::sync::Arc::new(OneChannel), u64::MAX);
+    store.commit(&first, 1000).unwrap();
+    store.commit(&Changes::default(), 3_600_000).unwrap();
+    assert_eq!(history(&store), ["held"]);
+    drop(store);
+    let store = on(&disk, rules);
+    for second in 3601..4300 {
+        store.commit(&Changes::default(), 1000 * second).unwrap();
+        assert!(second > 4100 || history(&store) == ["held"], "{second}");
+    }
+    assert!(history(&store).is_empty());
 }

@@ -45,6 +45,10 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a bridge that uses a further address tries the first one again.
 const FAILBACK_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Messages in flight to a broker that cannot announce its limit. Mosquitto acknowledges and drops those beyond its
+/// `max_inflight_messages`, whose default this is.
+const V3_WINDOW: u16 = 20;
+
 /// Time after which a connection counts as stable, so that the delay before the next one starts over.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
@@ -233,7 +237,10 @@ impl Bridge {
             Err(HandshakeError::Other(problem)) => return Err(problem),
         };
         let mut connect = self.local_connect(names);
-        connect.properties.receive_max = connack.properties.receive_max;
+        connect.properties.receive_max = match self.conf.version {
+            Version::V3 => Some(V3_WINDOW),
+            Version::V5 => connack.properties.receive_max,
+        };
         connect.last_will = names.state.clone().map(state_will);
         let local = Local::connect(&self.shared, self.policy, &self.conf, connect).await?;
         Relay::new(local, remote, (&self.conf, names.state.as_ref()), &connack)

@@ -13,7 +13,7 @@ use mqtt_proto::{Pid, QoS, QosPid, TopicFilter, TopicName};
 use tokio::time::sleep_until;
 
 use super::local::{self, Local};
-use super::remote::{Remote, SendError};
+use super::remote::{Received, Remote, SendError};
 use crate::mosquitto::bridge::BridgeConf;
 use crate::mosquitto::rule::{self, Direction, Rule};
 
@@ -100,8 +100,13 @@ impl Relay {
     }
 
     async fn step(&mut self) -> Result<(), String> {
-        while let Some(packet) = self.remote.receive()? {
-            self.on_remote(packet)?;
+        while let Some(received) = self.remote.receive()? {
+            match received {
+                Received::Packet(packet) => self.on_remote(packet)?,
+                Received::Dropped { topic, problem } => {
+                    self.report_loss(format_args!("the one on {topic:?} {problem}"));
+                }
+            }
         }
         self.is_blocked = false;
         while !self.is_blocked
@@ -163,13 +168,7 @@ impl Relay {
             Packet::Disconnect(disconnect) => {
                 return Err(format!("the other broker disconnects with {:?}", disconnect.reason_code));
             }
-            Packet::Puback(Puback { reason_code: code, .. }) if *code as u8 >= 0x80 => {
-                self.report_loss(format_args!("the other broker refuses it with {code:?}"));
-            }
-            Packet::Pubrec(Pubrec { reason_code: code, .. }) if *code as u8 >= 0x80 => {
-                self.report_loss(format_args!("the other broker refuses it with {code:?}"));
-            }
-            _ => {}
+            _ => self.report_refusal(&packet, "the other broker"),
         }
         self.local.send(packet);
         Ok(())
@@ -181,7 +180,10 @@ impl Relay {
             // The engine has logged the subscriptions that it refuses.
             Packet::Suback(_) => Ok(()),
             Packet::Disconnect(disconnect) => Err(format!("{}: {:?}", local::CLOSED, disconnect.reason_code)),
-            acknowledgement => self.send(acknowledgement),
+            acknowledgement => {
+                self.report_refusal(&acknowledgement, "this listener");
+                self.send(acknowledgement)
+            }
         }
     }
 
@@ -220,6 +222,17 @@ impl Relay {
             SendError::TooLarge => "a request exceeds the other broker's Maximum Packet Size".to_owned(),
             SendError::Failed(problem) => problem,
         })
+    }
+
+    fn report_refusal(&self, acknowledgement: &Packet, broker: &str) {
+        let code = match acknowledgement {
+            Packet::Puback(puback) => puback.reason_code as u8,
+            Packet::Pubrec(pubrec) => pubrec.reason_code as u8,
+            _ => 0,
+        };
+        if code >= 0x80 {
+            self.report_loss(format_args!("{broker} refuses it with {code:#x}"));
+        }
     }
 
     fn report_loss(&self, cause: std::fmt::Arguments<'_>) {

@@ -7,9 +7,9 @@ use std::io;
 use std::time::Duration;
 
 use mqtt_proto::v5::{self, Connack, Connect, ConnectReasonCode, Packet, SubscribeReasonCode};
-use mqtt_proto::{Pid, Protocol, v3};
+use mqtt_proto::{Pid, Protocol, QosPid, v3};
 use mqtt_protocol_core::mqtt as client;
-use mqtt_protocol_core::mqtt::connection::{ConnectionOptions, Event, TimerKind};
+use mqtt_protocol_core::mqtt::connection::{Event, TimerKind};
 use mqtt_protocol_core::mqtt::packet::{GenericPacketTrait as _, v3_1_1, v5_0};
 use mqtt_protocol_core::mqtt::result_code::MqttError;
 use tokio::time::Instant;
@@ -20,6 +20,9 @@ use crate::driver::connection::Stream;
 
 /// Maximum size of a CONNACK in bytes.
 const CONNACK_MAX: usize = 256 << 10;
+
+/// Bytes within which a PUBLISH has its packet identifier.
+const HEAD_MAX: usize = 5 + 2 + 65_535 + 2;
 
 pub(super) enum HandshakeError {
     /// The broker refuses the protocol level.
@@ -35,10 +38,23 @@ pub(super) enum SendError {
     Failed(String),
 }
 
+#[expect(clippy::large_enum_variant, reason = "it is returned, not stored")]
+pub(super) enum Received {
+    Packet(Packet),
+    /// A message that was acknowledged although it cannot be passed on, or it would block the bridge for good.
+    Dropped {
+        topic: String,
+        problem: &'static str,
+    },
+}
+
 pub(super) struct Remote {
     pub(super) wire: Wire,
     client: client::Connection<client::role::Client>,
     version: Version,
+    packet_max: usize,
+    /// Bytes of a dropped message that have yet to be discarded.
+    discarding: usize,
     /// The packet identifiers whose PUBREL was sent.
     releasing: BTreeSet<u16>,
     ping_at: Option<Instant>,
@@ -48,11 +64,12 @@ pub(super) struct Remote {
 impl Remote {
     pub(super) fn new(stream: Box<dyn Stream>, version: Version, packet_max: usize) -> Self {
         let protocol = if version == Version::V5 { client::Version::V5_0 } else { client::Version::V3_1_1 };
-        let options = ConnectionOptions::new().maximum_packet_size_recv(packet_max.try_into().unwrap_or(0));
         Self {
             wire: Wire::new(stream),
-            client: client::Connection::with_options(protocol, options),
+            client: client::Connection::new(protocol),
             version,
+            packet_max,
+            discarding: 0,
             releasing: BTreeSet::new(),
             ping_at: None,
             pong_by: None,
@@ -144,16 +161,54 @@ impl Remote {
     }
 
     /// Takes the next packet from the input, if it is complete.
-    pub(super) fn receive(&mut self) -> Result<Option<Packet>, String> {
-        while !self.wire.input.is_empty() {
-            let mut input = client::common::Cursor::new(&self.wire.input[..]);
-            let events = self.client.recv(&mut input);
-            let _ = self.wire.input.split_to(input.position() as usize);
+    pub(super) fn receive(&mut self) -> Result<Option<Received>, String> {
+        loop {
+            let input = &mut self.wire.input;
+            self.discarding -= input.split_to(self.discarding.min(input.len())).len();
+            let Some(frame) = Frame::parse(input).map_err(|fault| invalid(fault.text))? else {
+                return Ok(None);
+            };
+            if frame.is_connack() || (frame.len > self.packet_max && !frame.is_publish()) {
+                return Err(invalid("it is too large, or a second CONNACK"));
+            }
+            if frame.len > self.packet_max {
+                return self.drop_message(frame, "exceeds the mesh's max_message");
+            }
+            if frame.len > input.len() {
+                return Ok(None);
+            }
+            let mut salvaged = None;
+            if frame.is_publish() && frame.decode(input, self.version).is_err() {
+                let message = if self.version == Version::V5 { frame.salvage(input) } else { None };
+                salvaged = message.and_then(|message| Packet::from(message).encode().ok());
+                if salvaged.is_none() {
+                    return self.drop_message(frame, "is invalid");
+                }
+            }
+            let bytes = input.split_to(frame.len);
+            let bytes = salvaged.as_ref().map_or(&bytes[..], AsRef::as_ref);
+            let events = self.client.recv(&mut client::common::Cursor::new(bytes));
             if let Some(packet) = self.execute(events)? {
-                return Ok(Some(packet));
+                return Ok(Some(Received::Packet(packet)));
             }
         }
-        Ok(None)
+    }
+
+    /// Drops the PUBLISH at the start of the input, once its packet identifier has arrived.
+    fn drop_message(&mut self, frame: Frame, problem: &'static str) -> Result<Option<Received>, String> {
+        let Some((topic, qos_pid, _)) = frame.publish_head(&self.wire.input) else {
+            let is_complete = self.wire.input.len() >= frame.len.min(HEAD_MAX);
+            return if is_complete { Err(invalid("a PUBLISH is malformed")) } else { Ok(None) };
+        };
+        let topic = String::from_utf8_lossy(topic).into_owned();
+        self.discarding = frame.len;
+        let sent = match qos_pid {
+            QosPid::Level0 => Ok(()),
+            QosPid::Level1(pid) => self.send(v5::Puback::new_success(pid).into()),
+            QosPid::Level2(pid) => self.send(v5::Pubrec::new_success(pid).into()),
+        };
+        sent.map_err(|_| "a message cannot be acknowledged")?;
+        Ok(Some(Received::Dropped { topic, problem }))
     }
 
     /// Returns when to call [`on_timeout`](Self::on_timeout).
@@ -191,17 +246,13 @@ impl Remote {
                     match kind {
                         // Sending must not postpone the ping, or QoS 0 traffic would hide a dead connection.
                         TimerKind::PingreqSend => {
-                            self.ping_at = Some(self.ping_at.map_or(at, |due| due.min(at)))
+                            self.ping_at = Some(self.ping_at.map_or(at, |due| due.min(at)));
                         }
                         TimerKind::PingrespRecv => _ = self.pong_by.get_or_insert(at),
                         TimerKind::PingreqRecv => {}
                     }
                 }
                 Event::NotifyPacketIdReleased(pid) => _ = self.releasing.remove(&pid),
-                Event::NotifyError(MqttError::PacketTooLarge) => {
-                    return Err("the other broker sends a message above the mesh's max_message: raise that"
-                        .to_owned());
-                }
                 Event::NotifyError(error) => return Err(format!("the protocol is violated: {error:?}")),
                 // An error or a DISCONNECT accompanies a request to close.
                 Event::RequestClose | Event::RequestTimerCancel(_) => {}
@@ -209,6 +260,10 @@ impl Remote {
         }
         Ok(received)
     }
+}
+
+fn invalid(text: &str) -> String {
+    format!("the other broker sends an invalid packet: {text}")
 }
 
 const fn upgrade_code(code: u8) -> ConnectReasonCode {
@@ -279,7 +334,6 @@ fn parse(bytes: &[u8], version: Version) -> Option<client::packet::Packet> {
 
 /// Decodes a packet of a broker, unless only the client needs it.
 fn decode(bytes: &[u8], version: Version) -> Result<Option<Packet>, String> {
-    let invalid = |text: &str| format!("the other broker sends an invalid packet: {text}");
     let Some(frame) = Frame::parse(bytes).map_err(|fault| invalid(fault.text))? else { return Ok(None) };
     match (bytes[0] >> 4, frame.body(bytes), version) {
         // CONNACK, UNSUBACK and PINGRESP.

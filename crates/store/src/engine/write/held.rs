@@ -19,12 +19,17 @@ use crate::holds::{HeldUsage, Holds};
 /// How long holds last unless they are renewed. It is also the time that their owner has to set them after a restart.
 const LEASE_MS: u64 = 10 * 60 * 1000;
 
+/// The most time between two commits that counts against a lease. Its owner cannot renew it while the machine sleeps.
+const STEP_MAX_MS: u64 = 5000;
+
 /// Held batches that may be scanned again per ms on average, which takes about a twentieth of the writer's time.
 const RESCANS_PER_MS: u64 = 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Held {
     lease: Option<Lease>,
+    /// The time of the last commit by the steady clock.
+    steady_ms: u64,
     /// Whether the holds have changed since the current scan began.
     is_outdated: bool,
     scan: Scan,
@@ -38,8 +43,7 @@ struct Lease {
     holds: Option<Arc<dyn Holds>>,
     /// No batch that was stored from this time is evicted, because it may yet get a hold.
     known_until_ms: u64,
-    /// The end by the steady clock. `None` until the first commit.
-    ends_ms: Option<u64>,
+    left_ms: u64,
 }
 
 #[derive(Debug, Default)]
@@ -73,24 +77,25 @@ impl Held {
     /// If the store had holds when it was closed, no message is evicted until they are set again or have lapsed.
     pub(super) fn restore(view: View<'_>) -> Result<Self, Fault> {
         let had_holds = view.property::<bool>(Property::Holds, [])?.is_some();
-        let lease = had_holds.then_some(Lease { holds: None, known_until_ms: 0, ends_ms: None });
+        let lease = had_holds.then_some(Lease { holds: None, known_until_ms: 0, left_ms: LEASE_MS });
         Ok(Self { lease, ..Self::default() })
     }
 
     pub(super) fn renew(&mut self, holds: &Arc<dyn Holds>, known_until_ms: u64) {
         let previous = self.lease.take().and_then(|lease| lease.holds);
         self.is_outdated |= previous.is_none_or(|previous| !Arc::ptr_eq(&previous, holds));
-        self.lease = Some(Lease { holds: Some(holds.clone()), known_until_ms, ends_ms: None });
+        self.lease = Some(Lease { holds: Some(holds.clone()), known_until_ms, left_ms: LEASE_MS });
     }
 
     /// Ends a lease that has lapsed, and begins a new scan if one is due.
     pub(super) fn advance(&mut self, steady_ms: u64) {
-        if self
-            .lease
-            .as_mut()
-            .is_some_and(|lease| steady_ms >= *lease.ends_ms.get_or_insert(steady_ms + LEASE_MS))
-        {
-            *self = Self::default();
+        let step_ms =
+            steady_ms.saturating_sub(std::mem::replace(&mut self.steady_ms, steady_ms)).min(STEP_MAX_MS);
+        if let Some(lease) = &mut self.lease {
+            lease.left_ms = lease.left_ms.saturating_sub(step_ms);
+            if lease.left_ms == 0 {
+                *self = Self::default();
+            }
         }
         // Purges and copies of old batches change the passed part too.
         let interval_ms = if self.is_outdated { self.scan.batches / RESCANS_PER_MS } else { LEASE_MS };
