@@ -23,6 +23,7 @@ pub(crate) const QOS: &str = "mqtt-qos";
 pub(crate) const TOPIC: &str = "mqtt-topic";
 const CLIENT: &str = "mqtt-client";
 const RECIPIENT: &str = "mqtt-to";
+const RETAIN: &str = "mqtt-retain";
 const ORDER: &str = "mqtt-order";
 const EXPIRY: &str = "mqtt-expiry";
 const FORMAT: &str = "mqtt-payload-format";
@@ -106,6 +107,11 @@ pub(crate) struct Publication<'a> {
 }
 
 impl Publication<'_> {
+    /// Returns whether the message replaces its topic's retained message.
+    pub(crate) const fn is_value(&self) -> bool {
+        self.packet.retain && self.recipient.is_none()
+    }
+
     /// Returns whether the message needs any header other than that of its QoS.
     pub(crate) fn has_more_headers(&self, channel: &str) -> bool {
         *self.packet.topic_name != *channel
@@ -122,6 +128,7 @@ impl Publication<'_> {
             (TOPIC, (**topic_name != *channel).then(|| topic_name.to_string())),
             (CLIENT, self.client.as_deref().map(str::to_owned)),
             (RECIPIENT, self.recipient.as_deref().map(str::to_owned)),
+            (RETAIN, (self.packet.retain && !self.is_value()).then(|| "1".to_owned())),
             (ORDER, self.order.map(|order| order.to_string())),
             (EXPIRY, properties.message_expiry_interval.map(|seconds| seconds.to_string())),
             (FORMAT, properties.payload_is_utf8.map(|is_utf8| u8::from(is_utf8).to_string())),
@@ -256,7 +263,7 @@ impl Message {
             match name {
                 QOS => qos = value.parse().ok().and_then(|qos| QoS::from_u8(qos).ok()).unwrap_or(qos),
                 CLIENT => client = Some(value.into()),
-                TOPIC | ORDER | RECIPIENT => {}
+                TOPIC | ORDER | RECIPIENT | RETAIN => {}
                 EXPIRY => properties.message_expiry_interval = value.parse().ok(),
                 FORMAT => properties.payload_is_utf8 = Some(value == "1" && str::from_utf8(payload).is_ok()),
                 CONTENT_TYPE => properties.content_type = Some(value.into()),
@@ -270,8 +277,10 @@ impl Message {
                 }
             }
         }
-        let retain = key == RETAINED_KEY && channel != OVERFLOW_CHANNEL;
         let recipient = headers.get(RECIPIENT).map(ClientKey::of);
+        let is_value = key == RETAINED_KEY && channel != OVERFLOW_CHANNEL;
+        let retain =
+            if recipient.is_some() { key.is_empty() && headers.get(RETAIN).is_some() } else { is_value };
         Some(Self { qos, retain, client, recipient, ..Self::new(packet, unix_ms(published)) })
     }
 

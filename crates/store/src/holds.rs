@@ -25,6 +25,6 @@ pub trait Holds: Debug + Send + Sync {
 pub struct HeldUsage {
     /// The size of the held batches.
     pub bytes: u64,
-    /// The id of the hold with the most bytes.
-    pub largest: Option<u64>,
+    /// The id of the hold with the most bytes, and when its oldest batch was stored.
+    pub largest: Option<(u64, u64)>,
 }

@@ -105,7 +105,7 @@ pub(super) async fn start(
     result.map_err(|error| {
         let advice = match error {
             StartError::Bind { .. } => {
-                "; is another broker running? Stop it, or choose another --mqtt-listen"
+                "; is another broker running? Stop it, or choose another port in --mqtt-listen or mosquitto.conf"
             }
             _ => "",
         };

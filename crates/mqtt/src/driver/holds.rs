@@ -17,7 +17,7 @@ use crate::message::unix_ms;
 /// Bytes that a store may hold beyond its rules, by default. It equals the limit of the retained messages.
 pub(crate) const HELD_BYTES_MAX: u64 = 256 << 20;
 
-/// Age of a hold from which it no longer makes the listener refuse messages. It allows for a reboot or an upgrade.
+/// Age of a held message from which it no longer makes the listener refuse messages. It allows for a reboot or an upgrade.
 const PATIENCE_MS: u64 = 3_600_000;
 
 /// Interval between updates. It grows by a second for every [`HOLDS_PER_SECOND`] holds.
@@ -28,22 +28,33 @@ const HOLDS_PER_SECOND: usize = 10_000;
 const UNKNOWN_MIN_MS: u64 = 2000;
 const UNKNOWN_MAX_MS: u64 = 60_000;
 
-pub(super) async fn run(shared: Arc<Shared>, bytes_max: u64) {
-    let mesh = shared.mesh();
-    let mut budget = Budget { bytes_max, index: Arc::default(), abandoned: BTreeSet::new() };
-    while let Some(store) = mesh.store_status() {
-        if let Some(Needs { holds, floor_ms }) = shared.with(|engine| engine.needs()) {
-            let now_ms = unix_ms(mesh.wall_time());
-            let is_full = budget.update(holds, store.health.held, now_ms);
-            let known_until_ms = floor_ms.min(now_ms).saturating_sub(UNKNOWN_MIN_MS);
-            mesh.hold(budget.index.clone(), known_until_ms.max(now_ms.saturating_sub(UNKNOWN_MAX_MS)));
-            shared.with(|engine| {
-                engine.gauges().held_bytes = store.health.held.bytes;
-                engine.uplink().refuse_held(is_full.then(|| budget.index.clone()));
-            });
+/// Applies the store's usage as it was saved, and returns the task that keeps it current.
+pub(super) fn start(shared: Arc<Shared>, bytes_max: u64) -> impl Future<Output = ()> {
+    let mut budget = Budget { bytes_max, index: Arc::default(), abandoned: BTreeSet::new(), full: None };
+    let mut has_store = update(&shared, &mut budget);
+    async move {
+        while has_store {
+            sleep(INTERVAL * (1 + budget.index.holds().len() / HOLDS_PER_SECOND) as u32).await;
+            has_store = update(&shared, &mut budget);
         }
-        sleep(INTERVAL * (1 + budget.index.holds().len() / HOLDS_PER_SECOND) as u32).await;
     }
+}
+
+/// Returns `false` if the node has no store.
+fn update(shared: &Shared, budget: &mut Budget) -> bool {
+    let mesh = shared.mesh();
+    let Some(store) = mesh.store_status() else { return false };
+    if let Some(Needs { holds, floor_ms }) = shared.with(|engine| engine.needs()) {
+        let now_ms = unix_ms(mesh.wall_time());
+        budget.update(holds, store.health.held, now_ms);
+        let known_until_ms = floor_ms.min(now_ms).saturating_sub(UNKNOWN_MIN_MS);
+        mesh.hold(budget.index.clone(), known_until_ms.max(now_ms.saturating_sub(UNKNOWN_MAX_MS)));
+        shared.with(|engine| {
+            engine.gauges().held_bytes = store.health.held.bytes;
+            engine.uplink().refuse_held(budget.full.map(|_| budget.index.clone()));
+        });
+    }
+    true
 }
 
 struct Budget {
@@ -51,18 +62,25 @@ struct Budget {
     index: Arc<HoldIndex>,
     /// The holds that sessions still want, but that were given up.
     abandoned: BTreeSet<Hold>,
+    /// While messages are refused: since when, and the bytes of those that were accepted before.
+    full: Option<(u64, u64)>,
 }
 
 impl Budget {
-    /// Updates the index, and returns whether its topics must refuse messages.
-    fn update(&mut self, mut holds: BTreeSet<Hold>, held: HeldUsage, now_ms: u64) -> bool {
+    fn update(&mut self, mut holds: BTreeSet<Hold>, held: HeldUsage, now_ms: u64) {
         self.abandoned.retain(|hold| holds.remove(hold));
-        let mut is_full = false;
-        if held.bytes >= self.bytes_max
-            && let Some(largest) = holds.iter().find(|hold| Some(hold.id()) == held.largest).cloned()
-        {
-            // Other members are not refused, so their messages can exceed the limit.
-            if now_ms > largest.since_ms.saturating_add(PATIENCE_MS) || held.bytes >= 2 * self.bytes_max {
+        let largest = held.largest.filter(|_| held.bytes >= self.bytes_max).and_then(|(id, oldest_ms)| {
+            Some((holds.iter().find(|hold| hold.id() == id)?.clone(), oldest_ms))
+        });
+        let full = self.full.take();
+        if let Some((largest, oldest_ms)) = largest {
+            let (since_ms, mut accepted) = full.unwrap_or((now_ms, held.bytes));
+            // The store counts a message only some time after it has arrived.
+            if now_ms <= since_ms + UNKNOWN_MAX_MS {
+                accepted = held.bytes;
+            }
+            // Other members are not refused, so their messages can go on arriving.
+            if now_ms > oldest_ms.saturating_add(PATIENCE_MS) || held.bytes > accepted + self.bytes_max {
                 tracing::warn!(
                     filter = ?largest.filter,
                     "MQTT messages that wait for an absent client are evicted, because they exceed the store's limit \
@@ -72,12 +90,11 @@ impl Budget {
                 holds.remove(&largest);
                 self.abandoned.insert(largest);
             } else {
-                is_full = true;
+                self.full = Some((since_ms, accepted));
             }
         }
         if !holds.iter().eq(self.index.holds()) {
             self.index = Arc::new(HoldIndex::new(holds));
         }
-        is_full
     }
 }

@@ -21,7 +21,7 @@ use crate::message::{Position, RETAINED_KEY, unix_ms};
 use crate::mosquitto::database::{self, Database, SavedSession};
 use crate::options::StartError;
 use crate::record::{FlightRecord, IMPORTS_PREFIX, SessionRecord};
-use crate::topic::OVERFLOW_CHANNEL;
+use crate::topic::{self, OVERFLOW_CHANNEL};
 
 /// Bytes after which the import waits until they are stored. Each message counts [`MESSAGE_BYTES`] more.
 const UNSTORED_MAX: usize = 2 << 20;
@@ -91,11 +91,15 @@ struct Importer<'a> {
 impl Importer<'_> {
     async fn import(&mut self, database: Database) -> Result<Tally, String> {
         let mesh = self.shared.mesh();
-        let is_kept =
-            ChannelName::new(OVERFLOW_CHANNEL).is_ok_and(|name| mesh.has_archive_for(&Channels::One(name)));
-        if mesh.store_status().is_some()
-            && !is_kept
-            && database.sessions.values().any(|it| !it.queue.is_empty())
+        let is_unkept = |channel: &str| {
+            let is_kept = |name| mesh.has_archive_for(&Channels::One(name));
+            mesh.store_status().is_some() && !ChannelName::new(channel).is_ok_and(is_kept)
+        };
+        let mut topics = database.retained.iter().map(|message| &*message.topic_name);
+        if let Some(topic) = topics.find(|topic| is_unkept(&topic::channel_of(topic))) {
+            return Err(format!("no --keep rule covers the retained message on {topic:?}: add --keep '#'"));
+        }
+        if is_unkept(OVERFLOW_CHANNEL) && database.sessions.values().any(|session| !session.queue.is_empty())
         {
             return Err(format!("its queues would not be stored: add --keep '{OVERFLOW_CHANNEL}'"));
         }
@@ -193,7 +197,8 @@ impl Importer<'_> {
         commit::flush(self.shared).await;
         self.unstored = 0;
         if self.shared.with(|engine| engine.batches().failures()) > self.failures {
-            return Err("its messages cannot be stored: see the warning before this".to_owned());
+            return Err("its messages were not stored in time: check the disk, and start again to continue"
+                .to_owned());
         }
         Ok(())
     }

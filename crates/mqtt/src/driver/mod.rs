@@ -118,7 +118,7 @@ pub(crate) async fn start(
     tasks.spawn(shares::run(shared.clone()));
     tasks.spawn(tick(shared.clone()));
     tasks.spawn(channels::run(shared.clone()));
-    tasks.spawn(holds::run(shared.clone(), options.held_bytes_max));
+    tasks.spawn(holds::start(shared.clone(), options.held_bytes_max));
     if let Some(path) = &options.conf.database {
         Box::pin(import::run(&shared, path)).await?;
     }

@@ -127,7 +127,7 @@ impl ClientChain {
     }
 }
 
-fn common_name(der: &CertificateDer<'_>) -> Option<Arc<str>> {
+pub(super) fn common_name(der: &CertificateDer<'_>) -> Option<Arc<str>> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     certificate.subject().iter_common_name().next()?.as_str().ok().map(Arc::from)
 }

@@ -120,7 +120,7 @@ impl Uplink for MeshUplink {
         } else {
             self.plain_headers[qos as usize].clone()
         };
-        let key = if packet.retain { RETAINED_KEY } else { &[] };
+        let key = if publication.is_value() { RETAINED_KEY } else { &[] };
         let mut message = target.channel.message(packet.payload.clone()).key(key).headers(headers);
         if let Some(id) = &publication.retry_id {
             message = message.id(id);
@@ -132,7 +132,7 @@ impl Uplink for MeshUplink {
         let is_pending = publication.is_confirmed && (self.needs_archive || self.mesh.is_online());
         if is_pending {
             let exchange = publication.exchange;
-            let receipt = Receipt { published, channel, is_keyed: packet.retain, exchange };
+            let receipt = Receipt { published, channel, is_keyed: publication.is_value(), exchange };
             self.unconfirmed.extend(exchange.map(|exchange| (exchange, receipt.clone())));
             if self.unconfirmed.len() > UNCONFIRMED_MAX {
                 self.unconfirmed.pop_first();

@@ -1,4 +1,4 @@
-//! Client certificates of X.509 version 1, which `webpki` rejects.
+//! Certificates of X.509 version 1, which `webpki` rejects.
 //!
 //! Before OpenSSL 3.2, the commands in Mosquitto's manual made such certificates, and devices keep them for years.
 //! They have no extensions, so one is valid if it is current, is not revoked, and is signed by a configured authority
@@ -18,7 +18,7 @@ use webpki::RawPublicKeyEntity;
 use x509_parser::prelude::{X509Certificate, X509Version};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-/// What a client certificate of version 1 is checked against.
+/// What a certificate of version 1 is checked against.
 #[derive(Debug)]
 pub(super) struct Trust {
     pub(super) authorities: Vec<CertificateDer<'static>>,
@@ -49,6 +49,17 @@ impl Verifier {
                         extendedKeyUsage=clientAuth, or accept such certificates with --mqtt-allow-x509v1";
             return Err(Error::General(text.to_owned()));
         };
+        trust.verify(certificate, self.algorithms, now)
+    }
+}
+
+impl Trust {
+    pub(super) fn verify(
+        &self,
+        certificate: &X509Certificate<'_>,
+        algorithms: WebPkiSupportedAlgorithms,
+        now: UnixTime,
+    ) -> Result<(), Error> {
         let has_signed = |der: &CertificateDer<'_>| {
             let Ok((_, authority)) = parse_x509_certificate(der) else { return false };
             // Nothing here checks name constraints.
@@ -56,26 +67,18 @@ impl Verifier {
                 && authority.subject().as_raw() == certificate.issuer().as_raw()
                 && is_signed(
                     &authority,
-                    self.algorithms.all,
+                    algorithms.all,
                     certificate.tbs_certificate.as_ref(),
                     &certificate.signature_value.data,
                 )
         };
-        if !trust.authorities.iter().any(has_signed) {
+        if !self.authorities.iter().any(has_signed) {
             return Err(CertificateError::UnknownIssuer.into());
         }
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if now < certificate.validity().not_before.timestamp() {
-            return Err(CertificateError::NotValidYet.into());
-        }
-        if now > certificate.validity().not_after.timestamp() {
-            return Err(CertificateError::Expired.into());
-        }
-        trust.check_revocation(certificate).map_err(Error::from)
+        check_dates(certificate, now)?;
+        self.check_revocation(certificate).map_err(Error::from)
     }
-}
 
-impl Trust {
     /// Like `webpki`, requires a list of the certificate's issuer if there are any lists.
     fn check_revocation(&self, certificate: &X509Certificate<'_>) -> Result<(), CertificateError> {
         let mut is_covered = self.crls.is_empty();
@@ -118,17 +121,7 @@ impl ClientCertVerifier for Verifier {
         own: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(certificate) = parse(own) else {
-            return self.others.verify_tls12_signature(message, own, signed);
-        };
-        let of_scheme = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
-        if of_scheme
-            .is_some_and(|(_, algorithms)| is_signed(&certificate, algorithms, message, signed.signature()))
-        {
-            Ok(HandshakeSignatureValid::assertion())
-        } else {
-            Err(CertificateError::BadSignature.into())
-        }
+        verify_tls12_signature(message, own, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -137,15 +130,7 @@ impl ClientCertVerifier for Verifier {
         own: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(certificate) = parse(own) else {
-            return self.others.verify_tls13_signature(message, own, signed);
-        };
-        verify_tls13_signature_with_raw_key(
-            message,
-            &certificate.public_key().raw.into(),
-            signed,
-            &self.algorithms,
-        )
+        verify_tls13_signature(message, own, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -153,8 +138,52 @@ impl ClientCertVerifier for Verifier {
     }
 }
 
+/// Like the function of `rustls`, also for version 1.
+pub(super) fn verify_tls12_signature(
+    message: &[u8],
+    own: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let Some(certificate) = parse(own) else {
+        return rustls::crypto::verify_tls12_signature(message, own, signed, algorithms);
+    };
+    let of_scheme = algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
+    if of_scheme
+        .is_some_and(|(_, algorithms)| is_signed(&certificate, algorithms, message, signed.signature()))
+    {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(CertificateError::BadSignature.into())
+    }
+}
+
+/// Like the function of `rustls`, also for version 1.
+pub(super) fn verify_tls13_signature(
+    message: &[u8],
+    own: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let Some(certificate) = parse(own) else {
+        return rustls::crypto::verify_tls13_signature(message, own, signed, algorithms);
+    };
+    verify_tls13_signature_with_raw_key(message, &certificate.public_key().raw.into(), signed, algorithms)
+}
+
+pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    if now < certificate.validity().not_before.timestamp() {
+        return Err(CertificateError::NotValidYet.into());
+    }
+    if now > certificate.validity().not_after.timestamp() {
+        return Err(CertificateError::Expired.into());
+    }
+    Ok(())
+}
+
 /// Returns a certificate if it is of version 1.
-fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     let (rest, certificate) = parse_x509_certificate(der).ok()?;
     let is_version_1 = certificate.version() == X509Version::V1 && certificate.extensions().is_empty();
     (is_version_1 && rest.is_empty()).then_some(certificate)

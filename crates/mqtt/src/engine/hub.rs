@@ -185,7 +185,8 @@ impl Hub {
                 message: message.clone(),
                 source: Source::Routed(slot),
                 qos: options().map(|options| options.qos).max().unwrap_or(QoS::Level0).min(message.qos),
-                retain: message.retain && options().any(|options| options.retain_as_published),
+                retain: message.retain
+                    && (message.recipient.is_some() || options().any(|options| options.retain_as_published)),
                 subscription_ids: options().filter_map(|options| options.id).collect(),
                 cost,
             };

@@ -178,7 +178,7 @@ impl<U: Uplink> Publisher<U> {
         let recipient = publication.recipient.as_deref().map(ClientKey::of);
         let message =
             Arc::new(Message { client, recipient, id, message_id, ..Message::new(packet, cx.now.wall_ms) });
-        if message.retain {
+        if message.retain && message.recipient.is_none() {
             self.retained.set_local(message.clone(), cx.now.ms);
         }
         let ticket = if accepted.is_pending { cx.ticket() } else { 0 };

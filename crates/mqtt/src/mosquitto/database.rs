@@ -162,7 +162,7 @@ impl Reader {
         let message = self.messages.get(&fields.get_u64_le()).cloned();
         let pid = fields.get_u16();
         let id = str::from_utf8(chunk.get(..fields.get_u16().into())?).ok()?;
-        let &[qos, state, _flags, direction] = fields else { return None };
+        let &[qos, state, flags, direction] = fields else { return None };
         let qos_pid = match QoS::from_u8(qos).ok()? {
             QoS::Level0 => QosPid::Level0,
             QoS::Level1 => QosPid::Level1(Pid::default()),
@@ -172,7 +172,7 @@ impl Reader {
         match message {
             _ if direction == 1 && RECEIVED.contains(&state) => session.releasing.push(pid),
             Some(message) if direction == 1 => {
-                let message = Publish { qos_pid, retain: false, ..message };
+                let message = Publish { qos_pid, retain: flags >> 4 != 0, ..message };
                 session.queue.push((message, UNCONFIRMED.contains(&state).then_some(pid)));
             }
             Some(message) => session.unreleased.push((message, pid)),

@@ -15,9 +15,9 @@ const DEFAULT: usize = 0;
 pub(super) fn read(path: &Path) -> Result<MosquittoConf, StartError> {
     let mut reader = Reader { listeners: vec![Listener::at("the default listener")], ..Reader::default() };
     reader.read_file(path)?;
+    reader.check_bridges();
     reader.translate_listeners();
     reader.translate_persistence();
-    reader.check_bridges();
     if reader.errors.is_empty() {
         return Ok(reader.conf);
     }
@@ -219,6 +219,10 @@ impl Reader {
     }
 
     fn check_bridges(&mut self) {
+        // An invalid line would be reported as a missing one too.
+        if !self.errors.is_empty() {
+            return;
+        }
         for (index, bridge) in self.conf.bridges.iter().enumerate() {
             let is_duplicate = self.conf.bridges[..index].iter().any(|other| other.name == bridge.name);
             let problem = if is_duplicate { Some("another bridge has this name") } else { bridge.problem() };

@@ -129,7 +129,7 @@ fn other_reason(name: &str) -> Option<&'static str> {
         | "log_timestamp"
         | "log_timestamp_format"
         | "log_type"
-        | "connection_messages" => "the log goes to stderr, and RUST_LOG sets its level",
+        | "connection_messages" => "the log goes to stderr, and --log sets its level",
         "start_type" => "a bridge always stays connected",
         "bridge_bind_address" => "the routing table selects a bridge's source address",
         "bridge_max_packet_size" => "a bridge keeps only to the limit that a broker announces in MQTT 5",

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mqtt_proto::QoS::{self, Level0, Level1};
 use peerchannel::store::{Limits, SimulatedDisk};
-use peerchannel_mqtt::BrokerOptions;
+use peerchannel_mqtt::{Broker, BrokerOptions};
 
 use crate::client::{Client, clean, persistent};
 use crate::site::{Listener, Site, numbers, wait};
@@ -124,4 +124,25 @@ async fn client_of_a_full_queue_may_publish_while_it_catches_up() {
     let mut reader = Client::resume(&listener, "absent").await;
     reader.publish("bulk", "own", Level1).await;
     assert_eq!(reader.rest().await.len(), accepted + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_far_beyond_the_budget_is_kept_and_stays_refused_after_a_restart() {
+    let mut site = small_site();
+    let options = BrokerOptions::default().held_bytes(200_000);
+    let listener = site.listener_with(Some(SimulatedDisk::default()), options.clone()).await;
+    Client::subscriber(&listener, persistent("absent"), "bulk", Level1).await.disconnect().await;
+    // The session's checkpoint grows old while nothing is published.
+    wait(4000).await;
+    let mut publisher = Client::connect(&listener, clean("publisher")).await;
+    for _ in 0..30 {
+        publisher.publish("bulk", "x".repeat(50_000), Level1).await;
+    }
+    wait(120).await;
+    let mesh = site.join_with(site.kill(listener)).await;
+    let listener = Broker::start(&mesh, options).await.unwrap();
+    let mut publisher = Client::connect(&listener, clean("publisher")).await;
+    let publish = publisher.message("bulk", "refused", Level1);
+    assert_eq!(publisher.try_publish(publish).await, Some(0x97));
+    assert_eq!(Client::resume(&listener, "absent").await.rest().await.len(), 30);
 }

@@ -96,6 +96,18 @@ async fn message_with_invalid_properties_is_imported_without_them() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn queued_message_keeps_its_retain_flag_without_being_retained() {
+    let (mut site, folder) = (Site::new(), tempfile::tempdir().unwrap());
+    // The first queue entry of `late` has QoS 1, is queued, has no flags, and is outgoing.
+    let mut database = DATABASE.to_vec();
+    let entry = database.windows(8).position(|window| window == b"\x01\x0b\0\x01late").unwrap();
+    database[entry + 2] = 0x10;
+    let listener = site.listener_with(None, importing(&folder, &database)).await;
+    let queued = Client::resume(&listener, "late").await.receive().await;
+    assert_eq!((text(&queued).as_str(), queued.retain, listener.stats().retained), ("command 3", true, 2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn unreadable_database_stops_the_start() {
     let (mut site, folder) = (Site::new(), tempfile::tempdir().unwrap());
     let mesh = site.join().standalone().await.unwrap();

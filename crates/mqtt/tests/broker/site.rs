@@ -75,6 +75,17 @@ impl Site {
         Mesh::join("mqtt").socket(self.network.socket(address)).resolver(resolver).wall_clock(clock)
     }
 
+    /// Starts the node of a listener.
+    pub(crate) async fn join_with(&mut self, disk: Option<SimulatedDisk>) -> Mesh {
+        let store = |disk| match self.limits {
+            Some(limits) => StoreOptions::on_disk(disk).keep("#".parse().unwrap(), limits),
+            None => StoreOptions::on_disk(disk),
+        };
+        let store = disk.map(store);
+        let join = store.into_iter().fold(self.join(), Join::store_with);
+        join.standalone().await.unwrap()
+    }
+
     pub(crate) async fn listener(&mut self, disk: Option<SimulatedDisk>) -> Listener {
         self.listener_with(disk, BrokerOptions::default()).await
     }
@@ -88,13 +99,7 @@ impl Site {
         disk: Option<SimulatedDisk>,
         options: BrokerOptions,
     ) -> Listener {
-        let store = |disk| match self.limits {
-            Some(limits) => StoreOptions::on_disk(disk).keep("#".parse().unwrap(), limits),
-            None => StoreOptions::on_disk(disk),
-        };
-        let store = disk.clone().map(store);
-        let join = store.into_iter().fold(self.join(), Join::store_with);
-        let mesh = join.standalone().await.unwrap();
+        let mesh = self.join_with(disk.clone()).await;
         let broker = Broker::start(&mesh, options).await.unwrap();
         wait(1).await;
         Listener { broker, mesh, disk }

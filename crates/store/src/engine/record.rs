@@ -275,7 +275,7 @@ pub(crate) enum Property {
     Tail = 9,
     /// A single [`ScopeList`] of the archives that the outbox has seen.
     SeenArchives = 10,
-    /// A single flag, which exists while the store has [`Holds`](crate::holds::Holds).
+    /// What is held, which exists while the store has [`Holds`](crate::holds::Holds).
     Holds = 11,
 }
 

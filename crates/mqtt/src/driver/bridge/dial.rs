@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::SingleCertAndKey;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio_rustls::TlsConnector;
 
+use super::verifier::{BrokerVerifier, is_wrong_name};
 use crate::driver::connection::Stream;
 use crate::driver::tls;
+use crate::driver::version1::Trust;
 use crate::files::invalid;
 use crate::mosquitto::bridge::{BridgeConf, TlsConf};
 use crate::options::{Dialer, StartError};
@@ -42,14 +43,11 @@ pub(super) async fn open(
         Err(error) => {
             let advice = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
                 Some(rustls::Error::InvalidCertificate(error)) if is_wrong_name(error) => {
-                    "; the name must be a subjectAltName of the certificate, unless bridge_insecure is true"
+                    "; write a name of the certificate in the address line, or set bridge_insecure true"
                 }
-                Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                    "; check bridge_cafile"
-                }
-                Some(rustls::Error::InvalidCertificate(CertificateError::Other(_))) => {
-                    "; the broker needs a certificate of X.509 version 3 that is not its CA's own"
-                }
+                Some(rustls::Error::InvalidCertificate(
+                    CertificateError::UnknownIssuer | CertificateError::Other(_),
+                )) => "; check bridge_cafile",
                 _ => "",
             };
             Err(format!("the TLS handshake failed: {error}{advice}"))
@@ -69,16 +67,23 @@ fn configure(conf: &TlsConf) -> Result<ClientConfig, StartError> {
     let source =
         conf.ca_file.as_deref().or(conf.ca_folder.as_deref()).unwrap_or("bridge_tls_use_os_certs".as_ref());
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots(conf)?.into(), provider.clone()).build();
-    let verifier = verifier.map_err(|_| invalid(source)("it has no certificate of an authority"))?;
+    let mut authorities = Vec::new();
+    if let Some(path) = &conf.ca_file {
+        authorities.extend(tls::parse(path)?.certificates().map(|der| CertificateDer::from(der.to_vec())));
+    }
+    let roots = roots(conf, &authorities)?;
+    let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
+    let is_private = conf.ca_folder.is_none() && !conf.trusts_system;
+    let verifier = BrokerVerifier {
+        standard: standard.map_err(|_| invalid(source)("it has no certificate of an authority"))?,
+        private: is_private.then_some(Trust { authorities, crls: Vec::new() }),
+        ignores_name: conf.ignores_name,
+        algorithms: provider.signature_verification_algorithms,
+    };
     let versions = if conf.requires_tls13 { &[&rustls::version::TLS13] } else { rustls::DEFAULT_VERSIONS };
     let builder = ClientConfig::builder_with_provider(provider.clone());
     let builder = builder.with_protocol_versions(versions).map_err(invalid(source))?;
-    let builder = if conf.ignores_name {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyName(verifier)))
-    } else {
-        builder.with_webpki_verifier(verifier)
-    };
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match conf.chain.as_ref().zip(conf.key.as_ref()) {
         Some((chain, key)) => {
             let identity = SingleCertAndKey::from(tls::identity(chain, key, &provider)?);
@@ -90,11 +95,9 @@ fn configure(conf: &TlsConf) -> Result<ClientConfig, StartError> {
     Ok(config)
 }
 
-fn roots(conf: &TlsConf) -> Result<RootCertStore, StartError> {
+fn roots(conf: &TlsConf, authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, StartError> {
     let mut roots = RootCertStore::empty();
-    if let Some(path) = &conf.ca_file {
-        roots.add_parsable_certificates(tls::parse(path)?.certificates().map(|der| der.to_vec().into()));
-    }
+    roots.add_parsable_certificates(authorities.iter().cloned());
     if let Some(folder) = &conf.ca_folder {
         folder.read_dir().map_err(invalid(folder))?;
         roots.add_parsable_certificates(rustls_native_certs::load_certs_from_paths(None, Some(folder)).certs);
@@ -103,52 +106,4 @@ fn roots(conf: &TlsConf) -> Result<RootCertStore, StartError> {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     Ok(roots)
-}
-
-const fn is_wrong_name(error: &CertificateError) -> bool {
-    matches!(error, CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. })
-}
-
-/// Accepts a valid certificate for any name, as `bridge_insecure` asks. The name is the last thing that is verified.
-#[derive(Debug)]
-struct AnyName(Arc<WebPkiServerVerifier>);
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        issuers: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        match self.0.verify_server_cert(own, issuers, name, ocsp, now) {
-            Err(rustls::Error::InvalidCertificate(error)) if is_wrong_name(&error) => {
-                Ok(ServerCertVerified::assertion())
-            }
-            result => result,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
 }

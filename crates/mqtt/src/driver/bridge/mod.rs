@@ -12,6 +12,7 @@ mod dial;
 mod local;
 mod relay;
 mod remote;
+mod verifier;
 mod wire;
 
 use std::sync::Arc;

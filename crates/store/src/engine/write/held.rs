@@ -1,6 +1,6 @@
 //! The batches that eviction passes over because of [`Holds`].
 //!
-//! Held batches stay in their eviction queue, so nothing on disk records them. Each pool remembers how far its queue
+//! Held batches stay in their eviction queue, so only their total is recorded on disk. Each pool remembers how far its queue
 //! has been scanned and what the held part costs. A new scan finds the batches whose holds have ended.
 
 use std::collections::{BTreeMap, HashMap};
@@ -53,7 +53,19 @@ struct Scan {
     pools: BTreeMap<u64, Passed>,
     /// The hold of each stream with a held batch. Its later batches stay too, because a stream loses only its oldest.
     streams: HashMap<u64, u64>,
-    bytes_by_hold: BTreeMap<u64, u64>,
+    /// The bytes of each hold, and when its oldest batch was stored.
+    by_hold: BTreeMap<u64, (u64, u64)>,
+}
+
+/// The stored form of a [`HeldUsage`]. It lets the owner of the holds enforce its limit from the start.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct UsageEntry {
+    #[prost(uint64, tag = "1")]
+    bytes: u64,
+    #[prost(fixed64, optional, tag = "2")]
+    largest: Option<u64>,
+    #[prost(uint64, tag = "3")]
+    oldest_ms: u64,
 }
 
 /// The part of a pool's queue that the scan has passed.
@@ -76,9 +88,14 @@ pub(super) enum Verdict {
 impl Held {
     /// If the store had holds when it was closed, no message is evicted until they are set again or have lapsed.
     pub(super) fn restore(view: View<'_>) -> Result<Self, Fault> {
-        let had_holds = view.property::<bool>(Property::Holds, [])?.is_some();
-        let lease = had_holds.then_some(Lease { holds: None, known_until_ms: 0, left_ms: LEASE_MS });
-        Ok(Self { lease, ..Self::default() })
+        let Some(entry) = view.property::<UsageEntry>(Property::Holds, [])? else {
+            return Ok(Self::default());
+        };
+        Ok(Self {
+            lease: Some(Lease { holds: None, known_until_ms: 0, left_ms: LEASE_MS }),
+            usage: HeldUsage { bytes: entry.bytes, largest: entry.largest.map(|id| (id, entry.oldest_ms)) },
+            ..Self::default()
+        })
     }
 
     pub(super) fn renew(&mut self, holds: &Arc<dyn Holds>, known_until_ms: u64) {
@@ -109,10 +126,12 @@ impl Held {
         self.is_outdated = false;
     }
 
-    /// Stores whether there are holds, if that has changed.
+    /// Stores whether there are holds and what they keep, if that has changed.
     pub(super) fn save(&self, transaction: &mut Transaction<'_>) -> Result<(), Fault> {
-        match (transaction.view().property::<bool>(Property::Holds, [])?, &self.lease) {
-            (None, Some(_)) => transaction.add(Property::Holds.record([], &true)),
+        let (largest, oldest_ms) = self.usage.largest.unzip();
+        let entry = UsageEntry { bytes: self.usage.bytes, largest, oldest_ms: oldest_ms.unwrap_or(0) };
+        match (transaction.view().property::<UsageEntry>(Property::Holds, [])?, &self.lease) {
+            (stored, Some(_)) if stored != Some(entry) => transaction.add(Property::Holds.record([], &entry)),
             (Some(_), None) => transaction.remove(Property::Holds, []),
             _ => Ok(()),
         }
@@ -156,7 +175,8 @@ impl Held {
         passed.disk += cost.disk;
         self.scan.batches += 1;
         self.scan.streams.insert(stream, hold);
-        *self.scan.bytes_by_hold.entry(hold).or_default() += cost.nominal.max(cost.disk);
+        let (bytes, _) = self.scan.by_hold.entry(hold).or_insert((0, batch.times.stored_ms));
+        *bytes += cost.nominal.max(cost.disk);
         Ok(Verdict::Pass)
     }
 
@@ -179,9 +199,13 @@ impl Held {
 
     /// Publishes the result of the scan, which has nothing left to do.
     pub(super) fn note_complete(&mut self) {
-        let holds = &self.scan.bytes_by_hold;
-        let largest = holds.iter().max_by_key(|(_, bytes)| **bytes).map(|(hold, _)| *hold);
-        self.usage = HeldUsage { bytes: holds.values().sum(), largest };
+        if self.lease.as_ref().is_some_and(|lease| lease.holds.is_none()) {
+            return;
+        }
+        let holds = &self.scan.by_hold;
+        let largest =
+            holds.iter().max_by_key(|(_, (bytes, _))| *bytes).map(|(id, (_, oldest_ms))| (*id, *oldest_ms));
+        self.usage = HeldUsage { bytes: holds.values().map(|(bytes, _)| bytes).sum(), largest };
     }
 
     pub(super) const fn usage(&self) -> HeldUsage {
