@@ -36,7 +36,9 @@ fn alias_features(aliases: &str) -> Option<&str> {
 
 /// Returns a line `name version|features` for each feature set with which a package is compiled.
 fn tree(selection: &[&str]) -> Result<String, String> {
-    let mut command = cargo(&["tree", "--locked", "--prefix=none", "--format={p}|{f}"]);
+    // Without a target, cargo merges a package's builds for procedural macros and for the program.
+    let mut command =
+        cargo(&["tree", "--locked", "--target=host-tuple", "--prefix=none", "--format={p}|{f}"]);
     Ok(output(command.args(selection))?.replace(" (*)", ""))
 }
 

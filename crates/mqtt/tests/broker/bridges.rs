@@ -33,7 +33,7 @@ impl Far {
     fn bridge(self: &Arc<Self>, version: &str, rules: &str) -> BrokerOptions {
         let far = self.clone();
         let text = format!(
-            "connection far\naddress far\nremote_clientid home\nrestart_timeout 1\nbridge_protocol_version {version}\n{rules}"
+            "connection far\naddress far\nremote_clientid house\nrestart_timeout 1\nbridge_protocol_version {version}\n{rules}"
         );
         configured(&text).dial_with(move || {
             let ((near, mut inner), (mut outer, served)) = (tokio::io::duplex(64), tokio::io::duplex(64));
@@ -72,7 +72,7 @@ async fn messages_cross_once_with_their_prefixes_and_retain_flags() {
 async fn state_is_shown_at_both_brokers() {
     let (mut site, far) = (Site::new(), Far::start().await);
     let near = site.listener_with(None, far.bridge(VERSIONS[0], "topic a")).await;
-    let topic = "$SYS/broker/connection/home/state";
+    let topic = "$SYS/broker/connection/house/state";
     let local = Client::subscriber(&near, clean(""), topic, Level1).await;
     let remote = Client::subscriber(&far.broker, clean(""), topic, Level1).await;
     // Pings keep an idle connection open.
