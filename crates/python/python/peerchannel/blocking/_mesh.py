@@ -326,8 +326,8 @@ class Mesh:
     ) -> MqttListener:
         """Like `serve_mqtt`, with the endpoints, users and certificates of a `mosquitto.conf`.
 
-        It also runs the file's bridges, and imports its `mosquitto.db` once. Directives that cannot be
-        honored are logged.
+        It also runs the file's bridges, and imports its `mosquitto.db` once. Directives that
+        cannot be honored are logged.
 
         Raises:
             MqttError: A directive is invalid, or concerns security and cannot be honored.
