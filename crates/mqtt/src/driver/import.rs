@@ -33,14 +33,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 pub(crate) async fn run(shared: &Shared, path: &Path) -> Result<(), StartError> {
     let fail =
         |problem: String| invalid(path)(format!("{problem}; to start without its contents, rename it"));
-    let owned = path.to_owned();
-    let bytes =
-        match tokio::task::spawn_blocking(|| std::fs::read(owned)).await.map_err(|_| StartError::Left)? {
-            Ok(bytes) if bytes.is_empty() => return Ok(()),
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(fail(error.to_string())),
-        };
+    // This blocks once, at the start, as parsing does. Another thread would make a seeded run irreproducible.
+    let bytes = match std::fs::read(path) {
+        Ok(bytes) if bytes.is_empty() => return Ok(()),
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(fail(error.to_string())),
+    };
     let marker = shared.mesh().channel(format!("{IMPORTS_PREFIX}{}", &blake3::hash(&bytes).to_hex()[..32]));
     if has_value(&marker).await? {
         return Ok(());
