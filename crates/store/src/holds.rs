@@ -1,6 +1,7 @@
 //! Holds, by which an absent reader keeps messages beyond the retention limits.
 
 use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
 
 use peerchannel_wire::{ChannelName, Headers};
 
@@ -8,7 +9,7 @@ use peerchannel_wire::{ChannelName, Headers};
 /// their rule. Whoever sets the holds must limit their size.
 ///
 /// Holds lapse ten minutes after the last [`Changes::hold`](crate::Changes::hold).
-pub trait Holds: Debug + Send + Sync {
+pub trait Holds: Debug + RefUnwindSafe + Send + Sync {
     /// Returns the id of a hold on a batch that was stored at `stored_ms`. `headers` reads the headers of its messages
     /// from disk, and returns none if the batch is damaged.
     fn find(
