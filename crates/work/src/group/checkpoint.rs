@@ -55,7 +55,7 @@ pub(super) struct Jobs {
     #[prost(message, repeated, tag = "1")]
     pub(super) finished: Vec<FinishedRange>,
     #[prost(message, repeated, tag = "2")]
-    pub(super) attempts: Vec<Attempts>,
+    pub(super) attempts: Vec<AttemptsRecord>,
     /// The ids of the most recently finished messages.
     #[prost(message, repeated, tag = "3")]
     pub(super) ids: Vec<FinishedId>,
@@ -74,13 +74,32 @@ pub(super) struct FinishedRange {
     pub(super) passed_at: Option<u64>,
 }
 
-/// The number of attempts started for an unfinished message.
+/// The attempts at an unfinished message.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct Attempts {
+pub(super) struct AttemptsRecord {
     #[prost(message, required, tag = "1")]
     pub(super) position: WirePosition,
+    /// The number of attempts started.
     #[prost(uint32, tag = "2")]
     pub(super) count: u32,
+    /// Whether the last attempt has no result, and is lost if it gets none. That of a suspect fails instead.
+    #[prost(bool, tag = "3")]
+    pub(super) is_open: bool,
+    /// The number of earlier attempts that were lost.
+    #[prost(uint32, tag = "4")]
+    pub(super) lost: u32,
+    /// Of those, the number since the handler last failed.
+    #[prost(uint32, tag = "5")]
+    pub(super) lost_in_a_row: u32,
+    /// Whether the handler wants no retry.
+    #[prost(bool, tag = "6")]
+    pub(super) is_rejected: bool,
+    /// When the next attempt is due, in ms since 1970.
+    #[prost(uint64, tag = "7")]
+    pub(super) due_ms: u64,
+    /// The time that was left until then. It limits the wait of a dispatcher whose clock is behind.
+    #[prost(uint64, tag = "8")]
+    pub(super) delay_ms: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

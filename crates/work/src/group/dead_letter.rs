@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use peerchannel::NodeId;
 use peerchannel::channel::Headers;
+use peerchannel::error::{PublishError, PublishRejectReason};
 use tokio::time::sleep;
 
 use super::frames::JobFrame;
@@ -29,15 +30,22 @@ pub(super) async fn publish(
     // With this id, a dead letter that two dispatchers publish counts once.
     let id =
         format!("{}-{:016x}{:016x}-{}", names.id(), position.stream.0, position.stream.1, position.sequence);
-    let (channel, headers) = (mesh.channel(dead_letters.as_str()), headers(names.group(), &letter));
+    let channel = mesh.channel(dead_letters.as_str());
+    let mut payload = letter.job.payload.clone();
     let warn = |problem: String| {
         worker.emit(ConsumerEvent::Warning(format!(
             "a dead letter is not stored in {dead_letters} yet: {problem}"
         )));
     };
     let published = loop {
-        match channel.message(letter.job.payload.clone()).id(&id).headers(headers.clone()).await {
+        let headers = headers(names.group(), &letter, letter.job.payload.len() - payload.len());
+        match channel.message(payload.clone()).id(&id).headers(headers).await {
             Ok(published) => break published,
+            // The job's publisher may have a higher limit than this node.
+            Err(PublishError::Rejected(PublishRejectReason::TooLarge { .. })) if !payload.is_empty() => {
+                payload.clear();
+                continue;
+            }
             Err(error) => warn(error.to_string()),
         }
         sleep(CONFIRM_TIMEOUT).await;
@@ -52,7 +60,7 @@ pub(super) async fn publish(
 
 /// Returns the headers that describe the failure, followed by the original ones. Original headers that no
 /// longer fit are dropped, and a header gives their number.
-fn headers(group: &str, DeadLetter { job, reason }: &DeadLetter) -> Headers {
+fn headers(group: &str, DeadLetter { job, reason }: &DeadLetter, dropped_bytes: usize) -> Headers {
     let JobFrame { channel, from, epoch, attempt, published_ms, key, id, .. } = &**job;
     let printable = |text: &str| text.replace(char::is_control, " ");
     let publisher = from[..].try_into().map(|bytes| NodeId::from_bytes(bytes).to_string());
@@ -67,6 +75,7 @@ fn headers(group: &str, DeadLetter { job, reason }: &DeadLetter) -> Headers {
         ("published-ms", published_ms.to_string()),
         ("key", printable(&String::from_utf8_lossy(key))),
         ("id", id.clone().unwrap_or_default()),
+        ("payload-dropped", if dropped_bytes == 0 { String::new() } else { dropped_bytes.to_string() }),
     ];
     let build = |kept: usize| {
         let mut headers = Headers::new();
@@ -97,7 +106,7 @@ mod tests {
 
     #[test]
     fn dead_letter_names_its_cause_and_keeps_the_headers() {
-        let headers = headers("billing", &letter(&[3]));
+        let headers = headers("billing", &letter(&[3]), 0);
         assert!(headers.get("dead-letter-reason").unwrap().starts_with("exit  3"));
         assert_eq!(headers.get("dead-letter-attempts"), Some("5"));
         assert_eq!(headers.get("dead-letter-channel"), Some("orders"));
@@ -106,7 +115,7 @@ mod tests {
 
     #[test]
     fn headers_that_no_longer_fit_are_counted() {
-        let headers = headers("billing", &letter(&[3, 3900]));
+        let headers = headers("billing", &letter(&[3, 3900]), 0);
         assert_eq!((headers.get("h"), headers.get("dead-letter-headers-dropped")), (Some("xxx"), Some("1")));
     }
 }

@@ -59,6 +59,27 @@ impl Finished {
         self.ranges.insert(first, merged);
     }
 
+    /// Removes a message whose read index is `index`.
+    pub(super) fn remove(&mut self, position: Position, index: Option<u64>) {
+        let Some((first, range)) = self.at_or_before(position) else { return };
+        if position.sequence > range.last {
+            return;
+        }
+        self.ranges.remove(&first);
+        if first < position {
+            // The true read index is lower, so the range is only kept a little longer.
+            self.ranges.insert(first, Range { last: position.sequence - 1, read: index });
+        }
+        if position.sequence < range.last {
+            self.ranges.insert(Position { sequence: position.sequence + 1, ..position }, range);
+        }
+    }
+
+    /// Returns whether there are finished messages that the reader has not reached.
+    pub(super) fn has_unread(&self) -> bool {
+        self.ranges.values().any(|range| range.read.is_none())
+    }
+
     /// Records that the reader has reached a message at `index`. Returns whether the message is finished.
     pub(super) fn note_read(&mut self, position: Position, index: u64) -> bool {
         let Some((first, range)) = self.ranges.range_mut(..=position).next_back() else { return false };
@@ -128,6 +149,9 @@ mod tests {
                 let last = first + rng.random_range(0..4);
                 finished.insert(at(stream, first), last, None);
                 model.extend((first..=last).map(|sequence| at(stream, sequence)));
+                let removed = at(stream, rng.random_range(1..60));
+                finished.remove(removed, None);
+                model.remove(&removed);
             }
             for position in (0..2).flat_map(|stream| (0..70).map(move |sequence| at(stream, sequence))) {
                 assert_eq!(finished.contains(position), model.contains(&position), "seed {seed}");

@@ -1,11 +1,13 @@
 //! The frames on the stream between a worker and its dispatcher (docs/protocol.md section 10.2).
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use peerchannel::Message;
 use prost::{Enumeration, Oneof};
 
 use super::checkpoint::FinishedId;
-use super::position::{Position, id_hash, unix_ms};
+use super::position::{Position, id_hash, millis, unix_ms};
 
 /// Maximum length of a failure's reason in bytes. It leaves room in a dead letter's headers.
 const REASON_MAX: usize = 512;
@@ -140,6 +142,22 @@ pub(super) struct Report {
     pub(super) key: Bytes,
     #[prost(message, optional, tag = "6")]
     pub(super) id: Option<FinishedId>,
+    /// The delay that the handler of a failed job has chosen instead of the backoff.
+    #[prost(uint64, optional, tag = "7")]
+    pub(super) retry_after_ms: Option<u64>,
+    /// Whether the handler of a failed job wants no retry.
+    #[prost(bool, tag = "8")]
+    pub(super) is_rejected: bool,
+}
+
+/// How an attempt ends.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Verdict<'a> {
+    Acknowledge,
+    Fail(&'a str),
+    RetryAfter(Duration, &'a str),
+    Reject(&'a str),
+    Release,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Enumeration)]
@@ -148,7 +166,7 @@ pub(super) enum Outcome {
     Running = 0,
     Acknowledged = 1,
     Failed = 2,
-    /// The worker returns the job without having started it, so the attempt does not count.
+    /// The worker returns the job without a result, so the attempt does not count.
     Released = 3,
 }
 
@@ -160,6 +178,22 @@ impl Report {
             outcome: outcome.into(),
             reason: shorten(reason),
             ..Self::default()
+        }
+    }
+
+    pub(super) fn result(position: Position, attempt: u32, verdict: Verdict<'_>) -> Self {
+        let failed = |reason: &str| {
+            let reason = if reason.is_empty() { "no reason was given" } else { reason };
+            Self::new(position, attempt, Outcome::Failed, reason)
+        };
+        match verdict {
+            Verdict::Acknowledge => Self::new(position, attempt, Outcome::Acknowledged, ""),
+            Verdict::Fail(reason) => failed(reason),
+            Verdict::RetryAfter(delay, reason) => {
+                Self { retry_after_ms: Some(millis(delay)), ..failed(reason) }
+            }
+            Verdict::Reject(reason) => Self { is_rejected: true, ..failed(reason) },
+            Verdict::Release => Self::new(position, attempt, Outcome::Released, ""),
         }
     }
 }

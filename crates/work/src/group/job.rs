@@ -10,7 +10,7 @@ use peerchannel::channel::{ChannelName, Headers, Sequence};
 use peerchannel::membership::MemberName;
 use peerchannel::{Epoch, NodeId};
 
-use super::frames::{JobFrame, Outcome};
+use super::frames::{JobFrame, Verdict};
 use super::position::Position;
 use super::worker::Worker;
 
@@ -40,7 +40,8 @@ pub struct Job {
     pub headers: Headers,
     /// The message's body.
     pub payload: Bytes,
-    /// The number of this attempt, starting at 1. A number can repeat after a crash or in a partition.
+    /// The number of this attempt, starting at 1. A number can repeat after a crash or in a partition. It can
+    /// exceed the group's [attempts](super::Group::attempts), because not all of them count.
     pub attempt: u32,
     // Its own `Drop` leaves the application free to move the other fields out.
     pub(super) lease: Lease,
@@ -83,14 +84,31 @@ impl Job {
     /// The acknowledgement is saved in the background, usually within a second.
     /// [`Consumer::close`](super::Consumer::close) waits for that.
     pub fn ack(mut self) {
-        self.lease.report(Outcome::Acknowledged, "");
+        self.lease.report(Verdict::Acknowledge);
     }
 
     /// Fails this attempt. The group retries the message after a backoff, or dead-letters it with up to 512
     /// bytes of `reason`.
     pub fn fail(mut self, reason: impl AsRef<str>) {
-        let reason = reason.as_ref();
-        self.lease.report(Outcome::Failed, if reason.is_empty() { "no reason was given" } else { reason });
+        self.lease.report(Verdict::Fail(reason.as_ref()));
+    }
+
+    /// Fails this attempt like [`fail`](Self::fail), with `delay` instead of the backoff.
+    pub fn retry_after(mut self, delay: Duration, reason: impl AsRef<str>) {
+        self.lease.report(Verdict::RetryAfter(delay, reason.as_ref()));
+    }
+
+    /// Dead-letters the message without further attempts, with up to 512 bytes of `reason`.
+    pub fn reject(mut self, reason: impl AsRef<str>) {
+        self.lease.report(Verdict::Reject(reason.as_ref()));
+    }
+
+    /// Returns the job to the group, which offers it again at once. The attempt does not count.
+    ///
+    /// Use it at shutdown, after [`Consumer::stop`](super::Consumer::stop). Otherwise this worker may get the job
+    /// again and again.
+    pub fn release(mut self) {
+        self.lease.report(Verdict::Release);
     }
 
     /// Returns the payload as text. Invalid UTF-8 is replaced with `U+FFFD`.
@@ -101,9 +119,9 @@ impl Job {
 }
 
 impl Lease {
-    pub(super) fn report(&mut self, outcome: Outcome, reason: &str) {
+    pub(super) fn report(&mut self, verdict: Verdict<'_>) {
         if let Some(worker) = self.worker.take().and_then(|worker| worker.upgrade()) {
-            worker.finish(self.position, outcome, reason);
+            worker.finish(self.position, verdict);
         }
     }
 }
@@ -115,7 +133,7 @@ impl Drop for Lease {
         } else {
             "the job was dropped without a result"
         };
-        self.report(Outcome::Failed, reason);
+        self.report(Verdict::Fail(reason));
     }
 }
 

@@ -67,7 +67,8 @@ use self::schedule::{JOBS_MAX, RetryPolicy};
 /// - **Once if nothing fails.** A message runs again only after its handler failed, a worker died or was cut
 ///   off, or the stored progress was lost. Workers can join and [`close`](Consumer::close) at any time.
 /// - **Order.** Messages with the same key run one at a time, in each publisher's order. A message that waits
-///   for a retry holds back later ones with its key. Messages without a key only start in roughly that order.
+///   for a retry holds back later ones with its key. If a crash repeats it, its publisher's later ones repeat
+///   after it. Messages without a key only start in roughly that order.
 /// - **Partitions.** Each side that has a worker processes the messages that it can reach. A message that
 ///   both sides have can run on both, even at the same time.
 ///
@@ -240,7 +241,8 @@ impl Group {
     }
 
     /// Sets how often a message is tried before it is dead-lettered, at least once. An attempt whose worker
-    /// dies counts too. Default: 5.
+    /// dies does not count, unless two in a row have ended so: the job then runs alone on its worker.
+    /// Default: 5.
     pub const fn attempts(mut self, attempts: u32) -> Self {
         self.retry.attempts = attempts;
         self

@@ -1,6 +1,6 @@
 //! Compact identifiers of messages.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel::channel::{ChannelName, Sequence};
 use peerchannel::{Epoch, Message, NodeId};
@@ -48,8 +48,11 @@ pub(super) fn id_hash(message: &Message) -> Option<u64> {
 
 /// Converts a time to ms since 1970.
 pub(super) fn unix_ms(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the first two big-endian words of the BLAKE3 hash of `bytes`.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::frames::{JobFrame, Outcome, Report};
+use super::frames::{JobFrame, Outcome, Report, Verdict};
 use super::position::Position;
 
 /// Maximum number of unsaved results, which covers several checkpoint intervals at full speed. Beyond it the
@@ -36,13 +36,13 @@ impl Reports {
     }
 
     /// Records a job's result, and returns the report to send.
-    pub(super) fn finish(&mut self, position: Position, outcome: Outcome, reason: &str) -> Option<Report> {
+    pub(super) fn finish(&mut self, position: Position, verdict: Verdict<'_>) -> Option<Report> {
         let Report { attempt, id, .. } = self.running.remove(&position)?;
-        let report = Report { id, ..Report::new(position, attempt, outcome, reason) };
+        let report = Report { id, ..Report::result(position, attempt, verdict) };
         if self.unsaved.len() == UNSAVED_MAX {
             self.on_saved(self.removed + 1);
         }
-        self.unsaved.push_back(match (outcome, id) {
+        self.unsaved.push_back(match (report.outcome(), id) {
             (Outcome::Acknowledged, None) => Unsaved::Acknowledged(position, attempt),
             _ => Unsaved::Other(Box::new(report.clone())),
         });
@@ -97,7 +97,7 @@ mod tests {
     fn new_link_gets_the_unsaved_results_and_running_jobs() {
         let mut reports = Reports::default();
         (1..=4).for_each(|sequence| assert!(reports.start(&job(sequence, 1))));
-        (1..=3).for_each(|sequence| _ = reports.finish(at(sequence), Outcome::Acknowledged, ""));
+        (1..=3).for_each(|sequence| _ = reports.finish(at(sequence), Verdict::Acknowledge));
         reports.on_saved(1);
         let acknowledged = |sequence| (sequence, Outcome::Acknowledged);
         assert_eq!(relink(&mut reports), [acknowledged(2), acknowledged(3), (4, Outcome::Running)]);
@@ -110,6 +110,6 @@ mod tests {
     fn job_that_is_assigned_again_while_running_starts_once() {
         let mut reports = Reports::default();
         assert!(reports.start(&job(1, 1)) && !reports.start(&job(1, 2)));
-        assert_eq!(reports.finish(at(1), Outcome::Failed, "no").unwrap().attempt, 2);
+        assert_eq!(reports.finish(at(1), Verdict::Fail("no")).unwrap().attempt, 2);
     }
 }

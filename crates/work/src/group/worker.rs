@@ -8,7 +8,7 @@ use peerchannel::Incoming;
 use peerchannel::channel::ChannelName;
 use tokio::sync::Notify;
 
-use super::frames::{Frame, JobFrame, Outcome};
+use super::frames::{Frame, JobFrame, Verdict};
 use super::link::Outbox;
 use super::position::Position;
 use super::reports::Reports;
@@ -86,13 +86,13 @@ impl Worker {
             let position = frame.position.into();
             match Job::from_frame(*frame, Arc::downgrade(self)) {
                 Some(job) => return Some(ConsumerEvent::Job(Box::new(job))),
-                None => self.finish(position, Outcome::Failed, "the dispatcher sent an invalid job"),
+                None => self.finish(position, Verdict::Fail("the dispatcher sent an invalid job")),
             }
         }
     }
 
-    pub(super) fn finish(&self, position: Position, outcome: Outcome, reason: &str) {
-        self.update(|state| state.finish(position, outcome, reason));
+    pub(super) fn finish(&self, position: Position, verdict: Verdict<'_>) {
+        self.update(|state| state.finish(position, verdict));
     }
 
     /// Stops taking jobs, and returns those that the application has not taken.
@@ -225,15 +225,15 @@ impl State {
             return;
         }
         if self.slots == 0 || self.jobs.len() >= JOBS_MAX {
-            self.finish(position, Outcome::Released, "");
+            self.finish(position, Verdict::Release);
         } else {
             self.jobs.push_back(job);
         }
     }
 
-    fn finish(&mut self, position: Position, outcome: Outcome, reason: &str) {
-        if let Some(report) = self.reports.finish(position, outcome, reason) {
-            self.recorder.count_result(outcome);
+    fn finish(&mut self, position: Position, verdict: Verdict<'_>) {
+        if let Some(report) = self.reports.finish(position, verdict) {
+            self.recorder.count_result(report.outcome());
             self.link.iter().for_each(|link| link.push(Frame::Report(report.clone())));
         }
     }
@@ -243,7 +243,7 @@ impl State {
             self.link.iter().for_each(|link| link.push(Frame::Slots(0)));
         }
         while let Some(job) = self.jobs.pop_front() {
-            self.finish(job.position.into(), Outcome::Released, "");
+            self.finish(job.position.into(), Verdict::Release);
         }
     }
 

@@ -1,6 +1,8 @@
 //! Integration tests of consumer groups. They run complete nodes on a simulated network in virtual time.
 #![allow(clippy::unwrap_used, clippy::panic)] // Test helpers may panic.
 
+mod recovery;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Range;

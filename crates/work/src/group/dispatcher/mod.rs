@@ -19,9 +19,9 @@ use self::links::Links;
 use self::saver::Saver;
 use super::checkpoint::{Checkpoint, Place};
 use super::election::Roster;
-use super::frames::Frame;
+use super::frames::{Frame, Outcome};
 use super::link::Duplex;
-use super::position::Position;
+use super::position::{Position, unix_ms};
 use super::progress::{CONFIRM_TIMEOUT, Progress};
 use super::reader::{Read, Reader};
 use super::schedule::{JOBS_MAX, Schedule};
@@ -35,6 +35,9 @@ const LISTED_WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of dead letters that are published at a time.
 const DEAD_LETTERS_MAX: usize = 64;
+
+/// The numbers of dead letters in a row at which the dispatcher warns.
+const DEAD_IN_A_ROW_WARNINGS: [u64; 4] = [10, 100, 1000, 10_000];
 
 /// Maximum number of messages read before the dispatcher serves its links again.
 const READ_BURST: usize = 512;
@@ -63,6 +66,8 @@ struct Dispatcher {
     progress: Progress,
     saver: Saver,
     dead_letters: JoinSet<Position>,
+    /// Number of dead letters since the last acknowledgement.
+    dead_in_a_row: u64,
     /// The workers that the election knew of when it was last consulted.
     announced: BTreeSet<NodeId>,
     /// Whether every known worker has attached or timed out, so that jobs can be assigned.
@@ -99,7 +104,7 @@ impl Dispatcher {
         let (began, mut schedule, mut links) =
             (Instant::now(), Schedule::new(settings.retry, settings.mesh.max_message()), Links::new());
         for (rank, checkpoint) in checkpoints.iter().enumerate() {
-            schedule.merge(&checkpoint.jobs, rank == 0);
+            schedule.merge(Duration::ZERO, unix_ms(settings.mesh.wall_time()), &checkpoint.jobs, rank == 0);
             for node in checkpoint.workers.iter().filter_map(|listed| listed.node_id()) {
                 if members.iter().any(|member| member.node == node && member.status == MemberStatus::Alive) {
                     links.expect(node, began + LISTED_WORKER_TIMEOUT);
@@ -117,6 +122,7 @@ impl Dispatcher {
             progress,
             saver,
             dead_letters: JoinSet::new(),
+            dead_in_a_row: 0,
             announced: BTreeSet::new(),
             has_started: false,
             restart: None,
@@ -160,10 +166,7 @@ impl Dispatcher {
                     }
                 }
                 checkpoint = self.progress.next() => self.merge(&checkpoint.ok_or(GroupError::Left)?),
-                Some(Ok(position)) = self.dead_letters.join_next() => {
-                    self.schedule.on_dead_letter_stored(position);
-                    self.saver.note_change();
-                }
+                Some(Ok(position)) = self.dead_letters.join_next() => self.on_dead_letter_stored(position),
                 (worker, frames) = self.links.next() => match frames {
                     Some(frames) => frames.into_iter().for_each(|frame| self.on_frame(worker, frame)),
                     None => self.on_link_ended(worker),
@@ -180,15 +183,10 @@ impl Dispatcher {
             self.remove_worker(worker);
         }
         self.has_started |= self.links.next_missing().is_none();
-        let assigns = self.has_started && self.saver.accepts_jobs(now);
+        let reads_first = !self.reader.is_live() && self.schedule.may_find_ahead();
+        let assigns = self.has_started && self.saver.accepts_jobs(now) && !reads_first;
         if assigns {
-            self.schedule.assign(now - self.began, |worker, job| {
-                self.links
-                    .outbox(worker)
-                    .into_iter()
-                    .zip([job])
-                    .for_each(|(to, job)| self.saver.send(now, to, job));
-            });
+            self.assign(now);
         }
         while self.dead_letters.len() < DEAD_LETTERS_MAX
             && let Some(letter) = self.schedule.poll_dead_letter()
@@ -208,6 +206,21 @@ impl Dispatcher {
         let retry = retry.map(|due| now + due.saturating_sub(now - self.began).min(SLEEP_MAX));
         let deadlines = [retry, save_at(self), self.links.next_missing().map(|(_, deadline)| deadline)];
         deadlines.into_iter().flatten().min().unwrap_or(now + SLEEP_MAX)
+    }
+
+    fn assign(&mut self, now: Instant) {
+        self.schedule.assign(now - self.began, |worker, job| {
+            if let Some(outbox) = self.links.outbox(worker) {
+                self.saver.send(now, outbox, job);
+            }
+        });
+        if self.saver.can_hold() {
+            self.schedule.assign_suspects(|worker, job| {
+                if let Some(outbox) = self.links.outbox(worker) {
+                    self.saver.send_suspect(now, outbox, job);
+                }
+            });
+        }
     }
 
     // ---- messages ------------------------------------------------------------
@@ -247,6 +260,19 @@ impl Dispatcher {
         Ok(())
     }
 
+    fn on_dead_letter_stored(&mut self, position: Position) {
+        self.schedule.on_dead_letter_stored(position);
+        self.saver.note_change();
+        self.dead_in_a_row += 1;
+        if DEAD_IN_A_ROW_WARNINGS.contains(&self.dead_in_a_row) {
+            self.worker.emit(ConsumerEvent::Warning(format!(
+                "{} jobs in a row became dead letters: if a service that they need is down, stop the workers, or \
+                 raise the attempts and the backoff",
+                self.dead_in_a_row
+            )));
+        }
+    }
+
     /// Replaces the reader by one that starts at the group's cursor.
     fn read_again(&mut self) {
         if let Some(place) = self.reader.place().filter(|_| self.restart.is_none()) {
@@ -261,6 +287,12 @@ impl Dispatcher {
         let now = self.began.elapsed();
         match frame {
             Frame::Report(report) => {
+                if self.links.is_attached(worker) {
+                    self.saver.note_result(self.began + now);
+                }
+                if report.outcome() == Outcome::Acknowledged {
+                    self.dead_in_a_row = 0;
+                }
                 self.links.note_report(worker, &report);
                 self.schedule.on_report(now, worker, &report);
             }
@@ -324,7 +356,7 @@ impl Dispatcher {
             self.schedule.rewind(0);
             self.restart = Some(other.place.clone());
         }
-        self.schedule.merge(&other.jobs, adopts);
+        self.schedule.merge(self.began.elapsed(), self.wall_ms(), &other.jobs, adopts);
         self.saver.note_change();
     }
 
@@ -344,7 +376,7 @@ impl Dispatcher {
             self.advance();
         }
         let (place, names) = (self.restart.clone().or_else(|| self.reader.place())?, &self.settings.names);
-        let (jobs, workers) = self.schedule.snapshot(place.index);
+        let (jobs, workers) = self.schedule.snapshot(self.began.elapsed(), self.wall_ms(), place.index);
         let checkpoint = Checkpoint {
             group: names.group().to_owned(),
             selection: names.selection().to_owned(),
@@ -361,6 +393,10 @@ impl Dispatcher {
     /// Returns whether progress and dead letters count as saved only once an archive has them.
     fn needs_archive(&self) -> bool {
         self.reader.relies_on_archive() || self.settings.mesh.has_archive_for(self.settings.names.channels())
+    }
+
+    fn wall_ms(&self) -> u64 {
+        unix_ms(self.settings.mesh.wall_time())
     }
 
     fn save(&mut self) {

@@ -2,7 +2,8 @@
 //!
 //! Jobs are normally sent before a checkpoint records them. A job that crashes the dispatcher's own process
 //! would then never be counted, and be retried forever. So a dispatcher saves first and sends afterwards
-//! (*write-ahead*) for its first jobs, and after a crash for long enough to reach such a job.
+//! (*write-ahead*) for its first jobs, and after a crash for long enough to reach such a job. It also does so
+//! for every suspect.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The rate that checkpoints may use, in bytes per second (a guess). Large ones are saved less often.
 const BYTES_PER_SECOND: u64 = 64 << 10;
 
-/// Duration of write-ahead after a crash. It exceeds the usual interval, so the group always makes progress.
+/// Duration of write-ahead after a crash, from the first result. It exceeds the usual interval, so the group always makes progress.
 const WRITE_AHEAD: Duration = Duration::from_secs(1);
 
 type Saving = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
@@ -36,14 +37,15 @@ pub(super) struct Saver {
 
 #[derive(Clone, Copy)]
 enum WriteAhead {
-    /// No job was assigned yet. Write-ahead lasts this long from the first.
-    Pending(Duration),
+    FirstJobs,
+    /// A job that crashes this process may come after a long one.
+    UntilResult,
     Until(Instant),
 }
 
 impl Saver {
     pub(super) fn new(follows_crash: bool) -> Self {
-        let write_ahead = WriteAhead::Pending(if follows_crash { WRITE_AHEAD } else { Duration::ZERO });
+        let write_ahead = if follows_crash { WriteAhead::UntilResult } else { WriteAhead::FirstJobs };
         Self { is_dirty: true, not_before: Instant::now(), saving: None, write_ahead, held: Vec::new() }
     }
 
@@ -51,9 +53,20 @@ impl Saver {
         self.is_dirty = true;
     }
 
+    pub(super) fn note_result(&mut self, now: Instant) {
+        if matches!(self.write_ahead, WriteAhead::UntilResult) {
+            self.write_ahead = WriteAhead::Until(now + WRITE_AHEAD);
+        }
+    }
+
     /// Returns whether jobs can be assigned now. During write-ahead, they must get into the next checkpoint.
     pub(super) fn accepts_jobs(&self, now: Instant) -> bool {
-        self.saving.is_none() || self.held.is_empty() && !self.writes_ahead(now)
+        self.can_hold() || self.held.is_empty() && !self.writes_ahead(now)
+    }
+
+    /// Returns whether a job that is assigned now gets into the checkpoint that held jobs wait for.
+    pub(super) const fn can_hold(&self) -> bool {
+        self.saving.is_none()
     }
 
     /// Sends a job to its worker, or holds it until it is saved.
@@ -62,11 +75,18 @@ impl Saver {
         if self.held.is_empty() && !self.writes_ahead(now) {
             return outbox.push(Frame::Job(job));
         }
-        if let WriteAhead::Pending(duration) = self.write_ahead {
-            self.write_ahead = WriteAhead::Until(now + duration);
+        if matches!(self.write_ahead, WriteAhead::FirstJobs) {
+            self.write_ahead = WriteAhead::Until(now);
         }
         self.held.push((outbox.clone(), job));
         self.not_before = now;
+    }
+
+    /// Holds a suspect until it is saved, and the next jobs until its result is. A crash then counts against the
+    /// right job. Requires [`can_hold`](Self::can_hold).
+    pub(super) fn send_suspect(&mut self, now: Instant, outbox: &Arc<Outbox>, job: Box<JobFrame>) {
+        self.write_ahead = WriteAhead::UntilResult;
+        self.send(now, outbox, job);
     }
 
     /// Sends the held jobs.
@@ -107,7 +127,7 @@ impl Saver {
 
     fn writes_ahead(&self, now: Instant) -> bool {
         match self.write_ahead {
-            WriteAhead::Pending(_) => true,
+            WriteAhead::FirstJobs | WriteAhead::UntilResult => true,
             WriteAhead::Until(end) => now < end,
         }
     }

@@ -17,6 +17,10 @@ impl KeyQueues {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn is_first(&self, key: &Bytes, position: Position) -> bool {
         self.0.get(key).is_none_or(|queue| queue.front() == Some(&position))
     }

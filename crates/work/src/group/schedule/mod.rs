@@ -1,15 +1,20 @@
 //! The dispatcher's decisions about which worker runs which message: a state machine without clock or I/O.
 //!
 //! ```text
-//!   read ─► behind its key ─► ready ─► running ─► finished
-//!                               ▲         │ failed, or the worker is gone
-//!                               └ delayed ◄┤
-//!                                          └─► dead ─► finished, once the dead letter is stored
+//!                               ┌─► suspect ─┐ on an idle worker
+//!   read ─► behind its key ─► ready ─────► running ─► finished
+//!                               ▲            │ failed, or the worker is gone
+//!                               ├─ delayed ◄─┘
+//!                               └─► dead ─► finished, once the dead letter is stored
 //! ```
 //!
 //! After a change of dispatcher, workers report jobs that the new one has not read yet. Such a job has an
 //! entry without a message until the reader reaches it.
+//!
+//! A crash can lose the result of one message and spare that of a later one with the same key. The later one is
+//! then *ahead*. It stays in its key's queue, and repeats if an earlier message of its publisher runs again.
 
+mod attempts;
 mod inherited;
 mod keys;
 mod slots;
@@ -20,20 +25,21 @@ use std::time::Duration;
 use peerchannel::NodeId;
 use peerchannel::channel::MESSAGE_ID_WINDOW;
 
+use self::attempts::Attempts;
 use self::inherited::Inherited;
 use self::keys::KeyQueues;
 use self::slots::Slots;
-use super::checkpoint::{Attempts, FinishedId, FinishedRange, Jobs, Totals, Worker};
+use super::checkpoint::{AttemptsRecord, FinishedId, FinishedRange, Jobs, Totals, Worker};
 use super::finished::{Finished, PASSED_MAX};
-use super::frames::{JobFrame, Outcome, Report, shorten};
-use super::position::Position;
+use super::frames::{JobFrame, Outcome, Report};
+use super::position::{Position, millis};
 use crate::ledger::{BYTES_MAX, Time};
 
 /// Maximum number of unfinished messages that a group has read. At the limit it reads no more.
 pub(super) const JOBS_MAX: usize = 4096;
 
 /// Bytes of the mesh's largest message that are set aside for each unfinished message, so that a checkpoint
-/// always fits. The message's attempts and two finished ranges take about 100 of them.
+/// always fits. The message's attempts and two finished ranges take about 120 of them.
 const CHECKPOINT_BYTES_PER_JOB: usize = 256;
 
 /// Delay before a message that conflicts with an inherited job is considered again.
@@ -49,12 +55,6 @@ const READ_AHEAD: usize = 512;
 /// Number of ids of finished messages that are remembered. The reader drops duplicates itself, but a later
 /// reader may get the two copies of a message in the opposite order.
 const IDS_MAX: usize = 256;
-
-/// Number of times that the backoff doubles.
-const DOUBLINGS_MAX: u32 = 6;
-
-/// The reason given for an attempt that ended without a report.
-const WORKER_GONE: &str = "the worker stopped or was cut off";
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RetryPolicy {
@@ -85,11 +85,10 @@ pub(super) struct DeadLetter {
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// Number of attempts started.
-    attempts: u32,
+    attempts: Attempts,
     state: State,
-    /// Why the last attempt failed; empty if that is unknown.
-    reason: String,
+    /// Whether the message was ahead and must run again, so that its earlier result no longer counts.
+    is_repeat: bool,
     message: Option<Loaded>,
 }
 
@@ -98,10 +97,14 @@ enum State {
     /// Ready, behind its key, or not read yet.
     #[default]
     Waiting,
+    /// Ready, and waiting for an idle worker.
+    Suspect,
     Running(NodeId),
     Delayed(Time),
     /// The dead letter is being published.
     Dead,
+    /// Finished, while an earlier message with its key is not.
+    Ahead,
 }
 
 #[derive(Debug, Default)]
@@ -115,7 +118,10 @@ pub(super) struct Schedule {
     bytes: usize,
     // The waiting entries that have a message and are first in their key's queue, by read index.
     ready: BTreeMap<u64, Position>,
+    // Likewise, the entries in the state `Suspect`.
+    suspects: BTreeMap<u64, Position>,
     delayed: BTreeSet<(Time, Position)>,
+    ahead: BTreeSet<Position>,
     keys: KeyQueues,
     inherited: Inherited,
     slots: Slots,
@@ -135,17 +141,20 @@ impl Schedule {
 
     /// Returns whether the reader should supply another message.
     pub(super) fn wants_message(&self) -> bool {
-        // Finished ranges accumulate while an old job holds the cursor back.
-        let has_room = self.loaded.len() < self.jobs_max
-            && self.bytes < BYTES_MAX
-            && self.finished.len() < PASSED_MAX + 2 * self.jobs_max;
-        self.loaded.is_empty() || has_room && self.ready.len() < READ_AHEAD
+        self.loaded.is_empty() || self.has_room() && (self.ready.len() < READ_AHEAD || self.may_find_ahead())
     }
 
-    /// Adds a message from the reader, unless it is finished.
+    /// Returns whether the reader may still yield a message that is ahead. Starting a job before that could leave
+    /// an older message as the last run of its key.
+    pub(super) fn may_find_ahead(&self) -> bool {
+        !self.keys.is_empty() && self.has_room() && self.finished.has_unread()
+    }
+
+    /// Adds a message from the reader, unless it is finished and not ahead.
     pub(super) fn add_message(&mut self, message: Loaded) {
         let position = message.job.position.into();
-        if self.finished.note_read(position, message.index) {
+        let is_finished = self.finished.note_read(position, message.index);
+        if is_finished && self.keys.is_first(&message.job.key, position) {
             return;
         }
         let entry = self.entries.entry(position).or_default();
@@ -154,7 +163,11 @@ impl Schedule {
             self.bytes += message.job.payload.len();
             self.keys.push(&message.job.key, position);
             entry.message = Some(message);
-            self.make_ready(position);
+            if is_finished {
+                self.set_state(position, State::Ahead);
+            } else {
+                self.make_ready(position);
+            }
         }
     }
 
@@ -182,9 +195,15 @@ impl Schedule {
             if let (Some(Loaded { job, .. }), State::Running(_)) = (entry.message.take(), entry.state) {
                 self.inherited.insert(*position, &job.key, job.id_record);
             }
+            if entry.state == State::Suspect {
+                entry.state = State::Waiting;
+            }
         }
-        self.entries.retain(|_, entry| entry.attempts > 0 || entry.state != State::Waiting);
-        (self.loaded, self.bytes, self.ready, self.keys) = Default::default();
+        self.entries.retain(|_, entry| match entry.state {
+            State::Waiting => entry.attempts.count() > 0 || entry.is_repeat,
+            state => state != State::Ahead,
+        });
+        (self.loaded, self.bytes, self.ready, self.suspects, self.ahead, self.keys) = Default::default();
     }
 
     /// Returns the read index of the oldest unfinished message.
@@ -208,7 +227,11 @@ impl Schedule {
     pub(super) fn attach(&mut self, now: Time, worker: NodeId, running: &BTreeSet<Position>) {
         let lost: Vec<_> = self.jobs_of(worker).filter(|position| !running.contains(position)).collect();
         for position in lost {
-            self.fail(now, position, WORKER_GONE);
+            if self.entries.get(&position).is_some_and(|entry| entry.attempts.is_open()) {
+                self.set_state(position, State::Waiting);
+            } else {
+                self.retry_later(now, position, None);
+            }
         }
     }
 
@@ -233,66 +256,81 @@ impl Schedule {
         if self.finished.contains(position) || !self.entries.contains_key(&position) && self.is_full() {
             return;
         }
-        if report.outcome() == Outcome::Acknowledged {
-            self.totals.acknowledged = self.totals.acknowledged.saturating_add(1);
-            report.id.into_iter().for_each(|id| self.remember_id(id));
-            return self.finish(position);
-        }
         let entry = self.entries.entry(position).or_default();
+        if report.outcome() == Outcome::Acknowledged {
+            if !entry.is_repeat || entry.state == State::Running(worker) {
+                self.totals.acknowledged = self.totals.acknowledged.saturating_add(1);
+                report.id.into_iter().for_each(|id| self.remember_id(id));
+                self.finish(position);
+            }
+            return;
+        }
         // A worker that was cut off can report an attempt that another one has superseded.
+        let is_latest = report.attempt >= entry.attempts.count();
         let is_current = match entry.state {
-            State::Running(holder) => holder == worker && report.attempt >= entry.attempts,
-            State::Waiting | State::Delayed(_) => report.attempt >= entry.attempts,
-            State::Dead => false,
+            State::Running(holder) => holder == worker && is_latest,
+            State::Waiting | State::Suspect | State::Delayed(_) => is_latest,
+            State::Dead | State::Ahead => false,
         };
         if !is_current {
             return;
         }
-        entry.attempts = report.attempt;
+        entry.attempts.resume(report.attempt);
         match report.outcome() {
             Outcome::Running => {
                 self.set_state(position, State::Running(worker));
                 self.inherited.insert(position, &report.key, report.id);
             }
-            Outcome::Failed => self.fail(now, position, &report.reason),
+            Outcome::Failed => {
+                entry.attempts.fail(&report.reason);
+                if report.is_rejected {
+                    entry.attempts.reject();
+                }
+                self.retry_later(now, position, report.retry_after_ms.map(Duration::from_millis));
+            }
             Outcome::Released | Outcome::Acknowledged => {
-                entry.attempts = entry.attempts.saturating_sub(1);
+                entry.attempts.release();
                 self.set_state(position, State::Waiting);
             }
         }
     }
 
     /// Assigns ready messages to free workers, oldest first and to the least busy worker. A message without
-    /// attempts left becomes a dead letter instead.
+    /// attempts left becomes a dead letter instead. While a suspect waits, one worker gets nothing.
     pub(super) fn assign(&mut self, now: Time, mut send: impl FnMut(NodeId, Box<JobFrame>)) {
         while let Some(&(_, position)) = self.delayed.first().filter(|(due, _)| *due <= now) {
             self.set_state(position, State::Waiting);
         }
         while let Some((_, &position)) = self.ready.first_key_value()
-            && let Some(Entry { attempts, reason, message: Some(message), .. }) =
+            && let Some(Entry { attempts, is_repeat, message: Some(message), .. }) =
                 self.entries.get_mut(&position)
         {
-            if message.job.id_record.is_some_and(|id| has_finished_id(&self.ids, id)) {
+            if !*is_repeat && message.job.id_record.is_some_and(|id| has_finished_id(&self.ids, id)) {
                 self.finish(position);
-                continue;
-            }
-            if self.inherited.conflicts(&message.job.key, message.job.id_record) {
+            } else if self.inherited.conflicts(&message.job.key, message.job.id_record) {
                 self.set_state(position, State::Delayed(now + CONFLICT_DELAY));
-                continue;
-            }
-            if *attempts >= self.retry.attempts {
-                let reason = if reason.is_empty() { WORKER_GONE.to_owned() } else { reason.clone() };
-                message.job.attempt = *attempts;
+            } else if attempts.is_exhausted(self.retry) {
+                message.job.attempt = attempts.count();
+                let reason = attempts.reason().to_owned();
                 self.dead_letters.push_back(DeadLetter { job: message.job.clone(), reason });
                 self.set_state(position, State::Dead);
-                continue;
+            } else if attempts.is_suspect() {
+                self.set_state(position, State::Suspect);
+            } else {
+                let draining = if self.suspects.is_empty() { None } else { self.slots.next_to_isolate() };
+                let Some(worker) = self.slots.least_busy(draining) else { return };
+                self.start(position, worker, &mut send);
             }
-            let Some(worker) = self.slots.least_busy() else { return };
-            self.totals.retries = self.totals.retries.saturating_add(u64::from(*attempts > 0));
-            *attempts += 1;
-            message.job.attempt = *attempts;
-            send(worker, message.job.clone());
-            self.set_state(position, State::Running(worker));
+        }
+    }
+
+    /// Assigns suspects to idle workers.
+    pub(super) fn assign_suspects(&mut self, mut send: impl FnMut(NodeId, Box<JobFrame>)) {
+        while let Some((_, &position)) = self.suspects.first_key_value()
+            && let Some(worker) = self.slots.next_to_isolate()
+            && !self.has_jobs_on(worker)
+        {
+            self.start(position, worker, &mut send);
         }
     }
 
@@ -313,18 +351,28 @@ impl Schedule {
 
     // ---- checkpoints ---------------------------------------------------------
 
-    /// Returns the state to store with the cursor at the read index `cursor`.
-    pub(super) fn snapshot(&self, cursor: u64) -> (Jobs, Vec<Worker>) {
+    /// Returns the state to store with the cursor at the read index `cursor`. `wall_ms` is `now` by the wall clock.
+    pub(super) fn snapshot(&self, now: Time, wall_ms: u64, cursor: u64) -> (Jobs, Vec<Worker>) {
         let range = |(first, last, read): (Position, u64, Option<u64>)| FinishedRange {
             first: first.into(),
             last,
             passed_at: read.filter(|read| *read < cursor),
         };
-        let tried = self.entries.iter().filter(|(_, entry)| entry.attempts > 0);
+        let record = |(&position, entry): (&Position, &Entry)| {
+            let mut record = AttemptsRecord { position: position.into(), ..entry.attempts.record() };
+            if let State::Delayed(due) = entry.state {
+                record.delay_ms = millis(due.saturating_sub(now));
+                record.due_ms = wall_ms.saturating_add(record.delay_ms);
+            }
+            record
+        };
         let jobs = Jobs {
             finished: self.finished.iter().map(range).collect(),
-            attempts: tried
-                .map(|(at, entry)| Attempts { position: (*at).into(), count: entry.attempts })
+            attempts: self
+                .entries
+                .iter()
+                .filter(|(_, entry)| entry.attempts.count() > 0)
+                .map(record)
                 .collect(),
             ids: self.ids.iter().copied().collect(),
             totals: self.totals,
@@ -334,24 +382,38 @@ impl Schedule {
 
     /// Adds what another dispatcher has finished and tried. `has_its_cursor` is set if the reader starts at
     /// that dispatcher's cursor.
-    pub(super) fn merge(&mut self, jobs: &Jobs, has_its_cursor: bool) {
+    pub(super) fn merge(&mut self, now: Time, wall_ms: u64, jobs: &Jobs, has_its_cursor: bool) {
         for range in &jobs.finished {
             let first = Position::from(range.first);
             if range.last < first.sequence || self.is_full() {
                 continue;
             }
             let last = Position { sequence: range.last, ..first };
-            let covered: Vec<_> = self.entries.range(first..=last).map(|(position, _)| *position).collect();
-            covered.into_iter().for_each(|position| self.finish(position));
+            let covered =
+                self.entries.range(first..=last).map(|(position, entry)| (*position, entry.is_repeat));
+            let covered: Vec<_> = covered.collect();
             self.finished.insert(first, range.last, range.passed_at.filter(|_| has_its_cursor));
-        }
-        for &Attempts { position, count } in &jobs.attempts {
-            if !self.finished.contains(position.into()) && !self.is_full() {
-                let entry = self.entries.entry(position.into()).or_default();
-                // The attempt number of a running job identifies its worker's report.
-                if !matches!(entry.state, State::Running(_)) {
-                    entry.attempts = entry.attempts.max(count);
+            for (position, is_repeat) in covered {
+                if is_repeat {
+                    self.finished.remove(position, None);
+                } else {
+                    self.finish(position);
                 }
+            }
+        }
+        for record in &jobs.attempts {
+            let position = record.position.into();
+            if self.finished.contains(position) || self.is_full() {
+                continue;
+            }
+            let entry = self.entries.entry(position).or_default();
+            // The attempt number of a running job identifies its worker's report.
+            if matches!(entry.state, State::Running(_) | State::Dead) || !entry.attempts.merge(record) {
+                continue;
+            }
+            let delay = Duration::from_millis(record.due_ms.saturating_sub(wall_ms).min(record.delay_ms));
+            if !delay.is_zero() {
+                self.set_state(position, State::Delayed(now.saturating_add(delay)));
             }
         }
         jobs.ids.iter().rev().take(IDS_MAX).rev().for_each(|id| self.remember_id(*id));
@@ -360,59 +422,109 @@ impl Schedule {
 
     // ---- transitions ---------------------------------------------------------
 
-    fn fail(&mut self, now: Time, position: Position, reason: &str) {
-        let Some(entry) = self.entries.get_mut(&position) else { return };
-        entry.reason = shorten(reason);
-        let factor = 1 << entry.attempts.saturating_sub(1).min(DOUBLINGS_MAX);
-        let due = now.saturating_add(self.retry.backoff.saturating_mul(factor));
-        let state = if entry.attempts < self.retry.attempts { State::Delayed(due) } else { State::Waiting };
+    fn start(&mut self, position: Position, worker: NodeId, send: &mut impl FnMut(NodeId, Box<JobFrame>)) {
+        let Some(Entry { attempts, message: Some(message), .. }) = self.entries.get_mut(&position) else {
+            return;
+        };
+        self.totals.retries = self.totals.retries.saturating_add(u64::from(attempts.count() > 0));
+        message.job.attempt = attempts.start();
+        let job = message.job.clone();
+        self.set_state(position, State::Running(worker));
+        self.repeat_after(&job);
+        send(worker, job);
+    }
+
+    /// Makes the messages that are ahead of `job` in its publisher's order run again.
+    fn repeat_after(&mut self, job: &JobFrame) {
+        for position in self.ahead.clone() {
+            let Some(entry) = self.entries.get_mut(&position) else { continue };
+            let Some(Loaded { index, job: later }) = &entry.message else { continue };
+            if later.key != job.key || later.from != job.from || later.channel != job.channel {
+                continue;
+            }
+            self.finished.remove(position, Some(*index));
+            self.ids.retain(|id| Some(*id) != later.id_record);
+            self.totals.acknowledged = self.totals.acknowledged.saturating_sub(1);
+            entry.attempts = Attempts::default();
+            entry.is_repeat = true;
+            self.set_state(position, State::Waiting);
+        }
+    }
+
+    /// Delays a failed message by `delay` or else the backoff, unless it has no attempts left.
+    fn retry_later(&mut self, now: Time, position: Position, delay: Option<Duration>) {
+        let Some(Entry { attempts, .. }) = self.entries.get(&position) else { return };
+        let due = now.saturating_add(delay.unwrap_or_else(|| attempts.backoff(self.retry)));
+        let state = if attempts.is_exhausted(self.retry) { State::Waiting } else { State::Delayed(due) };
         self.set_state(position, state);
     }
 
     fn finish(&mut self, position: Position) {
-        let message = self.remove(position);
-        self.finished.insert(position, position.sequence, message.as_ref().map(|message| message.index));
+        let message = self.entries.get(&position).and_then(|entry| entry.message.as_ref());
+        self.finished.insert(position, position.sequence, message.map(|message| message.index));
+        let is_ahead = message.is_some_and(|message| !self.keys.is_first(&message.job.key, position));
         if let Some(id) = message.and_then(|message| message.job.id_record) {
             self.remember_id(id);
         }
+        if is_ahead {
+            return self.set_state(position, State::Ahead);
+        }
+        let mut next = self.remove(position);
+        while let Some(ahead) = next.filter(|next| self.ahead.contains(next)) {
+            next = self.remove(ahead);
+        }
+        if let Some(next) = next {
+            self.make_ready(next);
+        }
     }
 
-    /// Removes an entry, and makes the next message with its key ready.
-    fn remove(&mut self, position: Position) -> Option<Loaded> {
+    /// Removes an entry, and returns the message that is now first in its key's queue.
+    fn remove(&mut self, position: Position) -> Option<Position> {
         self.leave_state(position);
         let message = self.entries.remove(&position)?.message?;
         self.loaded.remove(&message.index);
         self.bytes -= message.job.payload.len();
-        if let Some(next) = self.keys.remove(&message.job.key, position) {
-            self.make_ready(next);
-        }
-        Some(message)
+        self.keys.remove(&message.job.key, position)
     }
 
     fn set_state(&mut self, position: Position, state: State) {
-        let Some(entry) = self.leave_state(position) else { return };
+        self.leave_state(position);
+        let Some(entry) = self.entries.get_mut(&position) else { return };
         entry.state = state;
         match state {
             State::Waiting => self.make_ready(position),
-            State::Running(worker) => self.slots.occupy(worker),
+            State::Suspect => self.suspects.extend(entry.message.as_ref().map(|it| (it.index, position))),
+            State::Running(worker) => {
+                self.slots.occupy(worker);
+                if entry.attempts.is_suspect() && !entry.attempts.is_open() {
+                    self.slots.isolate(worker, position);
+                }
+            }
             State::Delayed(due) => _ = self.delayed.insert((due, position)),
             State::Dead => {}
+            State::Ahead => {
+                entry.attempts = Attempts::default();
+                entry.is_repeat = false;
+                self.ahead.insert(position);
+            }
         }
     }
 
     /// Removes an entry from the index of its current state.
-    fn leave_state(&mut self, position: Position) -> Option<&mut Entry> {
-        let entry = self.entries.get_mut(&position)?;
+    fn leave_state(&mut self, position: Position) {
+        let Some(entry) = self.entries.get(&position) else { return };
+        let index = entry.message.as_ref().map(|message| message.index);
         match entry.state {
-            State::Waiting => _ = entry.message.as_ref().map(|message| self.ready.remove(&message.index)),
+            State::Waiting => _ = index.map(|index| self.ready.remove(&index)),
+            State::Suspect => _ = index.map(|index| self.suspects.remove(&index)),
             State::Running(worker) => {
-                self.slots.release(worker);
+                self.slots.release(worker, position);
                 self.inherited.remove(position);
             }
             State::Delayed(due) => _ = self.delayed.remove(&(due, position)),
             State::Dead => {}
+            State::Ahead => _ = self.ahead.remove(&position),
         }
-        Some(entry)
     }
 
     fn make_ready(&mut self, position: Position) {
@@ -426,6 +538,13 @@ impl Schedule {
     fn jobs_of(&self, worker: NodeId) -> impl Iterator<Item = Position> {
         let held = self.entries.iter().filter(move |(_, entry)| entry.state == State::Running(worker));
         held.map(|(position, _)| *position)
+    }
+
+    fn has_room(&self) -> bool {
+        // Finished ranges accumulate while an old job holds the cursor back.
+        self.loaded.len() < self.jobs_max
+            && self.bytes < BYTES_MAX
+            && self.finished.len() < PASSED_MAX + 2 * self.jobs_max
     }
 
     fn is_full(&self) -> bool {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use peerchannel::NodeId;
 
 use crate::group::checkpoint::Worker;
+use crate::group::position::Position;
 
 #[derive(Debug, Default)]
 pub(super) struct Slots {
@@ -18,6 +19,8 @@ pub(super) struct Slots {
 struct Load {
     slots: usize,
     running: usize,
+    /// The job that runs alone on this worker.
+    isolated: Option<Position>,
     /// The value of `Slots::assigned` when the worker last got a job.
     last_job: u64,
 }
@@ -32,9 +35,22 @@ impl Slots {
     }
 
     /// Returns the worker with a free slot that runs the fewest jobs. Equally busy workers take turns.
-    pub(super) fn least_busy(&self) -> Option<NodeId> {
-        let free = self.workers.iter().filter(|(_, load)| load.running < load.slots);
+    pub(super) fn least_busy(&self, except: Option<NodeId>) -> Option<NodeId> {
+        let free = self.workers.iter().filter(|(worker, load)| {
+            load.running < load.slots && load.isolated.is_none() && Some(**worker) != except
+        });
         free.min_by_key(|(_, load)| (load.running, load.last_job)).map(|(worker, _)| *worker)
+    }
+
+    /// Returns the worker that should get the next job that runs alone, once it is idle.
+    pub(super) fn next_to_isolate(&self) -> Option<NodeId> {
+        let active = self.workers.iter().filter(|(_, load)| load.slots > 0);
+        active.min_by_key(|(_, load)| (load.running, load.isolated.is_none())).map(|(worker, _)| *worker)
+    }
+
+    /// Gives a worker no further job until it has released this one.
+    pub(super) fn isolate(&mut self, worker: NodeId, position: Position) {
+        self.workers.entry(worker).or_default().isolated = Some(position);
     }
 
     pub(super) fn occupy(&mut self, worker: NodeId) {
@@ -43,9 +59,10 @@ impl Slots {
         (load.running, load.last_job) = (load.running + 1, self.assigned);
     }
 
-    pub(super) fn release(&mut self, worker: NodeId) {
+    pub(super) fn release(&mut self, worker: NodeId, position: Position) {
         if let Some(load) = self.workers.get_mut(&worker) {
             load.running -= 1;
+            load.isolated.take_if(|isolated| *isolated == position);
         }
     }
 

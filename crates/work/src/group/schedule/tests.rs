@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::group::frames::Verdict;
 
 const NOW: Time = Time::from_secs(100);
 const SECOND: Duration = Duration::from_secs(1);
@@ -38,9 +39,11 @@ fn schedule(slots: &[usize], keys: &[&'static str]) -> Schedule {
 /// Returns the new assignments as (worker, sequence, attempt).
 fn assign(schedule: &mut Schedule, now: Time) -> Vec<(u8, u64, u32)> {
     let mut sent = Vec::new();
-    schedule.assign(now, |worker, job| {
+    let mut send = |worker: NodeId, job: Box<JobFrame>| {
         sent.push((worker.as_bytes()[0], Position::from(job.position).sequence, job.attempt));
-    });
+    };
+    schedule.assign(now, &mut send);
+    schedule.assign_suspects(send);
     sent
 }
 
@@ -111,7 +114,7 @@ fn successor_skips_what_the_checkpoint_and_the_workers_report() {
     report(&mut first, (1, 2, 1), Outcome::Acknowledged);
 
     let mut second = schedule(&[4], &[]);
-    second.merge(&first.snapshot(0).0, true);
+    second.merge(NOW, 0, &first.snapshot(NOW, 0, 0).0, true);
     report(&mut second, (1, 4, 1), Outcome::Acknowledged);
     report(&mut second, (1, 3, 1), Outcome::Running);
     (1..).zip(["", "", "k", "", "k"]).for_each(|(sequence, key)| second.add_message(message(sequence, key)));
@@ -138,7 +141,7 @@ fn other_copy_of_a_finished_id_is_skipped_within_the_window() {
     report(&mut first, (1, 1, 1), Outcome::Acknowledged);
 
     let mut second = schedule(&[9], &[]);
-    second.merge(&first.snapshot(0).0, true);
+    second.merge(NOW, 0, &first.snapshot(NOW, 0, 0).0, true);
     second.add_message(with_id(2, 1000));
     second.add_message(with_id(3, u64::try_from(MESSAGE_ID_WINDOW.as_millis()).unwrap() + 1));
     assert_eq!(assign(&mut second, NOW), [(1, 3, 1)]);
@@ -207,5 +210,89 @@ fn state_behind_a_long_job_fits_into_a_small_message() {
             report(&mut schedule, (1, sequence, 1), Outcome::Acknowledged);
         }
     }
-    assert!(prost::Message::encoded_len(&schedule.snapshot(0).0) < 32 << 10);
+    assert!(prost::Message::encoded_len(&schedule.snapshot(NOW, 0, 0).0) < 32 << 10);
+}
+
+#[test]
+fn results_that_arrive_out_of_key_order_repeat_nothing() {
+    let mut schedule = schedule(&[9, 9], &["k", "k", "k", "k"]);
+    for (worker, sequence) in [(1, 3), (1, 2), (2, 1)] {
+        report(&mut schedule, (worker, sequence, 1), Outcome::Acknowledged);
+    }
+    assert_eq!(assign(&mut schedule, NOW), [(1, 4, 1)]);
+    assert_eq!(schedule.oldest_unfinished(), Some(3));
+}
+
+#[test]
+fn finished_message_repeats_after_an_earlier_one_of_its_publisher_and_key() {
+    let mut schedule = schedule(&[9], &["k"]);
+    for sequence in 2..=4 {
+        report(&mut schedule, (1, sequence, 1), Outcome::Acknowledged);
+    }
+    let outdated = schedule.snapshot(NOW, 0, 0).0;
+    assert!(schedule.may_find_ahead());
+    let mut of_another_publisher = message(4, "k");
+    of_another_publisher.job.from = "other".into();
+    for message in [message(2, "k"), message(3, "other"), of_another_publisher] {
+        schedule.add_message(message);
+    }
+    assert!(!schedule.may_find_ahead());
+    assert_eq!(assign(&mut schedule, NOW), [(1, 1, 1)]);
+
+    schedule.merge(NOW, 0, &outdated, false);
+    report(&mut schedule, (1, 2, 1), Outcome::Acknowledged);
+    report(&mut schedule, (1, 1, 1), Outcome::Acknowledged);
+    assert_eq!(assign(&mut schedule, NOW), [(1, 2, 1)]);
+    report(&mut schedule, (1, 2, 1), Outcome::Acknowledged);
+    assert_eq!(schedule.oldest_unfinished(), None);
+}
+
+#[test]
+fn jobs_that_lose_their_worker_twice_run_alone_while_other_workers_continue() {
+    let mut schedule = schedule(&[], &["", ""]);
+    for attempt in 1..=2 {
+        schedule.set_slots(node(1), 4);
+        assert_eq!(assign(&mut schedule, NOW), [(1, 1, attempt), (1, 2, attempt)]);
+        schedule.remove_worker(NOW, node(1));
+    }
+    schedule.set_slots(node(1), 4);
+    assert_eq!(assign(&mut schedule, NOW), [(1, 1, 3)]);
+    schedule.add_message(message(3, ""));
+    assert_eq!(assign(&mut schedule, NOW), []);
+    schedule.set_slots(node(2), 4);
+    assert_eq!(assign(&mut schedule, NOW), [(2, 2, 3)]);
+    report(&mut schedule, (2, 2, 3), Outcome::Acknowledged);
+    assert_eq!(assign(&mut schedule, NOW), [(2, 3, 1)]);
+
+    schedule.remove_worker(NOW, node(1));
+    assert_eq!(assign(&mut schedule, NOW + SECOND), [], "the suspect waits until the worker is idle");
+    report(&mut schedule, (2, 3, 1), Outcome::Acknowledged);
+    assert_eq!(assign(&mut schedule, NOW + SECOND), [(2, 1, 4)]);
+}
+
+#[test]
+fn successor_keeps_a_chosen_delay_and_never_extends_it() {
+    let mut first = schedule(&[1], &[""]);
+    assign(&mut first, NOW);
+    first.on_report(NOW, node(1), &Report::result(at(1), 1, Verdict::RetryAfter(60 * SECOND, "")));
+    let jobs = first.snapshot(NOW, 1_000_000, 0).0;
+    for (wall_ms, due) in [(1_020_000, Some(40 * SECOND)), (0, Some(60 * SECOND)), (2_000_000, None)] {
+        let mut second = schedule(&[1], &[""]);
+        second.merge(Time::ZERO, wall_ms, &jobs, true);
+        assert_eq!(second.next_retry(), due);
+    }
+}
+
+#[test]
+fn rejected_message_gets_no_retry_even_from_a_successor() {
+    let mut first = schedule(&[1], &[""]);
+    assign(&mut first, NOW);
+    first.on_report(NOW, node(1), &Report::result(at(1), 1, Verdict::Reject("invalid")));
+    let mut second = schedule(&[1], &[""]);
+    second.merge(NOW, 0, &first.snapshot(NOW, 0, 0).0, true);
+    for (mut schedule, reason) in [(first, "invalid"), (second, "the handler rejected the job")] {
+        assert_eq!(assign(&mut schedule, NOW), []);
+        let letter = schedule.poll_dead_letter().unwrap();
+        assert_eq!((letter.job.attempt, letter.reason.as_str()), (1, reason));
+    }
 }

@@ -1,0 +1,145 @@
+//! What a crash of a worker or of the dispatcher does to key order, attempts and retry delays.
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Ends a worker without telling anybody.
+fn crash(world: &World, mesh: &Mesh) {
+    world.network.silence(mesh.local_address());
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_jobs_of_a_key_repeat_after_one_that_repeats() {
+    let mut world = World::new().await;
+    let orders = world.join().await.channel("orders");
+    let doomed = world.join().await;
+    let mut dispatcher = billing(&doomed).join().unwrap();
+    sleep(5 * SECOND).await;
+    let mut survivor = billing(&world.join().await).join().unwrap();
+    sleep(5 * SECOND).await;
+    for number in 0..6 {
+        orders.publish_keyed("k", number.to_string()).await.unwrap();
+    }
+    // The workers take turns, and the crash comes before the next checkpoint.
+    let mut runs = Vec::new();
+    loop {
+        let (job, is_survivor) = tokio::select! {
+            job = job(&mut dispatcher) => (job, false),
+            job = job(&mut survivor) => (job, true),
+        };
+        runs.push(job.text().parse::<u32>().unwrap());
+        if is_survivor && runs.len() >= 3 {
+            crash(&world, &doomed);
+            job.ack();
+            break;
+        }
+        job.ack();
+    }
+    drop(dispatcher);
+    while runs.last() != Some(&5) {
+        let job = job(&mut survivor).await;
+        runs.push(job.text().parse().unwrap());
+        job.ack();
+    }
+    assert!(runs.len() > 6, "the crash lost no result: {runs:?}");
+    assert!(runs.windows(2).all(|pair| pair[1] <= pair[0] + 1), "{runs:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_that_crashes_its_worker_is_the_only_dead_letter() {
+    for (poison, concurrency) in [("0", 8), ("6", 8), ("3", 1)] {
+        let mut world = World::new().await;
+        world.publish(0..12).await;
+        let acknowledged = Arc::new(Mutex::new(BTreeSet::new()));
+        let mut crashes = 0;
+        loop {
+            let mesh = world.join().await;
+            let group = billing(&mesh).concurrency(concurrency).attempts(1).until_caught_up();
+            let mut consumer = group.join().unwrap();
+            let mut handlers = tokio::task::JoinSet::new();
+            let mut is_poisoned = false;
+            while let Some(job) = consumer.next_job().await {
+                if job.text() == poison {
+                    is_poisoned = true;
+                    crash(&world, &mesh);
+                    break;
+                }
+                let acknowledged = acknowledged.clone();
+                handlers.spawn(async move {
+                    sleep(2 * SECOND).await;
+                    acknowledged.lock().unwrap().insert(job.text().into_owned());
+                    job.ack();
+                });
+            }
+            if !is_poisoned {
+                consumer.close().await.unwrap();
+                break;
+            }
+            drop((handlers, consumer, mesh));
+            crashes += 1;
+            assert!(crashes <= 5, "job {poison} is retried forever");
+            sleep(30 * SECOND).await;
+        }
+        let dead_letters = groups(&world.join().await, 0).await.unwrap()[0].dead_letters;
+        assert_eq!((acknowledged.lock().unwrap().len(), dead_letters), (11, 1), "job {poison}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_delay_survives_restarts() {
+    let mut world = World::new().await;
+    world.publish(0..1).await;
+    let mut first = billing(&world.join().await).backoff(HOUR).join().unwrap();
+    job(&mut first).await.fail("not yet");
+    let failed = Instant::now();
+    first.close().await.unwrap();
+
+    let doomed = world.join().await;
+    let mut second = billing(&doomed).backoff(HOUR).join().unwrap();
+    assert!(timeout(60 * SECOND, second.next()).await.is_err());
+    crash(&world, &doomed);
+    drop((second, doomed));
+
+    let mut third = billing(&world.join().await).backoff(HOUR).join().unwrap();
+    let retry = timeout(HOUR, third.next_job()).await.unwrap().unwrap();
+    assert_eq!((retry.attempt, (failed.elapsed() + SECOND / 2).as_secs()), (2, 3600));
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_too_large_for_a_dead_letter_ends_with_a_record() {
+    let mut world = World::new().await;
+    let mut config = Config::default();
+    config.mesh.max_message = 64 << 10;
+    let mesh = world.prepare().config(config).await.unwrap();
+    let publisher = world.join().await;
+    for payload in [vec![0; 100_000], b"next".to_vec()] {
+        publisher.channel("orders").publish_keyed("k", payload).await.unwrap().stored(1).await.unwrap();
+    }
+    let mut consumer = billing(&mesh).attempts(1).join().unwrap();
+    job(&mut consumer).await.fail("no");
+    assert_eq!(job(&mut consumer).await.text(), "next");
+    let mut dead = publisher.channel("$dead/billing").subscribe().history(History::Last(9)).await.unwrap();
+    let letter = dead.next().await.and_then(Incoming::message).unwrap();
+    assert_eq!(
+        (letter.payload.len(), letter.headers.get("dead-letter-payload-dropped")),
+        (0, Some("100000"))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_dead_letters_in_a_row_cause_a_warning() {
+    let mut world = World::new().await;
+    world.publish(0..12).await;
+    let mut consumer = billing(&world.join().await).until_caught_up().join().unwrap();
+    let mut warnings = Vec::new();
+    while let Some(event) = consumer.next().await {
+        match event {
+            ConsumerEvent::Job(job) => job.reject("the database is down"),
+            ConsumerEvent::Warning(text) => warnings.push(text),
+            _ => {}
+        }
+    }
+    assert_eq!((consumer.stats().failed, consumer.stats().dead_letters), (12, 12));
+    assert!(matches!(&warnings[..], [text] if text.starts_with("10 jobs in a row")), "{warnings:?}");
+}
