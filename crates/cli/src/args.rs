@@ -282,8 +282,8 @@ One JSON object per line, events on stdout, commands on stdin:
   {\"cmd\":\"serve\",\"channel\":\"c\",\"concurrency\":4}  {\"cmd\":\"stop_serving\",\"channel\":\"c\"}
   {\"cmd\":\"reply\",\"request\":1,\"payload\":\"text\"}  {\"cmd\":\"fail\",\"request\":1,\"reason\":\"text\"}
   {\"cmd\":\"consume\",\"channel\":\"c\",\"group\":\"g\"}  {\"cmd\":\"stop_consuming\",\"group\":\"g\"}
-  {\"cmd\":\"ack\",\"job\":1}  {\"cmd\":\"fail\",\"job\":1,\"reason\":\"text\"}  {\"cmd\":\"groups\"}
-  {\"cmd\":\"members\"}  {\"cmd\":\"stats\"}  {\"cmd\":\"refresh\"}  {\"cmd\":\"leave\"}
+  {\"cmd\":\"ack\",\"job\":1}  {\"cmd\":\"fail\",\"job\":1,\"reason\":\"text\"}  {\"cmd\":\"release\",\"job\":1}
+  {\"cmd\":\"groups\"}  {\"cmd\":\"members\"}  {\"cmd\":\"stats\"}  {\"cmd\":\"refresh\"}  {\"cmd\":\"leave\"}
   {\"cmd\":\"metadata\",\"payload\":\"out for lunch\"}  {\"cmd\":\"suspend\"}  {\"cmd\":\"resume\"}
   {\"cmd\":\"ban\",\"node\":\"NODE\",\"lasts_ms\":3600000}  {\"cmd\":\"unban\",\"node\":\"NODE\"}  {\"cmd\":\"bans\"}
   {\"cmd\":\"invite\",\"name\":\"ann\",\"rights\":\"read:chat\"}  {\"cmd\":\"expel\",\"name\":\"ann\"}  {\"cmd\":\"expulsions\"}

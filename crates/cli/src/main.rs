@@ -14,6 +14,7 @@ mod failure;
 mod group_options;
 mod held_notes;
 mod input;
+mod job_result;
 mod json;
 mod loopback;
 mod losses;

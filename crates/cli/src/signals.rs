@@ -60,6 +60,10 @@ impl Stop {
         std::future::pending().await
     }
 
+    pub(crate) fn is_requested(&self) -> bool {
+        *self.receiver.borrow()
+    }
+
     /// Waits for a shutdown request. Returns immediately if one has already arrived. Cancel safe.
     pub(crate) async fn requested(&mut self) {
         if self.receiver.wait_for(|stop| *stop).await.is_err() {

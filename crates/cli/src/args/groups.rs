@@ -1,5 +1,6 @@
 //! The options of `consume` and `groups`.
 
+use std::num::NonZeroU8;
 use std::time::{Duration, SystemTime};
 
 use clap::builder::NonEmptyStringValueParser;
@@ -9,6 +10,7 @@ use serde::Deserialize;
 
 use super::duration::parse_time_limit;
 use super::{LookArgs, MeshOptions, parse_duration, parse_since};
+use crate::job_result::Retry;
 
 /// Default number of messages at which the count of a group's backlog stops. Counting reads the messages.
 pub(crate) const BACKLOG_MAX: u64 = 100_000;
@@ -36,7 +38,8 @@ COMMAND inherits neither the mesh password nor any PEERCHANNEL_* variable, and g
 A value that is not UTF-8 or contains NUL is in a variable that ends in _BASE64 instead. The publisher
 chooses these values, so quote them.
 
-The first Ctrl-C or SIGTERM lets running jobs finish and saves the progress; a second one kills them.
+The first Ctrl-C or SIGTERM lets running jobs finish and saves the progress; a second one kills them. A
+command that fails during the shutdown uses up no attempt.
 Failures, dead letters and lost messages are reported on stderr. Exits 1 if messages were lost or progress
 was not saved; dead letters do not change the exit status.
 
@@ -68,6 +71,10 @@ pub(crate) struct ConsumeArgs {
     /// The delay before the first retry, which doubles for each of the next six; default: 1s
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) backoff: Option<Duration>,
+    /// What an exit status of COMMAND means: 75=10m retries after that delay instead of the backoff, and 65=reject
+    /// makes a dead letter at once; may be repeated
+    #[arg(long, value_name = "STATUS=ACTION", value_parser = parse_on_status)]
+    pub(crate) on_status: Vec<(i32, Retry)>,
     /// The channel for messages whose last attempt failed; default: $dead/ and the group's name
     #[arg(long, value_name = "C")]
     pub(crate) dead_letters: Option<String>,
@@ -90,6 +97,16 @@ pub(crate) struct ConsumeArgs {
     pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
+}
+
+fn parse_on_status(text: &str) -> Result<(i32, Retry), String> {
+    let (status, action) = text.split_once('=').ok_or("expected STATUS=TIME or STATUS=reject")?;
+    let status: NonZeroU8 = status.parse().map_err(|_| "the status must be between 1 and 255")?;
+    let retry = match action {
+        "reject" => Retry::Never,
+        delay => Retry::After(parse_duration(delay).map_err(|error| format!("{error}; or write reject"))?),
+    };
+    Ok((status.get().into(), retry))
 }
 
 /// The value of `--start`, and of the field `start` in `node --json`.

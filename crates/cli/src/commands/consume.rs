@@ -3,6 +3,7 @@
 mod runner;
 mod variables;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +32,12 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs jobs until the group has caught up, if that was requested, or until a signal.
 pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let group = group_options(&args)?;
+    let mut on_status = BTreeMap::new();
+    for &(status, retry) in &args.on_status {
+        if on_status.insert(status, retry).is_some() {
+            return Err(Failure::usage(format!("--on-status: status {status} is given twice")));
+        }
+    }
     let interrupted = || {
         if group.until_caught_up { Err(Failure::runtime("interrupted before catching up")) } else { Ok(()) }
     };
@@ -52,6 +59,7 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     let runner = Runner {
         command: ShellCommand::new(args.command, args.timeout, mesh.mesh_name(), settings, &args.options),
         group: group.name.clone(),
+        on_status,
         json: args.json.then(|| lines.clone()),
         stop: stop.clone(),
     };

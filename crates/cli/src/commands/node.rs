@@ -39,6 +39,7 @@ use super::mqtt;
 use crate::args::{NodeArgs, Settings};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
+use crate::job_result::JobResult;
 use crate::json::{Line, MqttLine, direct_error_word};
 use crate::losses::{DRAIN_TIMEOUT, Losses};
 use crate::output::{Closed, Lines};
@@ -306,7 +307,11 @@ impl Node {
                 self.conclude(reference, "stop_consuming", stopped).await?;
             }
             Command::Finish { job, result } => {
-                let cmd = if result.is_ok() { "ack" } else { "fail" };
+                let cmd = match result {
+                    JobResult::Acknowledged => "ack",
+                    JobResult::Failed(..) => "fail",
+                    JobResult::Released => "release",
+                };
                 match self.workers.finish_job(job, result) {
                     Ok(()) => self.done(reference, cmd).await?,
                     Err(why) => self.say(Line::error_because(reference, cmd, "unknown_job", &why)).await?,

@@ -1,7 +1,7 @@
 //! `reply`: answers the requests of a channel by running a command for each.
 
 use std::process::Stdio;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use peerchannel::IncomingRequest;
 use tokio::task::JoinSet;
@@ -33,6 +33,7 @@ pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) ->
     let mut requests = mesh.channel(channel.as_str()).requests().concurrency(args.concurrency.into());
     tell(&format!("answering requests in channel {:?} as node {}", channel.as_str(), mesh.node_id()));
     let mut running = JoinSet::new();
+    let (keep, kept) = mpsc::channel();
     let serve = async {
         let mut taken = 0;
         while args.count.is_none_or(|count| taken < count) {
@@ -43,7 +44,7 @@ pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) ->
             };
             taken += 1;
             while running.try_join_next().is_some() {}
-            running.spawn(answer(request, command.clone(), stop.clone()));
+            running.spawn(answer(request, command.clone(), stop.clone(), keep.clone()));
         }
         // Further requests are refused, and go to another worker.
         drop(requests);
@@ -57,6 +58,7 @@ pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) ->
     session::leave(&mesh).await;
     // Dropping a request is an answer. After the leave, its requester sees a lost worker and may fail over.
     running.shutdown().await;
+    drop(kept);
     result
 }
 
@@ -72,7 +74,14 @@ async fn finish(running: &mut JoinSet<()>, stop: &mut Stop) {
 }
 
 /// Runs the command for a request and sends its result. A second signal kills the command.
-async fn answer(mut request: IncomingRequest, command: Arc<ShellCommand>, stop: Stop) {
+///
+/// If the shutdown ends the command, the request is sent to `keep` instead, and stays unanswered until the leave.
+async fn answer(
+    mut request: IncomingRequest,
+    command: Arc<ShellCommand>,
+    stop: Stop,
+    keep: mpsc::Sender<IncomingRequest>,
+) {
     let (from, payload) = (request.from, request.payload.clone());
     let name = match request.name.as_str() {
         "" => from.short(),
@@ -88,9 +97,14 @@ async fn answer(mut request: IncomingRequest, command: Arc<ShellCommand>, stop: 
     };
     let sent = match result {
         Ok(output) => request.reply(output).await,
-        Err(why) => {
-            warn(&why);
-            request.fail(why).await
+        Err(error) if error.is_due_to_shutdown(&stop).await => {
+            warn(&format!("{error} during the shutdown, so another worker may answer"));
+            let _ = keep.send(request);
+            return;
+        }
+        Err(error) => {
+            warn(&error.to_string());
+            request.fail(error.to_string()).await
         }
     };
     if let Err(error) = sent {

@@ -3,16 +3,23 @@
 //! The shell interprets only the operator's command text. The payload is written to the command's stdin. The
 //! command has its own process group, so the terminal's Ctrl-C does not reach it.
 
+mod orphans;
+
 use std::ffi::OsString;
-use std::io;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
+use std::{fmt, io};
 
 use peerchannel::{MeshName, REQUEST_MAX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
+use self::orphans::Awaited;
 use crate::args::{MeshOptions, Settings, duration_text};
+use crate::signals::Stop;
+
+/// How long after a command has died of a shutdown signal this process may get the same one (a guess).
+const SIGNAL_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) struct ShellCommand {
     text: String,
@@ -32,6 +39,7 @@ impl ShellCommand {
         settings: &Settings,
         options: &MeshOptions,
     ) -> Self {
+        orphans::start_reaping();
         // Collect from every layer: an overridden `--password-env` variable still holds a password.
         let names = settings.sources(options.clone()).map(|(_, layer)| layer.mesh.password_env);
         let names = names.into_iter().flatten().chain(["PEERCHANNEL_PASSWORD".to_owned()]);
@@ -60,29 +68,66 @@ impl ShellCommand {
         variables: impl IntoIterator<Item = (String, String)>,
         payload: &[u8],
         stdout: Stdio,
-    ) -> Result<Vec<u8>, String> {
-        let (child, _group) =
-            self.spawn(variables, stdout).map_err(|error| format!("cannot start the command: {error}"))?;
-        let mut child = Running(child);
-        let output = output(&mut child.0, payload);
-        let Some(limit) = self.timeout else { return output.await };
-        tokio::time::timeout(limit, output)
-            .await
-            .map_err(|_| format!("the command timed out after {}", duration_text(limit)))?
-    }
-
-    fn spawn(
-        &self,
-        variables: impl IntoIterator<Item = (String, String)>,
-        stdout: Stdio,
-    ) -> io::Result<(Child, Option<Child>)> {
-        let (mut command, group) = shell(&self.text)?;
+    ) -> Result<Vec<u8>, CommandError> {
+        let unstarted = |error| CommandError::Other(format!("cannot start the command: {error}"));
+        let (mut command, _group) = shell(&self.text).map_err(unstarted)?;
         for name in &self.hidden {
             command.env_remove(name);
         }
-        command.envs(self.passed.iter().cloned());
-        Ok((command.envs(variables).stdin(Stdio::piped()).stdout(stdout).kill_on_drop(true).spawn()?, group))
+        command.envs(self.passed.iter().cloned()).envs(variables);
+        command.stdin(Stdio::piped()).stdout(stdout).kill_on_drop(true);
+        let (child, _awaited) = Awaited::spawn(&mut command).map_err(unstarted)?;
+        let mut child = Running(child);
+        let output = output(&mut child.0, payload);
+        let Some(limit) = self.timeout else { return output.await };
+        tokio::time::timeout(limit, output).await.map_err(|_| {
+            CommandError::Other(format!("the command timed out after {}", duration_text(limit)))
+        })?
     }
+}
+
+/// Why a command has failed.
+pub(super) enum CommandError {
+    Ended(ExitStatus),
+    Other(String),
+}
+
+impl CommandError {
+    /// Returns the command's exit status, if it has exited by itself.
+    pub(super) fn code(&self) -> Option<i32> {
+        match self {
+            Self::Ended(status) => status.code(),
+            Self::Other(_) => None,
+        }
+    }
+
+    /// Returns whether the command has ended during this process's shutdown. A service manager signals all
+    /// processes of a service, in any order.
+    pub(super) async fn is_due_to_shutdown(&self, stop: &Stop) -> bool {
+        let Self::Ended(status) = self else { return false };
+        if is_shutdown_signal(*status) {
+            let _ = tokio::time::timeout(SIGNAL_DELAY, stop.clone().requested()).await;
+        }
+        stop.is_requested()
+    }
+}
+
+impl fmt::Display for CommandError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ended(status) => write!(f, "the command failed ({status})"),
+            Self::Other(text) => f.write_str(text),
+        }
+    }
+}
+
+/// Returns whether SIGHUP, SIGINT or SIGTERM has ended a command. A shell adds 128 for a command of its own.
+fn is_shutdown_signal(status: ExitStatus) -> bool {
+    #[cfg(unix)]
+    if matches!(std::os::unix::process::ExitStatusExt::signal(&status), Some(1 | 2 | 15)) {
+        return true;
+    }
+    matches!(status.code(), Some(129 | 130 | 143))
 }
 
 /// A running command. On Windows, which cannot kill a process group, dropping it kills its descendants.
@@ -99,7 +144,7 @@ impl Drop for Running {
     }
 }
 
-async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, String> {
+async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, CommandError> {
     let mut stdin = child.stdin.take().expect("it was spawned with a pipe");
     let stdout = child.stdout.take();
     let write = async move {
@@ -109,16 +154,16 @@ async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, String> {
         std::future::pending().await
     };
     let read = async {
-        let failed = |error: io::Error| format!("cannot read from the command: {error}");
+        let failed = |error: io::Error| CommandError::Other(format!("cannot read from the command: {error}"));
         let mut output = Vec::new();
         if let Some(stdout) = stdout {
             stdout.take(REQUEST_MAX as u64 + 1).read_to_end(&mut output).await.map_err(failed)?;
         }
         if output.len() > REQUEST_MAX {
-            return Err(format!("the command wrote more than {REQUEST_MAX} bytes"));
+            return Err(CommandError::Other(format!("the command wrote more than {REQUEST_MAX} bytes")));
         }
         let status = child.wait().await.map_err(failed)?;
-        if status.success() { Ok(output) } else { Err(format!("the command failed ({status})")) }
+        if status.success() { Ok(output) } else { Err(CommandError::Ended(status)) }
     };
     tokio::select! {
         result = read => result,

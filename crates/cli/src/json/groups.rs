@@ -108,12 +108,12 @@ impl GroupLine {
         Self::Job { job: number, attempt: Attempt::new(group, job), body: Body::new(&job.payload) }
     }
 
-    pub(crate) fn finished(group: &str, job: &Job, result: &Result<(), String>, lasted: Duration) -> Self {
+    pub(crate) fn finished(group: &str, job: &Job, failure: Option<String>, lasted: Duration) -> Self {
         Self::JobFinished {
             attempt: Attempt::new(group, job),
-            acknowledged: result.is_ok(),
+            acknowledged: failure.is_none(),
             lasted_ms: millis(lasted),
-            detail: result.clone().err(),
+            detail: failure,
         }
     }
 

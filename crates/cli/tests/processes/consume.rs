@@ -181,6 +181,54 @@ fn first_signal_finishes_the_running_job_and_saves_it() {
 }
 
 #[test]
+fn signal_to_the_worker_and_its_command_costs_no_attempt() {
+    let place = Place::open();
+    let (_archive, at) = archive(&place, NO_SEED, "archive");
+    store(&place, &at, [1]);
+    let signaled = worker(&place, &at, "--channel c --attempts 1", "kill -TERM $PPID $$");
+    run(signaled, "", ONLINE * 3).expect(0, &["so the attempt does not count"]);
+    assert_eq!(
+        succeeds(catch_up(&place, &at, "--channel c --attempts 1", "printf $PEERCHANNEL_JOB_ATTEMPT")),
+        "1"
+    );
+}
+
+#[test]
+fn exit_status_chooses_the_retry() {
+    let place = Place::open();
+    let (_archive, at) = archive(&place, NO_SEED, "archive");
+    store(&place, &at, [1]);
+    let options = "--channel c --backoff 1h --on-status 71=10ms --on-status 72=reject";
+    catch_up(&place, &at, options, "exit 7$PEERCHANNEL_JOB_ATTEMPT")
+        .expect(0, &["to $dead/g after attempt 2: the command failed (exit status: 72)"]);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn first_process_of_a_container_reaps_orphans() {
+    const UNSHARE: [&str; 5] = ["--user", "--map-root-user", "--pid", "--fork", "--kill-child"];
+    if !Command::new("unshare").args(UNSHARE).arg("true").status().is_ok_and(|status| status.success()) {
+        return crate::common::skip("first_process_of_a_container_reaps_orphans", "no PID namespaces");
+    }
+    let place = Place::open();
+    let (_archive, at) = archive(&place, NO_SEED, "archive");
+    store(&place, &at, [1]);
+    // A zombie still takes signals.
+    let script = "orphan=$(sleep 0.1 & echo $!); while kill -0 $orphan; do sleep 0.1; done; printf $PPID";
+    let worker = worker(&place, &at, "--channel c --until-caught-up", script);
+    let mut contained = Command::new("unshare");
+    contained.args(UNSHARE).arg(worker.get_program()).args(worker.get_args());
+    for (name, value) in worker.get_envs() {
+        match value {
+            Some(value) => contained.env(name, value),
+            None => contained.env_remove(name),
+        };
+    }
+    contained.current_dir(place.path(""));
+    assert_eq!(succeeds(run(contained, "", ONLINE * 3)), "1");
+}
+
+#[test]
 fn second_signal_kills_the_running_job() {
     let place = Place::open();
     let (_archive, at) = archive(&place, NO_SEED, "archive");
@@ -270,6 +318,9 @@ fn invalid_options_are_usage_errors() {
     check("--group a/b --channel c", "--group \"a/b\"");
     check("--group g --channel c --concurrency 0", "--concurrency");
     check("--group g --channel c --attempts 0", "--attempts");
+    check("--group g --channel c --on-status 0=reject", "between 1 and 255");
+    check("--group g --channel c --on-status 1=never", "or write reject");
+    check("--group g --channel c --on-status 1=1s --on-status 1=2s", "given twice");
     check("--group g --channel c --timeout 0s", "above 0s");
     check("--group g --channel c --start new --since 1h", "cannot be used with");
     check("--group g --channel c --dead-letters=", "--dead-letters \"\"");

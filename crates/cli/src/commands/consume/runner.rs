@@ -1,5 +1,6 @@
 //! Execution of the command of `consume` for one job.
 
+use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use tokio::time::Instant;
 
 use super::variables::variables;
 use crate::commands::shell::ShellCommand;
+use crate::job_result::{JobResult, Retry};
 use crate::json::GroupLine;
 use crate::output::{Lines, tell};
 use crate::printable::printable;
@@ -16,28 +18,41 @@ use crate::signals::Stop;
 pub(super) struct Runner {
     pub(super) command: ShellCommand,
     pub(super) group: String,
+    /// The retries of `--on-status`, by exit status.
+    pub(super) on_status: BTreeMap<i32, Retry>,
     /// Stdout, if it carries JSON lines. Otherwise the commands write to it.
     pub(super) json: Option<Lines>,
     pub(super) stop: Stop,
 }
 
 impl Runner {
-    /// Runs the command, and acknowledges or fails the job. A second signal kills the command.
+    /// Runs the command, and reports the job's result. A second signal kills the command.
     pub(super) async fn run(self: Arc<Self>, job: Job) {
         let stdout = if self.json.is_some() { std::io::stderr().into() } else { Stdio::inherit() };
         let began = Instant::now();
         let running = self.command.run(variables(&self.group, &job), &job.payload, stdout);
-        let result = self.stop.dropping_at_exit(running).await.map(drop);
-        if let Err(why) = &result {
+        let ended = self.stop.dropping_at_exit(running).await;
+        let lasted = began.elapsed();
+        let (result, detail) = match ended {
+            Ok(_) => (JobResult::Acknowledged, None),
+            Err(error) => {
+                let retry = error.code().and_then(|code| self.on_status.get(&code).copied());
+                if retry.is_none() && error.is_due_to_shutdown(&self.stop).await {
+                    let why = format!("{error} during the shutdown, so the attempt does not count");
+                    (JobResult::Released, Some(why))
+                } else {
+                    let retry = retry.unwrap_or(Retry::AfterBackoff);
+                    (JobResult::Failed(error.to_string(), retry), Some(error.to_string()))
+                }
+            }
+        };
+        if let Some(why) = &detail {
             let (channel, sequence) = (printable(job.channel.as_str()), job.sequence.get());
             tell(&format!("warning: message {sequence} of {channel}, attempt {}: {why}", job.attempt));
         }
         // The job is held until its line is queued, so that a slow reader of stdout slows the worker down.
-        self.print(&GroupLine::finished(&self.group, &job, &result, began.elapsed())).await;
-        match result {
-            Ok(()) => job.ack(),
-            Err(why) => job.fail(why),
-        }
+        self.print(&GroupLine::finished(&self.group, &job, detail, lasted)).await;
+        result.apply(job);
     }
 
     /// Prints a line if `--json` is on.

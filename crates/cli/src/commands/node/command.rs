@@ -12,6 +12,7 @@ use super::filter::Rule;
 use super::permissions::PermissionCommand;
 use crate::commands::subscribe::Start;
 use crate::group_options::GroupOptions;
+use crate::job_result::JobResult;
 
 /// A command with its optional correlation id.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,10 +42,9 @@ pub(super) enum Command {
     },
     Consume(GroupOptions),
     StopConsuming(String),
-    /// Acknowledges a job, or fails it with a reason.
     Finish {
         job: u64,
-        result: Result<(), String>,
+        result: JobResult,
     },
     Groups {
         backlog_max: u64,
@@ -260,5 +260,7 @@ mod tests {
         check(r#"{"cmd":"subscribe","channel":"c","since":-1}"#, "ms since 1970");
         check(r#"{"cmd":"consume","channel":"c","group":"g","start":"new","since":0}"#, "together");
         check(r#"{"cmd":"fail","request":1,"job":1,"reason":"x"}"#, "either");
+        check(r#"{"cmd":"fail","request":1,"reason":"x","reject":true}"#, "only for a job");
+        check(r#"{"cmd":"fail","job":1,"reason":"x","reject":true,"retry_after_ms":1}"#, "not both");
     }
 }

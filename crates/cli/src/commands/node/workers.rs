@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 use crate::group_options::GroupOptions;
+use crate::job_result::JobResult;
 use crate::json::{GroupLine, Line};
 use crate::output::Lines;
 
@@ -86,14 +87,10 @@ impl Workers {
         if self.running.len() < before { Ok(()) } else { Err(format!("not consuming in group {group:?}")) }
     }
 
-    /// Acknowledges a job, or fails it with a reason.
-    pub(super) fn finish_job(&self, number: u64, result: Result<(), String>) -> Result<(), String> {
+    pub(super) fn finish_job(&self, number: u64, result: JobResult) -> Result<(), String> {
         let removed = self.jobs.lock().unfinished.remove(&number);
         let (_, job) = removed.ok_or_else(|| format!("job {number} is unknown or finished"))?;
-        match result {
-            Ok(()) => job.ack(),
-            Err(reason) => job.fail(reason),
-        }
+        result.apply(job);
         Ok(())
     }
 

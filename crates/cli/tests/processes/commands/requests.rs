@@ -109,6 +109,14 @@ fn command_failure_reaches_requester_without_retry() {
 }
 
 #[test]
+fn request_whose_command_ends_with_its_worker_goes_to_another() {
+    let mesh = RequestMesh::new();
+    let script = "if mkdir first; then kill -TERM $PPID $$; fi; cat";
+    let _workers = ["ann", "bob"].map(|name| mesh.reply(name, script, &[]));
+    assert_eq!(replied(mesh.request(&["tea"])), "tea");
+}
+
+#[test]
 fn reply_command_respects_its_concurrency_limit() {
     let mesh = RequestMesh::new();
     let _ann = mesh.reply("ann", "mkdir lock && sleep 0.5 && rmdir lock && cat", &["--concurrency", "1"]);

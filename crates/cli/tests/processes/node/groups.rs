@@ -25,6 +25,25 @@ fn job(node: &Proc, payload: &str, attempt: u32) -> Value {
 }
 
 #[test]
+fn job_can_be_released_delayed_and_rejected() {
+    let place = Place::open();
+    let archive = archive_with(&place, &["tea"]);
+    let mut worker = place.node("worker", &[&archive.addr()]);
+    done(&mut worker, json!({ "cmd": "consume", "group": "g", "channel": "c", "backoff_ms": 3_600_000 }));
+    for (number, mut result) in (1..).zip([
+        json!({ "cmd": "release" }),
+        json!({ "cmd": "fail", "reason": "later", "retry_after_ms": 1 }),
+        json!({ "cmd": "fail", "reason": "never", "reject": true }),
+    ]) {
+        worker.wait_from(0, "job", ONLINE, |job| job["job"] == number);
+        result["job"] = json!(number);
+        done(&mut worker, result);
+    }
+    let letter = worker.wait("dead_letter", ONLINE).event;
+    assert_eq!(json!([letter["attempts"], letter["detail"]]), json!([2, "never"]));
+}
+
+#[test]
 fn failed_job_is_retried_and_then_dead_lettered() {
     let place = Place::open();
     let mut archive = archive_with(&place, &["good", "bad"]);

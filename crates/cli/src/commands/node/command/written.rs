@@ -19,6 +19,7 @@ use crate::commands::node::inbox::ALL;
 use crate::commands::node::permissions::PermissionCommand;
 use crate::commands::subscribe::Start;
 use crate::group_options::GroupOptions;
+use crate::job_result::{JobResult, Retry};
 
 /// Default timeout of a request, as for the `request` command.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,10 +39,11 @@ enum Written {
     Serve { channel: String, concurrency: Option<NonZeroUsize> },
     StopServing { channel: String },
     Reply { request: u64, payload: Option<String>, payload_base64: Option<String> },
-    Fail { request: Option<u64>, job: Option<u64>, reason: String },
+    Fail(WrittenFail),
     Consume(WrittenConsume),
     StopConsuming { group: String },
     Ack { job: u64 },
+    Release { job: u64 },
     Groups { backlog_max: Option<u64> },
     Members {},
     Stats {},
@@ -102,6 +104,16 @@ struct WrittenConsume {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
+struct WrittenFail {
+    request: Option<u64>,
+    job: Option<u64>,
+    reason: String,
+    retry_after_ms: Option<u64>,
+    reject: Option<bool>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct WrittenRequest {
     channel: String,
     payload: Option<String>,
@@ -144,14 +156,11 @@ fn check(written: Written) -> Result<Command, String> {
         Written::Reply { request, payload, payload_base64 } => {
             Command::Answer { request, result: Ok(body(payload, payload_base64)?) }
         }
-        Written::Fail { request, job, reason } => match (request, job) {
-            (Some(request), None) => Command::Answer { request, result: Err(reason) },
-            (None, Some(job)) => Command::Finish { job, result: Err(reason) },
-            _ => return Err("give either request or job".into()),
-        },
+        Written::Fail(fail) => fail.check()?,
         Written::Consume(consume) => consume.check()?,
         Written::StopConsuming { group } => Command::StopConsuming(group),
-        Written::Ack { job } => Command::Finish { job, result: Ok(()) },
+        Written::Ack { job } => Command::Finish { job, result: JobResult::Acknowledged },
+        Written::Release { job } => Command::Finish { job, result: JobResult::Released },
         Written::Groups { backlog_max } => {
             Command::Groups { backlog_max: backlog_max.unwrap_or(BACKLOG_MAX) }
         }
@@ -242,6 +251,25 @@ impl WrittenSubscribe {
             return Err("history needs one channel or a pattern: name it instead of \"*\"".into());
         }
         Ok(Command::Subscribe(channels, history))
+    }
+}
+
+impl WrittenFail {
+    fn check(self) -> Result<Command, String> {
+        let retry = match (self.retry_after_ms, self.reject.unwrap_or_default()) {
+            (None, false) => Retry::AfterBackoff,
+            (Some(delay_ms), false) => Retry::After(Duration::from_millis(delay_ms)),
+            (None, true) => Retry::Never,
+            (Some(_), true) => return Err("give retry_after_ms or reject, not both".into()),
+        };
+        match (self.request, self.job) {
+            (Some(request), None) if retry == Retry::AfterBackoff => {
+                Ok(Command::Answer { request, result: Err(self.reason) })
+            }
+            (Some(_), None) => Err("retry_after_ms and reject are only for a job".into()),
+            (None, Some(job)) => Ok(Command::Finish { job, result: JobResult::Failed(self.reason, retry) }),
+            _ => Err("give either request or job".into()),
+        }
     }
 }
 
