@@ -234,6 +234,24 @@ impl Job {
         let job = lock(self.slot.get()?).take();
         Ok(job.map(|job| job.fail(reason)).is_some())
     }
+
+    /// Returns `false` if the job already has a result.
+    fn retry_after(&self, delay: Seconds, reason: &str) -> PyResult<bool> {
+        let job = lock(self.slot.get()?).take();
+        Ok(job.map(|job| job.retry_after(delay.0, reason)).is_some())
+    }
+
+    /// Returns `false` if the job already has a result.
+    fn reject(&self, reason: &str) -> PyResult<bool> {
+        let job = lock(self.slot.get()?).take();
+        Ok(job.map(|job| job.reject(reason)).is_some())
+    }
+
+    /// Returns `false` if the job already has a result.
+    fn release(&self) -> PyResult<bool> {
+        let job = lock(self.slot.get()?).take();
+        Ok(job.map(peerchannel_work::Job::release).is_some())
+    }
 }
 
 impl ToPython for GroupStatus {

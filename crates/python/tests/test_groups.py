@@ -54,6 +54,19 @@ def test_a_job_has_the_fields_of_its_message(join, archive, order):
     assert repr(job) == "<Job 1 in 'orders', attempt 1>"
 
 
+def test_a_handler_chooses_how_its_job_is_retried(join, archive, order):
+    order("tea")
+    mesh = join(archive)
+    with mesh.consume("billing", channel="orders", backoff=3600, until_caught_up=True) as consumer:
+        take(consumer, 1)[0].release()
+        take(consumer, 1)[0].retry_after(0.01)
+        take(consumer, 1)[0].reject("no such tea")
+        assert list(consumer) == []
+    (letter,) = take(archive.channel("$dead/billing").subscribe(last=1), 1)
+    assert letter.headers["dead-letter-reason"] == "no such tea"
+    assert letter.headers["dead-letter-attempts"] == "2"
+
+
 @pytest.mark.parametrize("ending", ["close", "leave", "drop"])
 def test_another_worker_continues_where_the_first_ended(join, archive, order, ending):
     order("a", "b", "c")

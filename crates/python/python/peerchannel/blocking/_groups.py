@@ -124,6 +124,32 @@ class Job(Guarded):
         """
         self._check(self._native.fail(reason))
 
+    def retry_after(self, delay: Seconds, reason: str = "") -> None:
+        """Fails this attempt like `fail`, with `delay` instead of the group's backoff.
+
+        Raises:
+            Closed: The job already has a result, or its consumer is closed.
+        """
+        self._check(self._native.retry_after(delay, reason))
+
+    def reject(self, reason: str = "") -> None:
+        """Dead-letters the message without further attempts.
+
+        Raises:
+            Closed: The job already has a result, or its consumer is closed.
+        """
+        self._check(self._native.reject(reason))
+
+    def release(self) -> None:
+        """Returns the job to the group, which offers it again at once. The attempt does not count.
+
+        Use it at shutdown, after `Consumer.stop`.
+
+        Raises:
+            Closed: The job already has a result, or its consumer is closed.
+        """
+        self._check(self._native.release())
+
     def __enter__(self) -> Self:
         return self
 
