@@ -5,6 +5,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use peerchannel::channel::{ChannelName, Sequence};
 use peerchannel::{Epoch, Message, NodeId};
 
+use super::frames::JobFrame;
+
 /// A 128-bit hash of a stream's publisher, epoch and channel. It consists of two halves, as on the wire.
 pub(super) type StreamHash = (u64, u64);
 
@@ -44,6 +46,11 @@ impl Positions {
 pub(super) fn id_hash(message: &Message) -> Option<u64> {
     let id = message.id()?;
     Some(hash(&[message.channel.as_str().as_bytes(), &[0], id.as_bytes()].concat()).0)
+}
+
+/// Returns a hash of a job's publisher, channel and key.
+pub(super) fn series_hash(job: &JobFrame) -> u64 {
+    hash(&[&job.from, job.channel.as_bytes(), &[0], &job.key].concat()).0
 }
 
 /// Converts a time to ms since 1970.

@@ -183,8 +183,7 @@ impl Dispatcher {
             self.remove_worker(worker);
         }
         self.has_started |= self.links.next_missing().is_none();
-        let reads_first = !self.reader.is_live() && self.schedule.may_find_ahead();
-        let assigns = self.has_started && self.saver.accepts_jobs(now) && !reads_first;
+        let assigns = self.has_started && self.saver.accepts_jobs(now);
         if assigns {
             self.assign(now);
         }
@@ -287,7 +286,9 @@ impl Dispatcher {
         let now = self.began.elapsed();
         match frame {
             Frame::Report(report) => {
-                if self.links.is_attached(worker) {
+                if self.schedule.has_suspect_on(worker) {
+                    self.saver.write_ahead_from(self.began + now);
+                } else if self.links.is_attached(worker) {
                     self.saver.note_result(self.began + now);
                 }
                 if report.outcome() == Outcome::Acknowledged {

@@ -55,8 +55,13 @@ impl Saver {
 
     pub(super) fn note_result(&mut self, now: Instant) {
         if matches!(self.write_ahead, WriteAhead::UntilResult) {
-            self.write_ahead = WriteAhead::Until(now + WRITE_AHEAD);
+            self.write_ahead_from(now);
         }
+    }
+
+    /// Holds the next jobs. After a suspect's result, that keeps their crash from counting against the suspect.
+    pub(super) fn write_ahead_from(&mut self, now: Instant) {
+        self.write_ahead = WriteAhead::Until(now + WRITE_AHEAD);
     }
 
     /// Returns whether jobs can be assigned now. During write-ahead, they must get into the next checkpoint.
@@ -82,10 +87,9 @@ impl Saver {
         self.not_before = now;
     }
 
-    /// Holds a suspect until it is saved, and the next jobs until its result is. A crash then counts against the
-    /// right job. Requires [`can_hold`](Self::can_hold).
+    /// Holds a suspect until it is saved. Requires [`can_hold`](Self::can_hold).
     pub(super) fn send_suspect(&mut self, now: Instant, outbox: &Arc<Outbox>, job: Box<JobFrame>) {
-        self.write_ahead = WriteAhead::UntilResult;
+        self.write_ahead_from(now);
         self.send(now, outbox, job);
     }
 

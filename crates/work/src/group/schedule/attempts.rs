@@ -68,7 +68,8 @@ impl Attempts {
 
     /// Adopts another dispatcher's record if that is newer, and returns whether it was.
     pub(super) const fn merge(&mut self, other: &AttemptsRecord) -> bool {
-        let adds_result = other.count == self.record.count && self.record.is_open && !other.is_open;
+        let adds_result =
+            other.count == self.record.count && (other.is_rejected || self.record.is_open && !other.is_open);
         let is_newer = other.count > self.record.count || adds_result;
         if is_newer {
             self.record = AttemptsRecord { due_ms: 0, delay_ms: 0, ..*other };

@@ -13,8 +13,10 @@
 //!
 //! A crash can lose the result of one message and spare that of a later one with the same key. The later one is
 //! then *ahead*. It stays in its key's queue, and repeats if an earlier message of its publisher runs again.
+//! That can also be before the later one has been read.
 
 mod attempts;
+mod ids;
 mod inherited;
 mod keys;
 mod slots;
@@ -23,13 +25,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use peerchannel::NodeId;
-use peerchannel::channel::MESSAGE_ID_WINDOW;
 
 use self::attempts::Attempts;
+use self::ids::FinishedIds;
 use self::inherited::Inherited;
 use self::keys::KeyQueues;
 use self::slots::Slots;
-use super::checkpoint::{AttemptsRecord, FinishedId, FinishedRange, Jobs, Totals, Worker};
+use super::checkpoint::{AttemptsRecord, FinishedRange, Jobs, Totals, Worker};
 use super::finished::{Finished, PASSED_MAX};
 use super::frames::{JobFrame, Outcome, Report};
 use super::position::{Position, millis};
@@ -51,10 +53,6 @@ const PEER_FACTOR: usize = 8;
 
 /// Number of ready messages that the group reads ahead of its workers (a guess).
 const READ_AHEAD: usize = 512;
-
-/// Number of ids of finished messages that are remembered. The reader drops duplicates itself, but a later
-/// reader may get the two copies of a message in the opposite order.
-const IDS_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RetryPolicy {
@@ -126,7 +124,7 @@ pub(super) struct Schedule {
     inherited: Inherited,
     slots: Slots,
     finished: Finished,
-    ids: VecDeque<FinishedId>,
+    ids: FinishedIds,
     totals: Totals,
     dead_letters: VecDeque<DeadLetter>,
 }
@@ -141,33 +139,35 @@ impl Schedule {
 
     /// Returns whether the reader should supply another message.
     pub(super) fn wants_message(&self) -> bool {
-        self.loaded.is_empty() || self.has_room() && (self.ready.len() < READ_AHEAD || self.may_find_ahead())
-    }
-
-    /// Returns whether the reader may still yield a message that is ahead. Starting a job before that could leave
-    /// an older message as the last run of its key.
-    pub(super) fn may_find_ahead(&self) -> bool {
-        !self.keys.is_empty() && self.has_room() && self.finished.has_unread()
+        // Finished ranges accumulate while an old job holds the cursor back.
+        let has_room = self.loaded.len() < self.jobs_max
+            && self.bytes < BYTES_MAX
+            && self.finished.len() < PASSED_MAX + 2 * self.jobs_max;
+        self.loaded.is_empty() || has_room && self.ready.len() < READ_AHEAD
     }
 
     /// Adds a message from the reader, unless it is finished and not ahead.
     pub(super) fn add_message(&mut self, message: Loaded) {
         let position = message.job.position.into();
         let is_finished = self.finished.note_read(position, message.index);
-        if is_finished && self.keys.is_first(&message.job.key, position) {
+        let must_repeat = is_finished && self.keys.has_started(&message.job);
+        if is_finished && !must_repeat && self.keys.earlier(&message.job).is_none() {
             return;
         }
         let entry = self.entries.entry(position).or_default();
-        if entry.message.is_none() {
-            self.loaded.insert(message.index);
-            self.bytes += message.job.payload.len();
-            self.keys.push(&message.job.key, position);
-            entry.message = Some(message);
-            if is_finished {
-                self.set_state(position, State::Ahead);
-            } else {
-                self.make_ready(position);
-            }
+        if entry.message.is_some() {
+            return;
+        }
+        self.loaded.insert(message.index);
+        self.bytes += message.job.payload.len();
+        self.keys.push(&message.job);
+        entry.message = Some(message);
+        if must_repeat {
+            self.repeat(position);
+        } else if is_finished {
+            self.finish(position);
+        } else {
+            self.make_ready(position);
         }
     }
 
@@ -185,6 +185,7 @@ impl Schedule {
     /// Records that the reader has read everything at `index`, and forgets the jobs that it did not yield.
     pub(super) fn note_caught_up(&mut self, index: u64) {
         self.finished.note_caught_up(index);
+        self.keys.forget_started();
         self.entries.retain(|_, entry| entry.message.is_some() || entry.state != State::Waiting);
     }
 
@@ -246,6 +247,10 @@ impl Schedule {
         self.slots.remove(worker);
     }
 
+    pub(super) fn has_suspect_on(&self, worker: NodeId) -> bool {
+        self.slots.is_isolated(worker)
+    }
+
     pub(super) fn has_jobs_on(&self, worker: NodeId) -> bool {
         self.slots.running(worker) > 0
     }
@@ -260,7 +265,7 @@ impl Schedule {
         if report.outcome() == Outcome::Acknowledged {
             if !entry.is_repeat || entry.state == State::Running(worker) {
                 self.totals.acknowledged = self.totals.acknowledged.saturating_add(1);
-                report.id.into_iter().for_each(|id| self.remember_id(id));
+                report.id.into_iter().for_each(|id| self.ids.insert(id));
                 self.finish(position);
             }
             return;
@@ -280,6 +285,7 @@ impl Schedule {
             Outcome::Running => {
                 self.set_state(position, State::Running(worker));
                 self.inherited.insert(position, &report.key, report.id);
+                self.repeat_after(position);
             }
             Outcome::Failed => {
                 entry.attempts.fail(&report.reason);
@@ -305,7 +311,7 @@ impl Schedule {
             && let Some(Entry { attempts, is_repeat, message: Some(message), .. }) =
                 self.entries.get_mut(&position)
         {
-            if !*is_repeat && message.job.id_record.is_some_and(|id| has_finished_id(&self.ids, id)) {
+            if !*is_repeat && message.job.id_record.is_some_and(|id| self.ids.contains(id)) {
                 self.finish(position);
             } else if self.inherited.conflicts(&message.job.key, message.job.id_record) {
                 self.set_state(position, State::Delayed(now + CONFLICT_DELAY));
@@ -374,7 +380,7 @@ impl Schedule {
                 .filter(|(_, entry)| entry.attempts.count() > 0)
                 .map(record)
                 .collect(),
-            ids: self.ids.iter().copied().collect(),
+            ids: self.ids.to_vec(),
             totals: self.totals,
         };
         (jobs, self.slots.snapshot())
@@ -414,9 +420,11 @@ impl Schedule {
             let delay = Duration::from_millis(record.due_ms.saturating_sub(wall_ms).min(record.delay_ms));
             if !delay.is_zero() {
                 self.set_state(position, State::Delayed(now.saturating_add(delay)));
+            } else if entry.state == State::Suspect {
+                self.set_state(position, State::Waiting);
             }
         }
-        jobs.ids.iter().rev().take(IDS_MAX).rev().for_each(|id| self.remember_id(*id));
+        self.ids.merge(&jobs.ids);
         self.totals.merge(&jobs.totals);
     }
 
@@ -430,25 +438,35 @@ impl Schedule {
         message.job.attempt = attempts.start();
         let job = message.job.clone();
         self.set_state(position, State::Running(worker));
-        self.repeat_after(&job);
+        self.repeat_after(position);
         send(worker, job);
     }
 
-    /// Makes the messages that are ahead of `job` in its publisher's order run again.
-    fn repeat_after(&mut self, job: &JobFrame) {
-        for position in self.ahead.clone() {
-            let Some(entry) = self.entries.get_mut(&position) else { continue };
-            let Some(Loaded { index, job: later }) = &entry.message else { continue };
-            if later.key != job.key || later.from != job.from || later.channel != job.channel {
-                continue;
-            }
-            self.finished.remove(position, Some(*index));
-            self.ids.retain(|id| Some(*id) != later.id_record);
-            self.totals.acknowledged = self.totals.acknowledged.saturating_sub(1);
-            entry.attempts = Attempts::default();
-            entry.is_repeat = true;
-            self.set_state(position, State::Waiting);
+    /// Makes the messages that are ahead of a running one run again, including those that are not read yet.
+    fn repeat_after(&mut self, running: Position) {
+        let Some(job) = self.job(running).filter(|job| !job.key.is_empty()).cloned() else { return };
+        if self.finished.has_unread() {
+            self.keys.note_started(&job);
         }
+        for position in self.ahead.clone() {
+            if self.job(position).and_then(|later| self.keys.earlier(later)) == Some(running) {
+                self.repeat(position);
+            }
+        }
+    }
+
+    /// Takes back the result of a message that has been read.
+    fn repeat(&mut self, position: Position) {
+        let Some(entry) = self.entries.get_mut(&position) else { return };
+        let Some(Loaded { index, job }) = &entry.message else { return };
+        self.finished.remove(position, Some(*index));
+        if let Some(id) = job.id_record {
+            self.ids.remove(id);
+        }
+        self.totals.acknowledged = self.totals.acknowledged.saturating_sub(1);
+        entry.attempts = Attempts::default();
+        entry.is_repeat = true;
+        self.set_state(position, State::Waiting);
     }
 
     /// Delays a failed message by `delay` or else the backoff, unless it has no attempts left.
@@ -462,12 +480,14 @@ impl Schedule {
     fn finish(&mut self, position: Position) {
         let message = self.entries.get(&position).and_then(|entry| entry.message.as_ref());
         self.finished.insert(position, position.sequence, message.map(|message| message.index));
-        let is_ahead = message.is_some_and(|message| !self.keys.is_first(&message.job.key, position));
         if let Some(id) = message.and_then(|message| message.job.id_record) {
-            self.remember_id(id);
+            self.ids.insert(id);
         }
-        if is_ahead {
-            return self.set_state(position, State::Ahead);
+        let earlier = message.and_then(|message| self.entries.get(&self.keys.earlier(&message.job)?));
+        match earlier.map(|earlier| earlier.state) {
+            Some(State::Running(_)) => return self.repeat(position),
+            Some(_) => return self.set_state(position, State::Ahead),
+            None => {}
         }
         let mut next = self.remove(position);
         while let Some(ahead) = next.filter(|next| self.ahead.contains(next)) {
@@ -535,36 +555,18 @@ impl Schedule {
         }
     }
 
+    fn job(&self, position: Position) -> Option<&JobFrame> {
+        Some(&self.entries.get(&position)?.message.as_ref()?.job)
+    }
+
     fn jobs_of(&self, worker: NodeId) -> impl Iterator<Item = Position> {
         let held = self.entries.iter().filter(move |(_, entry)| entry.state == State::Running(worker));
         held.map(|(position, _)| *position)
     }
 
-    fn has_room(&self) -> bool {
-        // Finished ranges accumulate while an old job holds the cursor back.
-        self.loaded.len() < self.jobs_max
-            && self.bytes < BYTES_MAX
-            && self.finished.len() < PASSED_MAX + 2 * self.jobs_max
-    }
-
     fn is_full(&self) -> bool {
         self.entries.len().max(self.finished.len()) >= PEER_FACTOR * JOBS_MAX
     }
-
-    fn remember_id(&mut self, id: FinishedId) {
-        if !has_finished_id(&self.ids, id) {
-            self.ids.push_back(id);
-        }
-        if self.ids.len() > IDS_MAX {
-            self.ids.pop_front();
-        }
-    }
-}
-
-/// Returns whether `finished` has the id of a message that was published at nearly the same time.
-fn has_finished_id(finished: &VecDeque<FinishedId>, id: FinishedId) -> bool {
-    let distance = |other: &FinishedId| Duration::from_millis(other.published_ms.abs_diff(id.published_ms));
-    finished.iter().any(|other| other.hash == id.hash && distance(other) <= MESSAGE_ID_WINDOW)
 }
 
 #[cfg(test)]

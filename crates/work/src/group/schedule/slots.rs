@@ -53,6 +53,10 @@ impl Slots {
         self.workers.entry(worker).or_default().isolated = Some(position);
     }
 
+    pub(super) fn is_isolated(&self, worker: NodeId) -> bool {
+        self.workers.get(&worker).is_some_and(|load| load.isolated.is_some())
+    }
+
     pub(super) fn occupy(&mut self, worker: NodeId) {
         self.assigned += 1;
         let load = self.workers.entry(worker).or_default();

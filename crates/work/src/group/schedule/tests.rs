@@ -1,8 +1,10 @@
 //! Unit tests of the `Schedule`, which assigns a group's messages to its workers.
 
 use bytes::Bytes;
+use peerchannel::channel::MESSAGE_ID_WINDOW;
 
 use super::*;
+use crate::group::checkpoint::FinishedId;
 use crate::group::frames::Verdict;
 
 const NOW: Time = Time::from_secs(100);
@@ -230,13 +232,11 @@ fn finished_message_repeats_after_an_earlier_one_of_its_publisher_and_key() {
         report(&mut schedule, (1, sequence, 1), Outcome::Acknowledged);
     }
     let outdated = schedule.snapshot(NOW, 0, 0).0;
-    assert!(schedule.may_find_ahead());
     let mut of_another_publisher = message(4, "k");
     of_another_publisher.job.from = "other".into();
     for message in [message(2, "k"), message(3, "other"), of_another_publisher] {
         schedule.add_message(message);
     }
-    assert!(!schedule.may_find_ahead());
     assert_eq!(assign(&mut schedule, NOW), [(1, 1, 1)]);
 
     schedule.merge(NOW, 0, &outdated, false);
@@ -294,5 +294,28 @@ fn rejected_message_gets_no_retry_even_from_a_successor() {
         assert_eq!(assign(&mut schedule, NOW), []);
         let letter = schedule.poll_dead_letter().unwrap();
         assert_eq!((letter.job.attempt, letter.reason.as_str()), (1, reason));
+    }
+}
+
+#[test]
+fn finished_message_repeats_even_if_it_is_read_after_the_earlier_one_has_run() {
+    let mut schedule = schedule(&[9], &["k"]);
+    report(&mut schedule, (1, 2, 1), Outcome::Acknowledged);
+    assert_eq!(assign(&mut schedule, NOW), [(1, 1, 1)]);
+    report(&mut schedule, (1, 1, 1), Outcome::Acknowledged);
+    schedule.add_message(message(2, "k"));
+    assert_eq!(assign(&mut schedule, NOW), [(1, 2, 1)]);
+}
+
+#[test]
+fn finished_message_repeats_after_an_inherited_run_of_an_earlier_one() {
+    let reports = [(1, Outcome::Running), (2, Outcome::Acknowledged)];
+    for order in [[0, 1], [1, 0]] {
+        let mut schedule = schedule(&[9], &["k", "k"]);
+        for (sequence, outcome) in order.map(|index| reports[index]) {
+            report(&mut schedule, (1, sequence, 1), outcome);
+        }
+        report(&mut schedule, (1, 1, 1), Outcome::Acknowledged);
+        assert_eq!(assign(&mut schedule, NOW), [(1, 2, 1)]);
     }
 }
