@@ -39,7 +39,7 @@ A value that is not UTF-8 or contains NUL is in a variable that ends in _BASE64 
 chooses these values, so quote them.
 
 The first Ctrl-C or SIGTERM lets running jobs finish and saves the progress; a second one kills them. A
-command that fails during the shutdown uses up no attempt.
+command that exits with an error during the shutdown uses up no attempt.
 Failures, dead letters and lost messages are reported on stderr. Exits 1 if messages were lost or progress
 was not saved; dead letters do not change the exit status.
 

@@ -74,8 +74,8 @@ never part of the command line. The reply is its stdout, at most 1 MiB; its stde
 If it fails, times out or writes too much, the requester gets an error.
 
 The first Ctrl-C or SIGTERM stops taking requests, and lets the running ones finish and send their replies.
-A second one kills them, and they may move to another worker. So may a request whose COMMAND fails during
-the shutdown.
+A second one kills them, and they may move to another worker. So may a request whose COMMAND gets
+the signal too.
 
 COMMAND is killed when the requester gives up. On Unix, no process of its process group outlives the request.
 COMMAND inherits neither the mesh password nor any PEERCHANNEL_* variable. It gets the requester's node id in

@@ -101,14 +101,11 @@ impl CommandError {
         }
     }
 
-    /// Returns whether the command has ended during this process's shutdown. A service manager signals all
-    /// processes of a service, in any order.
+    /// Returns whether the command has died of the signal that shuts this process down. A service manager signals
+    /// all processes of a service, in any order.
     pub(super) async fn is_due_to_shutdown(&self, stop: &Stop) -> bool {
-        let Self::Ended(status) = self else { return false };
-        if is_shutdown_signal(*status) {
-            let _ = tokio::time::timeout(SIGNAL_DELAY, stop.clone().requested()).await;
-        }
-        stop.is_requested()
+        matches!(self, Self::Ended(status) if is_shutdown_signal(*status))
+            && tokio::time::timeout(SIGNAL_DELAY, stop.clone().requested()).await.is_ok()
     }
 }
 

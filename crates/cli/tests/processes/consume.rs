@@ -206,7 +206,7 @@ fn exit_status_chooses_the_retry() {
 #[cfg(target_os = "linux")]
 #[test]
 fn first_process_of_a_container_reaps_orphans() {
-    const UNSHARE: [&str; 5] = ["--user", "--map-root-user", "--pid", "--fork", "--kill-child"];
+    const UNSHARE: [&str; 5] = ["--user", "--map-root-user", "--pid", "--mount-proc", "--kill-child"];
     if !Command::new("unshare").args(UNSHARE).arg("true").status().is_ok_and(|status| status.success()) {
         return crate::common::skip("first_process_of_a_container_reaps_orphans", "no PID namespaces");
     }

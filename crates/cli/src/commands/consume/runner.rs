@@ -37,7 +37,9 @@ impl Runner {
             Ok(_) => (JobResult::Acknowledged, None),
             Err(error) => {
                 let retry = error.code().and_then(|code| self.on_status.get(&code).copied());
-                if retry.is_none() && error.is_due_to_shutdown(&self.stop).await {
+                // A command that handles the signal may exit with any status.
+                let has_exited_since = error.code().is_some() && self.stop.is_requested();
+                if retry.is_none() && (has_exited_since || error.is_due_to_shutdown(&self.stop).await) {
                     let why = format!("{error} during the shutdown, so the attempt does not count");
                     (JobResult::Released, Some(why))
                 } else {

@@ -45,7 +45,7 @@ pub(super) fn start_reaping() {
     tokio::spawn(async {
         loop {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-            while reap_one().is_some() {}
+            reap();
         }
     });
 }
@@ -53,18 +53,19 @@ pub(super) fn start_reaping() {
 #[cfg(not(target_os = "linux"))]
 pub(super) const fn start_reaping() {}
 
-/// Returns `None` if no child has exited, or if the first one that has is awaited.
 #[cfg(target_os = "linux")]
-fn reap_one() -> Option<()> {
-    use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
+fn reap() {
+    use rustix::process::{Pid, WaitOptions, waitpid};
 
+    // Orphans become children of the main thread.
+    let children = std::fs::read_to_string("/proc/self/task/1/children").unwrap_or_default();
     let awaited = lock();
-    let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-    let pid = waitid(Id::All, peek).ok()?.pid()?;
-    if awaited.contains(&pid.as_raw().cast_unsigned()) {
-        return None;
+    for id in children.split_whitespace().filter_map(|id| id.parse::<u32>().ok()) {
+        if let Some(pid) = Pid::from_raw(id.cast_signed())
+            && !awaited.contains(&id)
+        {
+            // It does nothing for a process that is still running.
+            let _ = waitpid(Some(pid), WaitOptions::NOHANG);
+        }
     }
-    // It fails if tokio has reaped one of its own children meanwhile.
-    let _ = waitpid(pid, Some(WaitPidFlag::WNOHANG));
-    Some(())
 }
