@@ -164,7 +164,11 @@ async fn append(site: &Site, mesh: &Mesh, channel: &str) {
         _ => 0,
     };
     let payload = site.oracle.unique();
-    let published = entry(mesh, channel, &payload, padding).await.unwrap();
+    let mut message = entry(mesh, channel, &payload, padding);
+    if channel == "log/steady" && payload.ends_with(['0', '1', '2', '3', '4', '5', '6']) {
+        message = message.key("steady");
+    }
+    let published = message.await.unwrap();
     if published.stored_within(2, ms(4000)).await.is_ok() {
         site.oracle.stored(payload);
     }

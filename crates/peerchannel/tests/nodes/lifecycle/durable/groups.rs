@@ -3,15 +3,18 @@
 //! The oracle requires that:
 //! * every stored message is acknowledged in the end, or dead-lettered if its handler always fails;
 //! * a message runs again only after its handler failed, or after a disruption. A disruption is a killed
-//!   worker, a partition, or a worker that reported unsaved results.
+//!   worker, a partition, or a worker that reported unsaved results;
+//! * if a message with a key runs again, its publisher's later ones run again after it, except in a partition;
+//! * a healthy message becomes a dead letter only in a partition, or after it has lost enough workers as a suspect;
+//! * a retry waits for the delay that its handler chose, unless there is a disruption or the clocks differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use chacha20::ChaCha8Rng;
-use peerchannel::Mesh;
 use peerchannel::channel::MESSAGE_ID_WINDOW;
+use peerchannel::{Mesh, NodeId};
 use peerchannel_work::{Consumer, ConsumerEvent, Group, Job};
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
@@ -28,11 +31,18 @@ const WORKERS: [u16; 3] = [1, 4, READERS];
 /// dispatcher's lease must expire or be renewed.
 const AFTERMATH: Duration = Duration::from_secs(30);
 
+/// The delay that some handlers choose. It often spans a change of dispatcher.
+const CHOSEN_DELAY: Duration = Duration::from_secs(6);
+
+/// Number of workers that a message must lose to use up three attempts, if its handler fails once.
+const FATAL_LOSSES: usize = 4;
+
 /// The actors' RNG and records. The RNG is separate, so that the group does not change the other actors' choices.
 pub(super) struct Workers {
     rng: Mutex<ChaCha8Rng>,
     /// Whether workers are killed. Otherwise they only close in order.
     kills: bool,
+    clocks_differ: bool,
     running: Mutex<Vec<Worker>>,
     records: Arc<Mutex<Records>>,
 }
@@ -57,6 +67,10 @@ struct Records {
 struct Run {
     began: Instant,
     published: SystemTime,
+    /// The publisher, if the message has a key.
+    keyed_by: Option<NodeId>,
+    /// When the retry is due, if the handler has chosen a delay.
+    retry_at: Option<Instant>,
     /// Whether the handler succeeded; `None` until it ends.
     succeeded: Option<bool>,
 }
@@ -68,7 +82,13 @@ const fn always_fails(number: u64) -> bool {
 impl Workers {
     pub(super) fn new(seed: u64) -> Self {
         let rng = Mutex::new(ChaCha8Rng::seed_from_u64(seed.rotate_left(32) ^ 1));
-        Self { rng, kills: seed % 4 < 2, running: Mutex::default(), records: Arc::default() }
+        Self {
+            rng,
+            kills: seed % 4 < 2,
+            clocks_differ: seed % 2 == 1,
+            running: Mutex::default(),
+            records: Arc::default(),
+        }
     }
 
     /// Replaces workers at random until the faults end. The last ones keep running.
@@ -129,10 +149,22 @@ impl Workers {
                 }
             }
         }
+        for (number, runs) in &records.runs {
+            let is_early = |pair: &[Run]| {
+                pair[0].retry_at.is_some_and(|due| pair[1].began + ms(10) < due)
+                    && !is_outside_id_window(&pair[0], &pair[1])
+                    && !records.was_disrupted(site, &pair[0], &pair[1])
+            };
+            if !self.clocks_differ && runs.windows(2).any(is_early) {
+                violations.push(format!("the group retried {number} early: {runs:?}"));
+            }
+        }
+        violations.extend(records.stale_keys(site));
+        let was_never_partitioned = site.partitions.lock().unwrap().iter().all(|(_, side)| side.is_empty());
         for number in records.dead_letters.iter().filter(|number| !always_fails(**number)) {
-            if records.disruptions.is_empty()
-                && site.partitions.lock().unwrap().iter().all(|(_, side)| side.is_empty())
-            {
+            let first = records.runs.get(number).map(|runs| runs[0].began);
+            let losses = records.disruptions.iter().filter(|at| Some(**at) >= first).count();
+            if losses < FATAL_LOSSES && was_never_partitioned {
                 violations.push(format!("the group dead-lettered {number}: {:?}", records.runs.get(number)));
             }
         }
@@ -168,13 +200,36 @@ impl Workers {
 impl Records {
     /// Returns whether a disruption explains why `second` repeats `first`.
     fn was_disrupted(&self, site: &Site, first: &Run, second: &Run) -> bool {
-        let partitions = site.partitions.lock().unwrap();
-        let is_partitioned = partitions.iter().enumerate().any(|(index, (began, side))| {
-            let healed = partitions.get(index + 1).map(|(at, _)| *at + AFTERMATH);
-            !side.is_empty() && *began <= second.began && healed.is_none_or(|healed| first.began <= healed)
-        });
-        is_partitioned || self.disruptions.iter().any(|at| (first.began..=second.began).contains(at))
+        was_partitioned(site, first, second)
+            || self.disruptions.iter().any(|at| (first.began..=second.began).contains(at))
     }
+
+    /// Describes each message whose repeat was not followed by a later one with its key that had run before.
+    fn stale_keys(&self, site: &Site) -> Vec<String> {
+        let mut stale = Vec::new();
+        for (number, runs) in &self.runs {
+            let [first, .., repeat @ Run { keyed_by: Some(_), .. }] = &runs[..] else { continue };
+            for (later, runs) in self.runs.range(number + 1..) {
+                let last = runs.last().unwrap();
+                let is_overwritten = last.keyed_by == repeat.keyed_by
+                    && last.succeeded == Some(true)
+                    && (first.began..repeat.began).contains(&last.began);
+                if is_overwritten && !was_partitioned(site, first, repeat) {
+                    stale.push(format!("the group ran {number} after {later}: {repeat:?}, {last:?}"));
+                }
+            }
+        }
+        stale
+    }
+}
+
+/// Returns whether a partition can have affected the group between two runs.
+fn was_partitioned(site: &Site, first: &Run, second: &Run) -> bool {
+    let partitions = site.partitions.lock().unwrap();
+    partitions.iter().enumerate().any(|(index, (began, side))| {
+        let healed = partitions.get(index + 1).map(|(at, _)| *at + AFTERMATH);
+        !side.is_empty() && *began <= second.began && healed.is_none_or(|healed| first.began <= healed)
+    })
 }
 
 /// Returns whether two runs are of retries that a clock step has dated too far apart to count once.
@@ -212,11 +267,29 @@ async fn handle(job: Job, records: Arc<Mutex<Records>>) {
     let index = {
         let mut records = records.lock().unwrap();
         let runs = records.runs.entry(number).or_default();
-        runs.push(Run { began: Instant::now(), published: job.published, succeeded: None });
+        let keyed_by = if job.key.is_empty() { None } else { Some(job.from) };
+        runs.push(Run {
+            began: Instant::now(),
+            published: job.published,
+            keyed_by,
+            retry_at: None,
+            succeeded: None,
+        });
         runs.len() - 1
     };
     sleep(ms(if number % 37 == 3 { 18_000 } else { number * 37 % 400 })).await;
     let succeeds = !always_fails(number) && (index > 0 || number % 7 != 2);
-    records.lock().unwrap().runs.get_mut(&number).unwrap()[index].succeeded = Some(succeeds);
-    if succeeds { job.ack() } else { job.fail("as planned") }
+    let mut records = records.lock().unwrap();
+    let run = &mut records.runs.get_mut(&number).unwrap()[index];
+    run.succeeded = Some(succeeds);
+    if succeeds {
+        job.ack();
+    } else if number % 2 == 1 {
+        job.fail("as planned");
+    } else if always_fails(number) {
+        job.reject("as planned");
+    } else {
+        run.retry_at = Some(Instant::now() + CHOSEN_DELAY);
+        job.retry_after(CHOSEN_DELAY, "as planned");
+    }
 }
