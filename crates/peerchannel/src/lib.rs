@@ -125,7 +125,7 @@ pub mod channel {
     pub use peerchannel_mesh::{GapReason, IncompleteReason, Priority};
     pub use peerchannel_wire::{ChannelName, ChannelPattern, Channels, Headers, Sequence};
 
-    pub use crate::api::{Publish, Publisher, Sent};
+    pub use crate::api::{DUE_HEADER, Publish, Publisher, Sent};
     pub use crate::dispatch::MESSAGE_ID_WINDOW;
     pub use crate::types::{Lane, PatternHint, Printable, Reached};
 }

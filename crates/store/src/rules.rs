@@ -24,10 +24,10 @@ const EXPIRED_BYTES_MIN: u64 = 2 << 20;
 /// even a tiny limit hold some messages.
 const OVERHEAD_BYTES: u64 = 512 << 10;
 
-/// The pattern and limits for the progress of consumer groups. Only its latest values matter. They get 16 MiB,
-/// which holds several hundred groups (a guess).
+/// The pattern and limits for the progress of consumer groups. Only its latest values matter. They get 64 MiB,
+/// which holds a thousand groups, or a few with 100,000 waiting jobs each (a guess).
 const GROUP_PROGRESS: (&str, Limits) =
-    ("$groups/#", Limits { bytes: 128 << 20, age: Some(Duration::from_mins(10)) });
+    ("$groups/#", Limits { bytes: 512 << 20, age: Some(Duration::from_mins(10)) });
 
 /// The pattern and limits for the sessions of MQTT listeners. Only their latest values matter. They get 128 MiB,
 /// which holds 100,000 sessions (a guess).
@@ -124,7 +124,7 @@ impl Rules {
     }
 
     /// Adds the rules that every archive has for consumer groups and MQTT listeners, unless a rule for their
-    /// patterns exists: `$groups/#` up to 128 MiB and `$mqtt/#` up to 1 GiB, both for 10 minutes, and `$dead/#` up
+    /// patterns exists: `$groups/#` up to 512 MiB and `$mqtt/#` up to 1 GiB, both for 10 minutes, and `$dead/#` up
     /// to 256 MiB. A rule for all channels keeps the dead letters, but must not fill up with outdated values.
     /// Default: no such rules.
     #[must_use]

@@ -108,6 +108,8 @@ pub struct ScanEnd {
     pub is_truncated: bool,
     /// Set if more pages follow. Holds the start of the time span that those pages cover, in ms since 1970.
     pub more_since_ms: Option<u64>,
+    /// The latest time up to which any of the selected channels was purged, in ms since 1970. Zero if none was.
+    pub purged_ms: u64,
 }
 
 impl Watermark {
@@ -209,6 +211,7 @@ impl ScanEnd {
             is_exhaustive: false,
             is_truncated: false,
             more_since_ms: None,
+            purged_ms: 0,
         }
     }
 
@@ -220,6 +223,7 @@ impl ScanEnd {
             exhaustive: self.is_exhaustive,
             truncated: self.is_truncated,
             more_since_ms: self.more_since_ms,
+            purged_ms: self.purged_ms,
         }
     }
 
@@ -231,6 +235,7 @@ impl ScanEnd {
             is_exhaustive: message.exhaustive,
             is_truncated: message.truncated,
             more_since_ms: message.more_since_ms,
+            purged_ms: message.purged_ms,
         })
     }
 }

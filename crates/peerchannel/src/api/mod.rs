@@ -31,7 +31,7 @@ mod streams;
 mod subscription;
 mod typed;
 
-pub use self::channel::{Channel, Publish};
+pub use self::channel::{Channel, DUE_HEADER, Publish};
 #[cfg(feature = "cbor")]
 pub use self::codec::Cbor;
 #[cfg(feature = "json")]

@@ -464,6 +464,13 @@ impl Subscribed<Incoming> {
         .await
     }
 
+    /// Returns whether an archive has supplied everything that was missing when the subscription last reported
+    /// [`HistoryUnanswered`](crate::IncompleteReason::HistoryUnanswered). Those messages may still be in its queue.
+    #[must_use]
+    pub fn has_recovered(&self) -> bool {
+        self.receiver.has_recovered()
+    }
+
     fn is_in_history(&self) -> bool {
         self.progress.as_ref().is_some_and(|progress| progress.is_in_history(&self.receiver, self.held()))
     }

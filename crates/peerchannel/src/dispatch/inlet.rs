@@ -61,6 +61,11 @@ impl Inlet {
         self.echo.load(Ordering::Relaxed)
     }
 
+    /// See [`Subscription::has_recovered`](crate::Subscription::has_recovered).
+    pub(crate) fn set_recovered(&self, has_recovered: bool) {
+        self.queue.set_recovered(has_recovered);
+    }
+
     /// See [`QueueSender::offer_with`].
     pub(super) fn offer(&self, items: Vec<Incoming>) -> Option<std::vec::IntoIter<Incoming>> {
         self.with_gate(|gate| {

@@ -110,6 +110,7 @@ pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueRec
         fallback: None,
         last: None,
         unpaid: 0,
+        has_recovered: false,
         reader: None,
         awaits_room: None,
         awaits_close: None,
@@ -152,6 +153,8 @@ struct State<T> {
     // The bytes that `push_paced` has appended, minus the bytes that the reader has taken since. While this
     // is zero, catch-up may push to a lossless queue even if it is full.
     unpaid: usize,
+    // Whether catch-up has fetched everything since it last reported a missing archive.
+    has_recovered: bool,
     awaits_room: Option<Waker>,
     awaits_close: Option<Waker>,
 }
@@ -279,6 +282,10 @@ impl<T: Queued> QueueSender<T> {
     /// Records that all previously refused items have been pushed.
     pub(crate) fn caught_up(&self) {
         self.update(|state| state.behind = false);
+    }
+
+    pub(crate) fn set_recovered(&self, has_recovered: bool) {
+        lock(&self.shared).has_recovered = has_recovered;
     }
 
     pub(crate) fn request_catch_up(&self) {
@@ -464,6 +471,10 @@ impl<T> QueueReceiver<T> {
     /// Makes the queue lossless. `driver` is notified when the queue has space for items that it refused.
     pub(crate) fn set_lossless(&self, driver: Arc<Notify>) {
         lock(&self.shared).lossless = Some(driver);
+    }
+
+    pub(crate) fn has_recovered(&self) -> bool {
+        lock(&self.shared).has_recovered
     }
 
     pub(crate) fn is_lossless(&self) -> bool {

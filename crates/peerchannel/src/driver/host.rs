@@ -106,6 +106,12 @@ impl Host {
         self.config.standalone
     }
 
+    /// Returns whether this node needs no neighbor to empty its outbox: it is standalone, and archives every channel.
+    pub(super) fn is_own_archive(&self) -> bool {
+        let keeps_all = |store: &Arc<Store>| store.rules().channels().any(|kept| *kept == Channels::All);
+        self.is_standalone() && self.archive.as_ref().is_some_and(keeps_all)
+    }
+
     /// Waits until this node can look for history: it has [settled](Self::settled), or is standalone and offline.
     pub(super) async fn can_replay(&self) -> Result<(), Left> {
         let mut readiness = self.readiness.clone();

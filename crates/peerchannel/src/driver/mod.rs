@@ -120,7 +120,7 @@ pub(crate) use self::handle::DriverHandle;
 pub(crate) use self::info::MeshInfo;
 pub(crate) use self::invite::Invitation;
 pub(crate) use self::member_link::connect_to_member;
-pub(crate) use self::replay::report;
+pub(crate) use self::replay::{purged, report};
 pub(crate) use self::requester::Workers;
 pub(crate) use self::sealing::{Sealers, Unsealer};
 pub(crate) use self::start::{Plan, Secret, start, stretch};

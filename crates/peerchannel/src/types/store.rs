@@ -40,6 +40,7 @@ pub struct StoreOptions {
     pub(crate) outbox_bytes: u64,
     pub(crate) forgotten: Vec<StoreId>,
     pub(crate) required: Vec<Channels>,
+    pub(crate) lock_timeout: Duration,
 }
 
 #[derive(Debug, Clone)]
@@ -69,6 +70,7 @@ impl StoreOptions {
             outbox_bytes: 1 << 30,
             forgotten: Vec::new(),
             required: Vec::new(),
+            lock_timeout: Duration::ZERO,
         }
     }
 
@@ -79,7 +81,7 @@ impl StoreOptions {
     /// The wildcards `*`, `**` and `>` of other tools are accepted as whole levels, and such rules apply after
     /// all others. A rule that may match less than was meant, or that an earlier rule covers, logs a warning.
     ///
-    /// Every archive also keeps the progress of consumer groups (`$groups/#`, up to 128 MiB) and their dead
+    /// Every archive also keeps the progress of consumer groups (`$groups/#`, up to 512 MiB) and their dead
     /// letters (`$dead/#`, up to 256 MiB), and the sessions of MQTT listeners (`$mqtt/#`, up to 1 GiB). A rule for
     /// one of these patterns replaces its limits.
     pub fn keep(mut self, pattern: ChannelPattern, limits: Limits) -> Self {
@@ -102,6 +104,12 @@ impl StoreOptions {
     /// Sets the outbox's limit in bytes, where each message counts 256 bytes extra. Default: 1 GiB.
     pub const fn outbox_bytes(mut self, bytes: u64) -> Self {
         self.outbox_bytes = bytes;
+        self
+    }
+
+    /// Sets how long the join waits for a folder that another process is using. Default: it fails at once.
+    pub const fn lock_timeout(mut self, timeout: Duration) -> Self {
+        self.lock_timeout = timeout;
         self
     }
 

@@ -20,7 +20,7 @@ use peerchannel_wire::{Growth, Scan, ScanEnd, Scanned, Sequence, Watermark, Wind
 use super::clock::LIVE_DELAY_MAX_MS;
 use super::index::schema::{ARRIVALS, BY_TIME, STREAM_KEYS, STREAMS, StreamRow};
 use super::index::{View, key, numbers, removed};
-use super::record::{self, LossBound, Property, sequence};
+use super::record::{self, LossBound, Property, PurgeEntry, sequence};
 use crate::error::Fault;
 
 /// Maximum number of index entries that a scan reads for one page. Reading them takes about a second.
@@ -65,7 +65,13 @@ impl<'a> Scanner<'a> {
             None => None,
         };
         let after = scan.after.filter(|after| last >= Some(after.offset));
-        let end = ScanEnd::new(Watermark::new(store, summary.era, summary.offset), now_ms);
+        let mut end = ScanEnd::new(Watermark::new(store, summary.era, summary.offset), now_ms);
+        for entry in view.properties::<PurgeEntry>(Property::Purge) {
+            let (_, purge) = entry?;
+            if purge.channels.parse()?.may_overlap(&scan.query.channels) {
+                end.purged_ms = end.purged_ms.max(purge.before_ms);
+            }
+        }
         let mut scanner = Self { view, scan, after, end, selected: HashMap::new() };
         scanner.end.is_resumed = after.is_some();
         scanner.end.is_truncated = summary.unidentified_loss.is_some_and(|loss| scanner.may_include(loss))

@@ -2383,6 +2383,9 @@ pub struct ReplayScanEnd {
     /// Set if more pages follow: the time from which those pages list streams.
     #[prost(uint64, optional, tag = "6")]
     pub more_since_ms: ::core::option::Option<u64>,
+    /// The latest time up to which any of the selected channels was purged, or 0.
+    #[prost(uint64, tag = "7")]
+    pub purged_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayListed {

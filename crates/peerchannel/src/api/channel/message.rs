@@ -2,6 +2,7 @@
 
 use std::future::IntoFuture;
 use std::pin::Pin;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use peerchannel_mesh::Unsent;
@@ -10,6 +11,9 @@ use peerchannel_wire::{Attributes, HeaderError, Headers, MessageId};
 use super::Channel;
 use crate::api::Published;
 use crate::types::PublishError;
+
+/// The header in which [`Publish::due`] gives the time in ms since 1970.
+pub const DUE_HEADER: &str = "job-due-ms";
 
 /// Messages with headers and ids.
 impl Channel {
@@ -93,6 +97,13 @@ impl Publish {
             }
             headers.iter().try_for_each(|(name, value)| attributes.headers.append(name, value))
         })
+    }
+
+    /// Delays the message as a job: consumer groups do not start it, or later ones with its key, before `time`.
+    /// Subscriptions yield it at once, with the header [`DUE_HEADER`]. Default: no delay.
+    pub fn due(self, time: SystemTime) -> Self {
+        let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.header(DUE_HEADER, u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX).to_string())
     }
 
     /// Publishes the message from synchronous code, as [`Channel::publish_now`] does. Returns `None`, and

@@ -13,7 +13,7 @@ use std::fmt;
 
 use peerchannel_wire::{ChannelName, Channels, NameError, Rights};
 
-pub use self::message::Publish;
+pub use self::message::{DUE_HEADER, Publish};
 use crate::driver::{DriverHandle, Sealers};
 
 /// A named topic inside a mesh. Cheap to clone; counts as a handle of the mesh.

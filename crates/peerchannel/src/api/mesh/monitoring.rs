@@ -5,8 +5,8 @@ use peerchannel_wire::{Channels, NodeId};
 
 use super::Mesh;
 use crate::api::Inspector;
-use crate::driver::Command;
-use crate::types::{Left, MeshStats, NetworkReport, Status};
+use crate::driver::{Command, purged};
+use crate::types::{Gap, Left, MeshStats, NetworkReport, Status};
 
 /// The message store and diagnostics.
 impl Mesh {
@@ -61,6 +61,13 @@ impl Mesh {
     #[must_use]
     pub fn wall_time(&self) -> std::time::SystemTime {
         self.driver.registry().clock().now()
+    }
+
+    /// Returns the messages that are gone from every archive because their channel was purged up to a later time than
+    /// `since_ms`, each with that time. `None` means no such purge, or a missing answer. For consumer groups.
+    #[doc(hidden)]
+    pub async fn purged(&self, channels: &Channels, since_ms: u64) -> Option<Vec<(Gap, u64)>> {
+        purged(self.driver.durable().host(), channels, since_ms).await
     }
 
     /// Returns whether this node is [standalone](crate::Join::standalone).

@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use peerchannel_mesh::{Node, Time};
 use peerchannel_runtime::HAS_FILES;
+use peerchannel_runtime::time::{Instant, sleep};
 use peerchannel_store::{Holds, Store, StoreError, Usage};
 use peerchannel_wire::{ChannelName, Channels, MeshId, Revocation, Sequence, StreamId};
 use tokio::sync::Semaphore;
@@ -61,6 +62,9 @@ const REPLAYS_MAX: usize = 4;
 /// subscriber can therefore tell without the archive whether the batch was published before it joined.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(60);
 
+/// Interval between attempts to lock a store that another process is using.
+const LOCK_RETRY: Duration = Duration::from_millis(25);
+
 /// A background task that runs until this node leaves the mesh.
 pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -79,13 +83,21 @@ impl Local {
         options: StoreOptions,
         mesh: MeshId,
     ) -> Result<(Self, Vec<Revocation>), JoinError> {
-        let (limit, may_block) = (options.outbox_bytes, options.may_block());
-        let (forgotten, required) = (options.forgotten.clone(), options.required.clone());
-        let open = move || {
-            let store = options.open(mesh)?;
-            Ok::<_, StoreError>((store.usage()?, store.revocations()?, Arc::new(store)))
+        let began = Instant::now();
+        let (usage, revocations, store) = loop {
+            let attempt = options.clone();
+            let open = move || {
+                let store = attempt.open(mesh)?;
+                Ok::<_, StoreError>((store.usage()?, store.revocations()?, Arc::new(store)))
+            };
+            match blocking_if(options.may_block(), open).await.map_err(StartError::from)? {
+                Err(StoreError::InUse { .. }) if began.elapsed() < options.lock_timeout => {
+                    sleep(LOCK_RETRY).await;
+                }
+                opened => break opened?,
+            }
         };
-        let (usage, revocations, store) = blocking_if(may_block, open).await.map_err(StartError::from)??;
+        let StoreOptions { outbox_bytes: limit, forgotten, required, .. } = options;
         let demands = Arc::new(Demands::default());
         let writer = Arc::new(Writer::new(store, demands.clone()));
         let outbox = Arc::new(Outbox::load(writer.clone(), usage, limit, &forgotten, required).await?);

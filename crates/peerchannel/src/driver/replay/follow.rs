@@ -197,6 +197,7 @@ impl Follower {
         let (awaits_archive, needs_lookup) = (pass.awaits_archive(), pass.needs_lookup());
         self.output.room().await;
         self.inlet.release(|stream| self.progress.position(stream));
+        let unanswered = self.output.unanswered();
         if let Some(latest) = &mut self.latest {
             // Refresh separately: a value outlives its message, and may be older than the subscription.
             let comes_later = |stream: &StreamId, sequence: Sequence| {
@@ -212,6 +213,15 @@ impl Follower {
         }
         if !has_more {
             self.purge().await?;
+        }
+        // A resumed subscription to latest values also reports values that it cannot order, which no round repairs.
+        let has_values =
+            self.output.unanswered() == unanswered && !self.latest.as_ref().is_some_and(Latest::is_resumed);
+        if survey.is_archived()
+            && has_values
+            && !(has_more || is_doubted || awaits_archive || self.has_holes())
+        {
+            self.inlet.set_recovered(true);
         }
         Ok(Round {
             has_more,
@@ -284,7 +294,7 @@ impl Follower {
     fn gives_up(&self, outlook: Outlook) -> bool {
         match outlook {
             Outlook::Lost => true,
-            Outlook::Unknown => self.schedule.is_overdue(Instant::now()),
+            Outlook::Replaced | Outlook::Unknown => self.schedule.is_overdue(Instant::now()),
             Outlook::Expected => self.schedule.missing(Instant::now()) == Missing::Abandon,
         }
     }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{History, IncompleteReason, Node};
-use peerchannel_runtime::time::{sleep, timeout};
+use peerchannel_runtime::time::{Instant, sleep, timeout};
 use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
@@ -32,6 +32,7 @@ use super::output::{Output, Target, report};
 use super::part::Part;
 use super::plan::{Cut, Progress};
 use super::read::{Missing, Pass};
+use super::schedule::REPORT_AFTER;
 use super::source::Source;
 use super::stalls::Stalls;
 use super::survey::Survey;
@@ -95,6 +96,8 @@ pub(crate) struct Replay {
     /// Per stream, the last latest value that was too new to be listed, and has yet to be read as a message.
     /// The history cannot end before it, because no source still has the value that it replaced.
     deferred_values: Cut,
+    /// When the cursor's archives first seemed to be replaced.
+    replaced_since: Option<Instant>,
     started: bool,
     echo: bool,
     grace: Option<Duration>,
@@ -132,6 +135,7 @@ impl Replay {
             progress: Progress::new(name, history, wall_ms, silent),
             output: Output::new(host.clone(), turns, Target::Prelude(sender.clone())),
             deferred_values: Cut::new(),
+            replaced_since: None,
             started: false,
             echo,
             grace,
@@ -299,8 +303,7 @@ impl Replay {
                 self.progress.limit_to_unfinished(&mut survey);
             }
             let mut draft = self.progress.draft(&mut survey, &cut, &cut);
-            if draft.doubt() == Some(Outlook::Lost) {
-                self.give_up(&draft).await;
+            if self.resolve_doubt(&draft).await {
                 continue;
             }
             if !is_thorough && missing != Missing::Stop && !draft.unavailable().is_empty() {
@@ -395,8 +398,7 @@ impl Replay {
             let value_sources = Latest::sources(&survey);
             let mut is_unanswered = self.progress.misses_archive(&survey) || survey.is_unanswered();
             let draft = self.progress.draft(&mut survey, cut, &self.arrivals_since(arrivals));
-            if draft.doubt() == Some(Outlook::Lost) {
-                self.give_up(&draft).await;
+            if self.resolve_doubt(&draft).await {
                 continue;
             }
             is_unanswered |= draft.doubt().is_some();
@@ -452,9 +454,23 @@ impl Replay {
         earlier
     }
 
-    async fn give_up(&mut self, draft: &Draft) {
-        self.progress.give_up(draft);
-        self.output.report_again(&self.channels, IncompleteReason::ArchiveReplaced).await;
+    /// Stops waiting for an archive that has been replaced, or waits a little for it to appear in the member table.
+    /// Returns whether the sources must be queried again.
+    async fn resolve_doubt(&mut self, draft: &Draft) -> bool {
+        match draft.doubt() {
+            Some(Outlook::Replaced) if self.grace.is_some() => return false,
+            Some(Outlook::Replaced)
+                if self.replaced_since.get_or_insert_with(Instant::now).elapsed() < REPORT_AFTER =>
+            {
+                sleep(RETRY_DELAYS[1]).await;
+            }
+            Some(Outlook::Lost | Outlook::Replaced) => {
+                self.progress.give_up(draft);
+                self.output.report_again(&self.channels, IncompleteReason::ArchiveReplaced).await;
+            }
+            Some(Outlook::Unknown | Outlook::Expected) | None => return false,
+        }
+        true
     }
 
     /// Sends the latest value of each key to the subscription. Does nothing if the subscription has already

@@ -119,6 +119,8 @@ pub(super) enum Outlook {
     /// backup, or its node runs a release that does not support scans.
     #[default]
     Lost,
+    /// Like `Unknown`, and only archives that are new to the cursor have answered, as after a restore.
+    Replaced,
     /// The absent archive is not in the member table, so it is unknown whether it will come back.
     Unknown,
     Expected,
@@ -154,11 +156,13 @@ impl Ledger {
     /// Returns the time range in which none of the answering archives can tell which messages the
     /// subscription has read. Call [`review`](Self::review) with the survey first.
     pub(super) fn doubt(&self, survey: &Survey) -> Doubt {
+        let knows_any = self.saved.keys().any(|store| self.answering.contains_key(store));
         let outlook = |store: &NonZeroU64| match *store {
             LOST => Outlook::Lost,
             store if survey.has_listed(store) => Outlook::Lost,
             store if !survey.has_archive() || survey.kept_by(store).is_some() => Outlook::Expected,
-            _ => Outlook::Unknown,
+            _ if knows_any => Outlook::Unknown,
+            _ => Outlook::Replaced,
         };
         let missing = self.saved.keys().filter(|store| !self.answering.contains_key(store));
         let Some(outlook) = missing.map(outlook).max() else { return Doubt::default() };

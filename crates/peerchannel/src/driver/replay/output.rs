@@ -42,11 +42,12 @@ pub(super) struct Output {
     pending: VecDeque<Incoming>,
     reported: Vec<IncompleteReason>,
     steps: u64,
+    unanswered: u64,
 }
 
 impl Output {
     pub(super) const fn new(host: Arc<Host>, turns: Arc<Semaphore>, target: Target) -> Self {
-        Self { host, turns, target, pending: VecDeque::new(), reported: Vec::new(), steps: 0 }
+        Self { host, turns, target, pending: VecDeque::new(), reported: Vec::new(), steps: 0, unanswered: 0 }
     }
 
     pub(super) fn now(&self) -> Now {
@@ -106,6 +107,12 @@ impl Output {
 
     /// Notifies the subscription that it may be missing messages, unless `reason` was already reported.
     pub(super) async fn report(&mut self, channels: &Channels, reason: IncompleteReason) {
+        if reason == IncompleteReason::HistoryUnanswered {
+            self.unanswered += 1;
+            if let Target::Live { inlet, .. } = &self.target {
+                inlet.set_recovered(false);
+            }
+        }
         if !self.reported.contains(&reason) {
             self.reported.push(reason);
             self.put(vec![report(channels, reason)]).await;
@@ -116,6 +123,11 @@ impl Output {
     /// replay has made progress.
     pub(super) const fn steps(&self) -> u64 {
         self.steps
+    }
+
+    /// Returns how many times a source was found missing, including those times that were not reported again.
+    pub(super) const fn unanswered(&self) -> u64 {
+        self.unanswered
     }
 
     /// Acquires a permit to open sessions. The semaphore is never closed.

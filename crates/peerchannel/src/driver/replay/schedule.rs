@@ -14,7 +14,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// How long catch-up waits for an absent archive before it reports the absence to the subscription. The delay
 /// avoids false reports after a partition, when an archive takes some seconds to be listed as alive again.
-const REPORT_AFTER: Duration = Duration::from_secs(10);
+pub(super) const REPORT_AFTER: Duration = Duration::from_secs(10);
 
 /// How long catch-up waits for an absent archive that may have missing messages, before it reports them as a
 /// gap. The value is about the duration of a reboot (a guess). The timeout does not apply if

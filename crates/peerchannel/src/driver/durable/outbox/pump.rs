@@ -1,4 +1,4 @@
-//! The task that sends the outbox's stored entries once the node has a neighbor.
+//! The task that sends the outbox's stored entries once the node has a neighbor, or is its own archive.
 //!
 //! The [`Backlog`](super::backlog::Backlog) selects the entries to read. Those that were never sent are
 //! published through the core. Those that an earlier run may have sent go to the `Settler`, which finds out
@@ -51,8 +51,12 @@ pub(in crate::driver::durable) async fn run(host: &Arc<Host>, outbox: &Outbox) -
             outbox.queued.notified().await;
             continue;
         }
-        host.readiness.clone().wait_for(|readiness| readiness.online).await.map_err(|_| Left)?;
-        let _ = timeout(MEMBERS_WAIT, host.settled()).await;
+        if !host.is_own_archive() {
+            host.readiness.clone().wait_for(|readiness| readiness.online).await.map_err(|_| Left)?;
+        }
+        if host.is_online() {
+            let _ = timeout(MEMBERS_WAIT, host.settled()).await;
+        }
         let (ids, inherited) = (outbox.begin_page().await, outbox.inherited);
         let Ok(Page { rows, damaged, next }) =
             outbox.writer.read(move |store| read_page(store, ids, inherited)).await

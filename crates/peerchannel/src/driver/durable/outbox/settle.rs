@@ -49,7 +49,11 @@ impl Settler {
         let (mut surveys, mut stale_at) = (Surveys::default(), Instant::now());
         loop {
             // Until the member table is loaded, the mesh appears to have no archive.
-            self.host.settled().await?;
+            if self.host.is_own_archive() {
+                self.host.can_replay().await?;
+            } else {
+                self.host.settled().await?;
+            }
             let mut actions = self.decide(Some(&mut surveys));
             if Instant::now() >= stale_at && surveys.expire() {
                 stale_at = Instant::now() + REFRESH;
