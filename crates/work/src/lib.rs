@@ -68,8 +68,8 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
 pub use crate::group::{
-    Backlog, Consumer, ConsumerEvent, ConsumerStats, Group, GroupError, GroupStatus, Job, Start,
-    WorkerStatus, groups,
+    Backlog, Consumer, ConsumerEvent, ConsumerStats, DeadLetter, DeadLetters, Group, GroupAdmin, GroupError,
+    GroupStatus, Job, Letters, Removed, Start, WorkerStatus, groups,
 };
 pub use crate::task::{Task, TaskId};
 

@@ -34,7 +34,16 @@ pub(super) struct Checkpoint {
     /// Whether the dispatcher stopped in order, so that it assigned no job after this checkpoint.
     #[prost(bool, tag = "9")]
     pub(super) is_final: bool,
+    /// The time of the last reset or deletion that this progress follows, in ms since 1970, or zero.
+    #[prost(uint64, tag = "10")]
+    pub(super) reset_ms: u64,
+    /// The id that this checkpoint's [changes](super::journal::Change) refer to.
+    #[prost(fixed64, tag = "11")]
+    pub(super) journal: u64,
 }
+
+/// Maximum number of records of each kind in one part of a handover. Such a part takes under 3 MiB.
+const HANDOVER_RECORDS_MAX: usize = 16_384;
 
 /// The read position before the oldest unfinished message.
 #[derive(Clone, PartialEq, Message)]
@@ -102,12 +111,13 @@ pub(super) struct AttemptsRecord {
     pub(super) delay_ms: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(super) struct FinishedId {
-    #[prost(fixed64, tag = "1")]
-    pub(super) hash: u64,
+    // First, so that ids sort by age.
     #[prost(uint64, tag = "2")]
     pub(super) published_ms: u64,
+    #[prost(fixed64, tag = "1")]
+    pub(super) hash: u64,
 }
 
 /// Counters over the whole life of a group.
@@ -149,6 +159,19 @@ impl Checkpoint {
             self.place.cursor = cursor.to_bytes().into();
         }
         self
+    }
+
+    /// Encodes the checkpoint as several that each fit into a frame, and that merge into this one.
+    pub(super) fn into_handover(mut self) -> Vec<Bytes> {
+        let mut finished = std::mem::take(&mut self.jobs.finished).into_iter();
+        let mut attempts = std::mem::take(&mut self.jobs.attempts).into_iter();
+        let mut parts = Vec::new();
+        while parts.is_empty() || finished.len() + attempts.len() > 0 {
+            self.jobs.finished = finished.by_ref().take(HANDOVER_RECORDS_MAX).collect();
+            self.jobs.attempts = attempts.by_ref().take(HANDOVER_RECORDS_MAX).collect();
+            parts.push(self.encode_to_vec().into());
+        }
+        parts
     }
 
     /// Decodes a checkpoint. The error describes the problem to the user.

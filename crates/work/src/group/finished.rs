@@ -15,6 +15,7 @@ pub(super) const PASSED_MAX: usize = 256;
 pub(super) struct Finished {
     /// Keyed by each range's first message. Invariant: ranges neither overlap nor touch.
     ranges: BTreeMap<Position, Range>,
+    may_have_unread: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +45,7 @@ impl Finished {
     /// Adds the messages from `first` through the sequence number `last`. `read` is the read index of the last
     /// one, if the reader has reached it.
     pub(super) fn insert(&mut self, mut first: Position, last: u64, read: Option<u64>) {
+        self.may_have_unread |= read.is_none();
         let mut merged = Range { last, read };
         // Absorb the ranges that overlap or touch, from the highest down.
         let end = Position { sequence: last.saturating_add(1), ..first };
@@ -65,6 +67,7 @@ impl Finished {
         if position.sequence > range.last {
             return;
         }
+        self.may_have_unread |= index.is_none();
         self.ranges.remove(&first);
         if first < position {
             // The true read index is lower, so the range is only kept a little longer.
@@ -75,9 +78,9 @@ impl Finished {
         }
     }
 
-    /// Returns whether there are finished messages that the reader has not reached.
-    pub(super) fn has_unread(&self) -> bool {
-        self.ranges.values().any(|range| range.read.is_none())
+    /// Returns whether there may be finished messages that the reader has not reached.
+    pub(super) const fn may_have_unread(&self) -> bool {
+        self.may_have_unread
     }
 
     /// Records that the reader has reached a message at `index`. Returns whether the message is finished.
@@ -94,11 +97,14 @@ impl Finished {
 
     /// Records that the reader has read everything at `index`, so it will not reach the remaining ranges.
     pub(super) fn note_caught_up(&mut self, index: u64) {
-        self.ranges.values_mut().for_each(|range| _ = range.read.get_or_insert(index));
+        if std::mem::take(&mut self.may_have_unread) {
+            self.ranges.values_mut().for_each(|range| _ = range.read.get_or_insert(index));
+        }
     }
 
     /// Records that the reader starts again at `index`.
     pub(super) fn rewind(&mut self, index: u64) {
+        self.may_have_unread = true;
         for range in self.ranges.values_mut() {
             range.read = range.read.filter(|read| *read < index);
         }

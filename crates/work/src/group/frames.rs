@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel::Message;
+use peerchannel::channel::{DUE_HEADER, Headers};
 use prost::{Enumeration, Oneof};
 
 use super::checkpoint::FinishedId;
@@ -15,7 +16,7 @@ const REASON_MAX: usize = 512;
 /// One frame. A frame without content is a heartbeat.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Envelope {
-    #[prost(oneof = "Frame", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "Frame", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub(super) frame: Option<Frame>,
 }
 
@@ -42,6 +43,9 @@ pub(super) enum Frame {
     /// To the dispatcher: the encoded checkpoint of a worker that was the dispatcher before.
     #[prost(bytes = "bytes", tag = "7")]
     Handover(Bytes),
+    /// To a worker: the group is paused.
+    #[prost(bool, tag = "8")]
+    Paused(bool),
 }
 
 /// A [`Position`] on the wire.
@@ -95,6 +99,9 @@ pub(super) struct JobFrame {
     /// What the group remembers of `id`.
     #[prost(message, optional, tag = "12")]
     pub(super) id_record: Option<FinishedId>,
+    /// Whether the job is a dead letter that was sent back.
+    #[prost(bool, tag = "13")]
+    pub(super) is_returned: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -106,7 +113,7 @@ pub(super) struct Header {
 }
 
 impl JobFrame {
-    pub(super) fn new(position: Position, message: Message) -> Self {
+    pub(super) fn new(position: Position, message: &Message) -> Self {
         let header = |(name, value): (&str, &str)| Header { name: name.to_owned(), value: value.to_owned() };
         Self {
             position: position.into(),
@@ -118,11 +125,37 @@ impl JobFrame {
             published_ms: unix_ms(message.published),
             headers: message.headers.iter().map(header).collect(),
             id: message.id().map(str::to_owned),
-            id_record: id_hash(&message)
+            id_record: id_hash(message)
                 .map(|hash| FinishedId { hash, published_ms: unix_ms(message.published) }),
-            key: message.key,
-            payload: message.payload,
+            // A job that waits must not keep the buffer of a whole batch alive.
+            key: Bytes::copy_from_slice(&message.key),
+            payload: Bytes::copy_from_slice(&message.payload),
+            is_returned: false,
         }
+    }
+
+    /// Returns the bytes of the payload and the headers.
+    pub(super) fn size(&self) -> usize {
+        self.payload.len() + self.headers.iter().map(|it| it.name.len() + it.value.len()).sum::<usize>()
+    }
+
+    /// Returns the time before which the job must not start, in ms since 1970, or why that is invalid.
+    pub(super) fn due_ms(&self) -> Result<u64, String> {
+        match self.headers.iter().rfind(|header| header.name == DUE_HEADER) {
+            Some(Header { value, .. }) if !self.is_returned => value
+                .parse()
+                .map_err(|_| format!("the header {DUE_HEADER} must be ms since 1970, not {value:?}")),
+            _ => Ok(0),
+        }
+    }
+
+    /// Returns the headers, or `None` if they are invalid.
+    pub(super) fn parse_headers(&self) -> Option<Headers> {
+        let mut headers = Headers::new();
+        for header in &self.headers {
+            headers.append(&header.name, &header.value).ok()?;
+        }
+        Some(headers)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Weak;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use peerchannel::channel::{ChannelName, Headers, Sequence};
@@ -11,7 +11,7 @@ use peerchannel::membership::MemberName;
 use peerchannel::{Epoch, NodeId};
 
 use super::frames::{JobFrame, Verdict};
-use super::position::Position;
+use super::position::{Position, from_unix_ms};
 use super::worker::Worker;
 
 /// A message that this worker must [`ack`](Self::ack) or [`fail`](Self::fail). Dropping it fails it.
@@ -57,19 +57,15 @@ pub(super) struct Lease {
 impl Job {
     /// Converts a frame from the dispatcher. Returns `None` if a field is invalid.
     pub(super) fn from_frame(frame: JobFrame, worker: Weak<Worker>) -> Option<Self> {
-        let (position, mut headers) = (Position::from(frame.position), Headers::new());
-        for header in &frame.headers {
-            headers.append(&header.name, &header.value).ok()?;
-        }
+        let position = Position::from(frame.position);
+        let headers = frame.parse_headers()?;
         Some(Self {
             channel: ChannelName::new(&frame.channel).ok()?,
             from: NodeId::from_bytes(frame.from[..].try_into().ok()?),
             name: MemberName::new(&frame.name).unwrap_or_default(),
             epoch: Epoch::new(frame.epoch)?,
             sequence: Sequence::new(position.sequence)?,
-            published: UNIX_EPOCH
-                .checked_add(Duration::from_millis(frame.published_ms))
-                .unwrap_or(UNIX_EPOCH),
+            published: from_unix_ms(frame.published_ms),
             key: frame.key,
             id: frame.id,
             headers,

@@ -10,7 +10,8 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::frames::{Envelope, Frame};
-use crate::ledger::{BYTES_MAX, LEASE, RENEWED_EVERY};
+use super::schedule::HELD_BYTES_MAX;
+use crate::ledger::{LEASE, RENEWED_EVERY};
 
 /// Maximum size of a frame to a worker in bytes: the largest message, plus its metadata.
 pub(super) const JOB_FRAME_MAX: usize = 65 << 20;
@@ -20,7 +21,7 @@ pub(super) const REPORT_FRAME_MAX: usize = 8 << 20;
 
 /// Maximum bytes queued for a link. Only a peer that keeps sending without reading reaches it, because a group
 /// holds fewer bytes of jobs.
-const OUTBOX_BYTES_MAX: usize = 2 * BYTES_MAX;
+const OUTBOX_BYTES_MAX: usize = HELD_BYTES_MAX + 2 * JOB_FRAME_MAX;
 
 /// Number of bytes that one read or write aims for.
 const CHUNK: usize = 64 << 10;

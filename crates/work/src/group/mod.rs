@@ -9,7 +9,8 @@
 //!
 //! The workers elect a *dispatcher* by claiming a standing task in the work queue's ledger (`election`). Only
 //! the dispatcher reads the channel, so two workers never compete for a message. It publishes the group's
-//! progress as a latest value, the *checkpoint*, from which its successor continues.
+//! progress as a latest value, the *checkpoint*, from which its successor continues. A large one is followed by
+//! its changes (`journal`). Operators manage the group through further latest values (`control`).
 //!
 //! # Invariants
 //! * A checkpoint counts a message as finished only if it was acknowledged or dead-lettered. Any checkpoint is
@@ -19,8 +20,10 @@
 //!
 //! docs/protocol.md section 10 specifies the frames and the checkpoint.
 
+mod admin;
 mod checkpoint;
 mod consumer;
+mod control;
 mod dead_letter;
 mod dispatcher;
 mod election;
@@ -28,6 +31,7 @@ mod finished;
 mod frames;
 mod id_window;
 mod job;
+mod journal;
 mod link;
 mod names;
 mod position;
@@ -37,6 +41,7 @@ mod reports;
 mod schedule;
 mod stats;
 mod status;
+mod stored;
 mod supervisor;
 mod worker;
 
@@ -48,13 +53,16 @@ use peerchannel::error::{NameError, PatternError};
 use thiserror::Error;
 use tokio::time::Instant;
 
+pub use self::admin::{DeadLetters, GroupAdmin, Letters, Removed};
 pub use self::consumer::{Consumer, ConsumerEvent};
+pub use self::dead_letter::DeadLetter;
 pub use self::job::Job;
 pub use self::stats::ConsumerStats;
 pub use self::status::{Backlog, GroupStatus, WorkerStatus, groups};
 
 use self::names::Names;
 use self::schedule::{JOBS_MAX, RetryPolicy};
+use self::stored::Stored;
 
 /// The options of a worker in a consumer group. [`join`](Self::join) starts the worker.
 ///
@@ -191,6 +199,32 @@ pub enum GroupError {
         "the group's start was not saved: an archive must be running and have free disk space; if the group is new, its next run skips messages unless it starts since the time of this one"
     )]
     StartUnsaved,
+    /// A worker with [`Group::until_caught_up`] has stopped, because the group is [paused](GroupAdmin::pause).
+    #[error("the group is paused, and runs no job until it is resumed")]
+    Paused,
+    /// The mesh has no saved progress of this group. Holds the groups that it has.
+    #[error("the mesh has no such group; {}", if .0.is_empty() { "it has none at all".to_owned() } else { format!("it has {}", .0.join(", ")) })]
+    UnknownGroup(Vec<String>),
+    /// Several groups have this name. Holds their channels and patterns.
+    #[error("several groups have this name: also give the channel or pattern, which is one of {}", .0.join(", "))]
+    AmbiguousGroup(Vec<String>),
+    /// The group was not deleted, because this many of its workers are running.
+    #[error("the group has {0} running workers: stop them first")]
+    HasWorkers(usize),
+    /// The group has no dead letter with this name. Nothing was changed.
+    #[error("the group has no dead letter {0:?}: it may have been retried or dropped, or have expired")]
+    UnknownLetter(String),
+    /// This dead letter [cannot be retried](DeadLetter::can_retry). Nothing was changed.
+    #[error(
+        "the dead letter {0:?} lacks its payload or headers, or is not from a worker: it can only be dropped"
+    )]
+    NotRetryable(String),
+    /// Some of the group's dead letters may be unreadable at the moment, for this reason. Nothing was changed.
+    #[error("cannot read all dead letters: {0}")]
+    LettersUnreadable(String),
+    /// A change to the group is not known to be stored, for this reason. It may still take effect.
+    #[error("the change is not confirmed, but may take effect: {0}")]
+    Unconfirmed(String),
 }
 
 /// The validated options of a worker.
@@ -272,8 +306,8 @@ impl Group {
         self
     }
 
-    /// Ends the consumer once the whole group has finished every message, including retries. Default: it
-    /// waits for new messages.
+    /// Ends the consumer once the whole group has finished every message, including retries. It does not
+    /// wait for a job's [due time](peerchannel::channel::Publish::due). Default: it waits for new messages.
     pub const fn until_caught_up(mut self) -> Self {
         self.until_caught_up = true;
         self
@@ -287,7 +321,17 @@ impl Group {
     pub async fn delete_progress(&self) -> Result<(), GroupError> {
         let names = Names::new(&self.name, self.selection.as_ref().ok_or(GroupError::NoChannel)?)?;
         names.check_worker(self.mesh.rights())?;
-        progress::delete(&self.mesh.channel(names.progress())).await
+        progress::delete(&self.mesh, &names, Stored::read(&self.mesh, &names).await?.0).await
+    }
+
+    /// Finds the group in the mesh, to manage it. The channel or pattern is needed only if several groups have its
+    /// name. Waits until this node has found the mesh. Cancel safe.
+    ///
+    /// # Errors
+    /// [`GroupError::UnknownGroup`], [`GroupError::AmbiguousGroup`], [`GroupError::Unanswered`],
+    /// [`GroupError::Left`], or that of an invalid name or a missing right.
+    pub async fn admin(&self) -> Result<GroupAdmin, GroupError> {
+        GroupAdmin::find(&self.mesh, &self.name, self.selection.as_ref()).await
     }
 
     /// Starts the worker. Must be called within a tokio runtime. Jobs arrive once this node has found the mesh.

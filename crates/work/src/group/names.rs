@@ -4,11 +4,15 @@ use peerchannel::channel::{ChannelName, ChannelPattern, Channels};
 use peerchannel::security::{Right, Rights};
 use peerchannel::{Mesh, Message, Subscription};
 
+use super::checkpoint::Checkpoint;
 use super::{GroupError, Selection};
 use crate::task::TaskId;
 
 /// The pattern that matches the progress channel of every group.
 pub(super) const ALL_PROGRESS: &str = "$groups/+";
+
+/// The pattern that matches all channels of every group.
+pub(super) const ALL_VALUES: &str = "$groups/#";
 
 /// Maximum length of a group's name in bytes, so that its dead-letter channel has a valid name.
 const NAME_MAX: usize = 64;
@@ -55,6 +59,14 @@ impl Names {
             is_pattern,
             id,
         })
+    }
+
+    /// Returns the names of the group that wrote a checkpoint.
+    pub(super) fn of(checkpoint: &Checkpoint) -> Result<Self, GroupError> {
+        let text = checkpoint.selection.clone();
+        let selection =
+            if checkpoint.is_pattern { Selection::Pattern(text) } else { Selection::Channel(text) };
+        Self::new(&checkpoint.group, &selection)
     }
 
     /// Fails if the group would read a channel to which it publishes.
@@ -108,6 +120,21 @@ impl Names {
     /// Returns the channel whose latest values are the group's checkpoints.
     pub(super) fn progress(&self) -> String {
         format!("$groups/{}", self.id)
+    }
+
+    /// Returns the channel whose latest values are the changes since those checkpoints.
+    pub(super) fn changes(&self) -> String {
+        format!("$groups/{}/changes", self.id)
+    }
+
+    /// Returns the channel whose latest values are the operators' decisions.
+    pub(super) fn control(&self) -> String {
+        format!("$groups/{}/control", self.id)
+    }
+
+    /// Returns the pattern that matches the group's own channels.
+    pub(super) fn own_channels(&self) -> String {
+        format!("$groups/{}/#", self.id)
     }
 
     /// Returns the channel of the election's notices, and of the streams between workers and the dispatcher.

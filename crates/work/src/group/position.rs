@@ -17,6 +17,30 @@ pub(super) struct Position {
     pub(super) sequence: u64,
 }
 
+impl Position {
+    /// Returns the position of the job that a dead letter with this position becomes when it is sent back.
+    pub(super) fn returned(self) -> Self {
+        self.derive(0)
+    }
+
+    /// Returns the position of this job's dead letter. After a reset, a job can become a dead letter again.
+    pub(super) fn dead_letter(self, reset_ms: u64) -> Self {
+        if reset_ms == 0 { self } else { self.derive(reset_ms) }
+    }
+
+    fn derive(self, salt: u64) -> Self {
+        Self {
+            stream: hash([self.stream.0, self.stream.1, salt].map(u64::to_be_bytes).as_flattened()),
+            ..self
+        }
+    }
+
+    /// Returns the name by which users select the dead letter with this position.
+    pub(super) fn short_name(self) -> String {
+        format!("{:016x}", self.derive(self.sequence).stream.1)
+    }
+}
+
 /// Computes the positions of messages, and caches the hash of the last stream.
 #[derive(Debug, Default)]
 pub(super) struct Positions(Option<(NodeId, Epoch, ChannelName, StreamHash)>);
@@ -48,14 +72,18 @@ pub(super) fn id_hash(message: &Message) -> Option<u64> {
     Some(hash(&[message.channel.as_str().as_bytes(), &[0], id.as_bytes()].concat()).0)
 }
 
-/// Returns a hash of a job's publisher, channel and key.
+/// Returns a hash of a job's publisher, channel and key. Dead letters that were sent back are a series of their own.
 pub(super) fn series_hash(job: &JobFrame) -> u64 {
-    hash(&[&job.from, job.channel.as_bytes(), &[0], &job.key].concat()).0
+    hash(&[&job.from, job.channel.as_bytes(), &[u8::from(job.is_returned)], &job.key].concat()).0
 }
 
 /// Converts a time to ms since 1970.
 pub(super) fn unix_ms(time: SystemTime) -> u64 {
     millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+pub(super) fn from_unix_ms(ms: u64) -> SystemTime {
+    UNIX_EPOCH.checked_add(Duration::from_millis(ms)).unwrap_or(UNIX_EPOCH)
 }
 
 pub(super) fn millis(duration: Duration) -> u64 {

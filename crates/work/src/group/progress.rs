@@ -1,4 +1,4 @@
-//! Loading and saving of a group's checkpoints, which are latest values in its progress channel.
+//! Loading and saving of a group's checkpoints, which are latest values in its own channels.
 //!
 //! A group normally has one key. Workers that start while all of its progress is unreachable create a second,
 //! so that they do not overwrite the first. A dispatcher that sees several keys merges them, and deletes the
@@ -8,12 +8,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel::{Channel, History, Incoming, Mesh, Published, Subscription};
+use peerchannel::channel::ChannelName;
+use peerchannel::{Incoming, Mesh, Message, Published, Subscription};
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{Checkpoint, Jobs, Place};
+use super::control::Control;
+use super::journal::{Change, Journal, Save};
 use super::names::Names;
+use super::stored::{Kind, Stored, VALUES_MAX};
 use super::worker::Worker;
 use super::{ConsumerEvent, GroupError, Settings};
 
@@ -24,123 +28,206 @@ pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time to wait for a custodian in a mesh without an archive (a guess).
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Maximum number of other keys that wait for deletion. Further ones are left to a later dispatcher.
-const OBSOLETE_MAX: usize = 64;
-
 pub(super) struct Progress {
     mesh: Mesh,
     names: Names,
     subscription: Subscription,
     key: Bytes,
-    obsolete: BTreeSet<Bytes>,
+    journal: Journal,
+    control: Control,
+    /// The values that the next base makes obsolete, and those that the one being saved does.
+    obsolete: BTreeSet<(Kind, Bytes)>,
+    deleting: BTreeSet<(Kind, Bytes)>,
+}
+
+/// A new value in the group's own channels.
+pub(super) enum Update {
+    /// Progress of another dispatcher.
+    Progress(Foreign),
+    Control,
+    Unreadable(String),
+}
+
+/// A checkpoint of another dispatcher, or a change of one.
+pub(super) struct Foreign {
+    pub(super) reset_ms: u64,
+    pub(super) place: Option<Place>,
+    pub(super) jobs: Jobs,
+}
+
+impl From<Checkpoint> for Foreign {
+    fn from(Checkpoint { reset_ms, place, jobs, .. }: Checkpoint) -> Self {
+        Self { reset_ms, place: Some(place), jobs }
+    }
 }
 
 impl Progress {
-    /// Loads a group's checkpoints; there are none for a new group. Retries until the mesh has answered and the
-    /// checkpoints are readable, because starting without them would repeat or skip messages.
+    /// Loads a group's checkpoints, the preferable one first; there are none for a new group. Retries until the mesh
+    /// has answered and they are readable, because starting without them would repeat or skip messages.
     pub(super) async fn load(
-        settings: &Settings,
+        Settings { mesh, names, .. }: &Settings,
         worker: &Worker,
     ) -> Result<(Self, Vec<Checkpoint>), GroupError> {
-        let (mesh, channel) = (settings.mesh.clone(), settings.names.progress());
-        loop {
-            let subscription = mesh.channel(&channel).subscribe().history(History::Latest).await;
-            let mut subscription = subscription.map_err(|_| GroupError::Left)?;
-            let (mut keys, mut checkpoints, mut unreadable, mut unanswered) =
-                (BTreeSet::new(), Vec::new(), None, None);
-            while let Some(item) = subscription.next_in_history().await {
-                match item {
-                    Incoming::Message(message) if message.key.is_empty() || message.payload.is_empty() => {}
-                    Incoming::Message(message) if !settings.names.is_from_worker(&mesh, &message) => {
-                        worker.emit(ConsumerEvent::Warning(format!(
-                            "ignoring progress in {channel} from {:?}, which is not known to be a worker: jobs may be \
-                             repeated or skipped",
-                            message.name.as_str()
-                        )));
-                    }
-                    Incoming::Message(message) => match Checkpoint::parse(message.payload) {
-                        Ok(checkpoint) if checkpoints.len() <= OBSOLETE_MAX => {
-                            keys.insert(message.key);
-                            checkpoints.push(checkpoint);
-                        }
-                        Ok(_) => {}
-                        Err(problem) => {
-                            unreadable = Some(format!("cannot read the progress in {channel}: {problem}"));
-                        }
-                    },
-                    loss => {
-                        unanswered =
-                            Some(format!("waiting for an archive with the group's progress: {loss}"));
-                    }
-                }
+        let (stored, subscription) = loop {
+            let (stored, omissions, subscription) = Stored::read(mesh, names).await?;
+            if let Some(warning) = omissions.untrusted {
+                worker.emit(ConsumerEvent::Warning(warning));
             }
-            let Some(problem) = unreadable.or(unanswered.filter(|_| checkpoints.is_empty())) else {
-                let new_key = || Bytes::from(format!("{:016x}", rand::random::<u64>()));
-                let key = keys.pop_first().unwrap_or_else(new_key);
-                return Ok((
-                    Self { mesh, names: settings.names.clone(), subscription, key, obsolete: keys },
-                    checkpoints,
-                ));
+            let problem = match (omissions.unreadable, omissions.unanswered) {
+                (Some(problem), _) => problem,
+                (None, Some(loss)) if stored.first_base().is_none() => {
+                    format!("waiting for an archive with the group's progress: {loss}")
+                }
+                (None, _) => break (stored, subscription),
             };
+            drop(subscription);
             worker.emit(ConsumerEvent::Warning(problem));
             sleep(CONFIRM_TIMEOUT).await;
-        }
+        };
+        let (key, stored_id) = match stored.first_base() {
+            Some((key, base)) => (key.clone(), base.journal),
+            None => (format!("{:016x}", rand::random::<u64>()).into(), 0),
+        };
+        let progress = Self {
+            mesh: mesh.clone(),
+            names: names.clone(),
+            subscription,
+            key,
+            journal: Journal::new(mesh.max_message(), stored_id),
+            control: stored.control().clone(),
+            obsolete: stored.keys().iter().filter(|(kind, _)| *kind != Kind::Control).cloned().collect(),
+            deleting: BTreeSet::new(),
+        };
+        Ok((progress, stored.checkpoints()))
     }
 
-    /// Waits for a checkpoint from another dispatcher; `None` once this node has left the mesh. Cancel safe.
-    pub(super) async fn next(&mut self) -> Option<Checkpoint> {
+    pub(super) const fn control(&self) -> &Control {
+        &self.control
+    }
+
+    /// Waits for an update; `None` once this node has left the mesh. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Update> {
         loop {
             if let Incoming::Message(message) = self.subscription.next().await?
-                && (message.from, message.epoch) != (self.mesh.node_id(), self.mesh.epoch())
-                && self.names.is_from_worker(&self.mesh, &message)
-                && let Ok(checkpoint) = Checkpoint::parse(message.payload)
+                && let Some(update) = self.apply(message)
             {
-                // The lowest key survives, so two dispatchers never delete each other's.
-                let other = if message.key < self.key && !message.key.is_empty() {
-                    std::mem::replace(&mut self.key, message.key)
-                } else {
-                    message.key
-                };
-                if other != self.key && !other.is_empty() && self.obsolete.len() < OBSOLETE_MAX {
-                    self.obsolete.insert(other);
-                }
-                return Some(checkpoint);
+                return Some(update);
             }
         }
     }
 
-    /// Returns a future that publishes a checkpoint and waits for its confirmation.
+    fn apply(&mut self, message: Message) -> Option<Update> {
+        let (_, kind) = Kind::of(&message)?;
+        if !self.names.is_from_worker(&self.mesh, &message) {
+            return None;
+        }
+        let is_own = (message.from, message.epoch) == (self.mesh.node_id(), self.mesh.epoch());
+        let Message { key, payload, channel, .. } = message;
+        let foreign = match kind {
+            Kind::Control => {
+                return Some(match self.control.apply(&key, payload) {
+                    Ok(()) => Update::Control,
+                    Err(problem) => {
+                        Update::Unreadable(format!("cannot read a value in {channel}: {problem}"))
+                    }
+                });
+            }
+            _ if is_own || payload.is_empty() => return None,
+            Kind::Checkpoint => Checkpoint::parse(payload).ok()?.into(),
+            Kind::Change => {
+                let Change { reset_ms, place, jobs, .. } = Change::parse(payload).ok()?;
+                Foreign { reset_ms, place, jobs }
+            }
+        };
+        // The other dispatcher may have overwritten this one's values.
+        self.journal.on_saved(false);
+        if self.obsolete.len() < VALUES_MAX {
+            self.obsolete.insert((kind, key.clone()));
+        }
+        // The lowest key survives, so two dispatchers never delete each other's.
+        if kind == Kind::Checkpoint && key < self.key {
+            self.key = key;
+        }
+        Some(Update::Progress(foreign))
+    }
+
+    /// Returns a future that publishes a checkpoint and waits for its confirmation, and the bytes that it
+    /// publishes. Its outcome belongs in [`on_saved`](Self::on_saved).
     pub(super) fn save(
         &mut self,
-        checkpoint: &Checkpoint,
+        checkpoint: Checkpoint,
         needs_archive: bool,
-    ) -> impl Future<Output = Result<(), String>> + use<> {
-        let (key, payload) = (self.key.clone(), checkpoint.encode_to_vec());
-        let (channel, obsolete) =
-            (self.mesh.channel(self.names.progress()), std::mem::take(&mut self.obsolete));
-        async move {
-            let published = channel.publish_keyed(key, payload).await.map_err(|error| error.to_string())?;
-            confirm(&published, needs_archive).await?;
-            for key in obsolete {
-                channel.publish_keyed(key, Bytes::new()).await.map_err(|error| error.to_string())?;
+    ) -> (impl Future<Output = Result<(), String>> + use<>, usize) {
+        let Save { bank, changes, base } = if self.may_publish_changes() {
+            self.journal.save(checkpoint, rand::random())
+        } else {
+            let base = checkpoint.within(self.mesh.max_message()).encode_to_vec();
+            Save { base: Some(base.into()), ..Save::default() }
+        };
+        // A key of another release may be too long for a suffix.
+        let prefix = String::from_utf8_lossy(&self.key[..self.key.len().min(16)]);
+        let slot_key = |slot: usize| Bytes::from(format!("{prefix}/{bank}/{slot}"));
+        let mut values: Vec<_> =
+            changes.into_iter().map(|(slot, change)| ((Kind::Change, slot_key(slot)), change)).collect();
+        if let Some(base) = base {
+            values.push(((Kind::Checkpoint, self.key.clone()), base));
+            self.deleting.append(&mut self.obsolete);
+        }
+        for (key, _) in &values {
+            self.deleting.remove(key);
+            self.obsolete.insert(key.clone());
+        }
+        let bytes = values.iter().map(|(_, value)| value.len()).sum();
+        let (mesh, names, deleting) = (self.mesh.clone(), self.names.clone(), self.deleting.clone());
+        let saving = async move {
+            for ((kind, key), value) in values {
+                confirm(&publish(&mesh, &names, kind, key, value).await?, needs_archive).await?;
+            }
+            for (kind, key) in deleting {
+                publish(&mesh, &names, kind, key, Bytes::new()).await?;
             }
             Ok(())
+        };
+        (saving, bytes)
+    }
+
+    pub(super) fn on_saved(&mut self, is_stored: bool) {
+        self.journal.on_saved(is_stored);
+        if is_stored {
+            self.deleting.clear();
         }
+    }
+
+    /// A member's rights may name just the channels that release 0.3.0 used.
+    fn may_publish_changes(&self) -> bool {
+        ChannelName::new(&self.names.changes())
+            .is_ok_and(|name| self.mesh.rights().check_exchange(&name).is_ok())
     }
 }
 
-/// Deletes all checkpoints in a group's progress channel.
-pub(super) async fn delete(channel: &Channel) -> Result<(), GroupError> {
-    let mut values = channel.subscribe().history(History::Latest).await.map_err(|_| GroupError::Left)?;
-    let mut keys = BTreeSet::new();
-    while let Some(item) = values.next_in_history().await {
-        keys.extend(item.message().map(|message| message.key).filter(|key| !key.is_empty()));
+/// Deletes a group's values.
+pub(super) async fn delete(mesh: &Mesh, names: &Names, stored: Stored) -> Result<(), GroupError> {
+    let mut deletions = Vec::new();
+    for (kind, key) in stored.keys() {
+        deletions.push(
+            publish(mesh, names, *kind, key.clone(), Bytes::new()).await.map_err(|_| GroupError::Left)?,
+        );
     }
-    for key in keys {
-        let deleted = channel.publish_keyed(key, Bytes::new()).await.map_err(|_| GroupError::Left)?;
-        confirm(&deleted, false).await.map_err(|_| GroupError::Left)?;
+    for deletion in deletions {
+        confirm(&deletion, false).await.map_err(|_| GroupError::Left)?;
     }
     Ok(())
+}
+
+/// Publishes one of a group's values.
+pub(super) async fn publish(
+    mesh: &Mesh,
+    names: &Names,
+    kind: Kind,
+    key: Bytes,
+    value: Bytes,
+) -> Result<Published, String> {
+    mesh.channel(kind.channel(names)).publish_keyed(key, value).await.map_err(|error| error.to_string())
 }
 
 /// Waits until an archive has stored a message. Without `needs_archive`, it is enough that

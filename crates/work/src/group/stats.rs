@@ -1,9 +1,10 @@
-//! The counters of one worker, for the application and for its metrics recorder.
+//! The counters of one worker and of a whole group, for the application and for its metrics recorder.
 
 use metrics::{Counter, Gauge};
+use peerchannel::Mesh;
 
-use super::Settings;
 use super::frames::Outcome;
+use super::{GroupStatus, Settings};
 
 /// The state of one worker in a consumer group. Its counters start at zero when it joins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -93,6 +94,40 @@ impl Recorder {
         self.running.set(u32::try_from(running).unwrap_or(u32::MAX));
         self.unsaved.set(u32::try_from(unsaved).unwrap_or(u32::MAX));
     }
+}
+
+/// Updates the metrics of a whole group. Without a status, the group was deleted.
+#[expect(clippy::cast_precision_loss, reason = "gauges are floats, and these counts are far below 2^52")]
+pub(super) fn record_group(mesh: &Mesh, group: &str, channel: &str, status: Option<&GroupStatus>) {
+    let labels = [
+        ("mesh", mesh.mesh_name().to_string()),
+        ("group", group.to_owned()),
+        ("channel", channel.to_owned()),
+    ];
+    let gauge = |name: &'static str, about: &'static str, value: fn(&GroupStatus) -> u64| {
+        metrics::describe_gauge!(name, about);
+        metrics::gauge!(name, &labels).set(status.map_or(0, value) as f64);
+    };
+    let counter = |name: &'static str, about: &'static str, value: fn(&GroupStatus) -> u64| {
+        metrics::describe_counter!(name, about);
+        metrics::counter!(name, &labels).absolute(status.map_or(0, value));
+    };
+    gauge("peerchannel_group_backlog", "Unfinished jobs", |it| it.backlog.messages);
+    gauge("peerchannel_group_backlog_exact", "0 if the backlog is a lower bound", |it| {
+        it.backlog.is_exact.into()
+    });
+    gauge("peerchannel_group_scheduled", "Jobs that are not due yet", |it| it.backlog.scheduled);
+    gauge("peerchannel_group_oldest_age_seconds", "Age of the oldest due job", |it| {
+        it.backlog.oldest_age.as_secs()
+    });
+    gauge("peerchannel_group_workers", "Running workers", |it| it.workers.len() as u64);
+    gauge("peerchannel_group_paused", "1 if the group is paused", |it| it.is_paused.into());
+    gauge("peerchannel_group_dead_letters", "Dead letters that were not retried or dropped", |it| {
+        it.dead_letters
+    });
+    counter("peerchannel_group_acknowledged_total", "Jobs that the group acknowledged", |it| it.acknowledged);
+    counter("peerchannel_group_retries_total", "Attempts after a job's first", |it| it.retries);
+    counter("peerchannel_group_lost_total", "Jobs that expired or were purged", |it| it.lost);
 }
 
 fn add(total: &mut u64, counter: &Counter, count: u64) {

@@ -1,16 +1,19 @@
 //! The state of a mesh's consumer groups, for people and monitoring.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use peerchannel::channel::{Channels, Lane};
-use peerchannel::membership::{MemberInfo, MemberName, MemberStatus};
+use peerchannel::channel::{Channels, DUE_HEADER, Lane};
+use peerchannel::membership::{MemberName, MemberStatus};
 use peerchannel::{History, Incoming, Mesh, NodeId};
 
 use super::checkpoint::Checkpoint;
+use super::control::Control;
 use super::finished::Finished;
-use super::names::{ALL_PROGRESS, Names};
-use super::position::Positions;
-use super::{GroupError, Selection};
+use super::names::{ALL_PROGRESS, ALL_VALUES, Names};
+use super::position::{Positions, from_unix_ms, unix_ms};
+use super::stored::{Kind, Stored};
+use super::{GroupError, stats};
 
 /// A consumer group as its last checkpoint describes it. A busy group saves one about five times a second.
 ///
@@ -32,12 +35,14 @@ pub struct GroupStatus {
     pub acknowledged: u64,
     /// The number of attempts after the first one of a message.
     pub retries: u64,
-    /// The number of messages that it has moved to `dead_letter_channel`.
+    /// The number of messages that it has moved to `dead_letter_channel`, without those that were retried or dropped.
     pub dead_letters: u64,
     /// The name of its dead-letter channel.
     pub dead_letter_channel: String,
     /// The number of messages that had expired or were otherwise lost before it read them.
     pub lost: u64,
+    /// Whether it is [paused](super::GroupAdmin::pause).
+    pub is_paused: bool,
 }
 
 /// The number of messages that a group has not finished.
@@ -48,6 +53,10 @@ pub struct Backlog {
     pub messages: u64,
     /// Whether that is all of them. If not, the count reached its limit, or an archive did not answer.
     pub is_exact: bool,
+    /// Of those counted, the number that their publishers have delayed until a time that has not come yet.
+    pub scheduled: u64,
+    /// The time since the oldest of the others was published, became due or was sent back. Zero if there is none.
+    pub oldest_age: Duration,
 }
 
 /// One worker of a consumer group.
@@ -67,75 +76,79 @@ pub struct WorkerStatus {
 /// Returns the mesh's consumer groups, sorted by name and channel. Waits until this node has found the mesh.
 ///
 /// A backlog is counted by reading its messages, so the count of each group stops at `backlog_max` messages.
-/// Groups whose progress needs a later release are logged as warnings. Cancel safe.
+/// Groups whose progress needs a later release are logged as warnings. Each call also updates the metrics
+/// `peerchannel_group_*`. Cancel safe.
 ///
 /// # Errors
 /// [`GroupError::Unanswered`] or [`GroupError::Left`].
 pub async fn groups(mesh: &Mesh, backlog_max: u64) -> Result<Vec<GroupStatus>, GroupError> {
-    mesh.rights().check_read(&Channels::Matching(ALL_PROGRESS.parse()?))?;
-    let subscription = mesh.subscribe_matching(ALL_PROGRESS)?.history(History::Latest).await;
-    let mut subscription = subscription.map_err(|_| GroupError::Left)?;
-    let (mut latest, mut is_complete) = (BTreeMap::<_, Checkpoint>::new(), true);
-    while let Some(item) = subscription.next_in_history().await {
-        match item {
-            Incoming::Message(message) if message.payload.is_empty() => {}
-            Incoming::Message(message) => match Checkpoint::parse(message.payload) {
-                Ok(found) => {
-                    let id = (found.group.clone(), found.selection.clone(), found.is_pattern);
-                    if latest
-                        .get(&id)
-                        .is_none_or(|other| found.place.preference() >= other.place.preference())
-                    {
-                        latest.insert(id, found);
-                    }
-                }
-                Err(problem) => tracing::warn!(channel = %message.channel, "cannot read a group: {problem}"),
-            },
-            _ => is_complete = false,
+    let mut groups = Vec::new();
+    for stored in read_all(mesh, ALL_VALUES).await? {
+        let control = stored.control();
+        match stored.checkpoints().into_iter().next() {
+            Some(checkpoint) => groups.push(describe(mesh, checkpoint, control, backlog_max).await?),
+            None if control.reset.group.is_empty() => {}
+            None => stats::record_group(mesh, &control.reset.group, &control.reset.selection, None),
         }
     }
-    drop(subscription);
-    if !is_complete && latest.is_empty() {
-        return Err(GroupError::Unanswered);
-    }
-    let mut groups = Vec::new();
-    for checkpoint in latest.into_values() {
-        let backlog = count_backlog(mesh, &checkpoint, backlog_max).await;
-        let members = mesh.members().await.map_err(|_| GroupError::Left)?;
-        let backlog = backlog.unwrap_or(Backlog { messages: 0, is_exact: false });
-        groups.push(describe(checkpoint, backlog, &members));
+    groups.sort_by(|a, b| (&a.name, &a.channel, a.is_pattern).cmp(&(&b.name, &b.channel, b.is_pattern)));
+    for group in &groups {
+        stats::record_group(mesh, &group.name, &group.channel, Some(group));
     }
     Ok(groups)
 }
 
-/// Counts the unfinished messages after a checkpoint's cursor. Returns `None` if the checkpoint is invalid.
-async fn count_backlog(mesh: &Mesh, checkpoint: &Checkpoint, limit: u64) -> Option<Backlog> {
-    let text = checkpoint.selection.clone();
-    let selection = if checkpoint.is_pattern { Selection::Pattern(text) } else { Selection::Channel(text) };
-    let subscription = Names::new(&checkpoint.group, &selection).ok()?.subscribe(mesh);
-    let history = History::From(checkpoint.place.parse_cursor()?);
-    let mut subscription = subscription.history_with_echo(history).await.ok()?;
-    let (mut finished, mut positions) = (Finished::default(), Positions::default());
-    checkpoint.jobs.finished.iter().for_each(|range| finished.insert(range.first.into(), range.last, None));
-    let mut backlog = Backlog { messages: 0, is_exact: true };
+/// Reads the values of every group in the channels that match `pattern`.
+pub(super) async fn read_all(mesh: &Mesh, pattern: &str) -> Result<Vec<Stored>, GroupError> {
+    mesh.rights().check_read(&Channels::Matching(ALL_PROGRESS.parse()?))?;
+    let subscription = mesh.subscribe_matching(pattern)?.history(History::Latest).await;
+    let mut subscription = subscription.map_err(|_| GroupError::Left)?;
+    let mut groups = BTreeMap::<String, Stored>::new();
+    let mut is_complete = true;
     while let Some(item) = subscription.next_in_history().await {
-        match item {
-            Incoming::Message(message)
-                if message.lane == Lane::Reliable && !finished.contains(positions.of(&message)) =>
-            {
-                if backlog.messages == limit {
-                    return Some(Backlog { is_exact: false, ..backlog });
-                }
-                backlog.messages += 1;
-            }
-            Incoming::Message(_) | Incoming::Gap(_) => {}
-            _ => backlog.is_exact = false,
+        let Incoming::Message(message) = item else {
+            is_complete = false;
+            continue;
+        };
+        let Some((id, kind)) = Kind::of(&message) else { continue };
+        let channel = message.channel.clone();
+        if let Err(problem) = groups.entry(id.to_owned()).or_default().insert(kind, message) {
+            tracing::warn!(%channel, "cannot read a group: {problem}");
         }
     }
-    Some(backlog)
+    if !is_complete && groups.values().all(|stored| stored.first_base().is_none()) {
+        return Err(GroupError::Unanswered);
+    }
+    Ok(groups.into_values().collect())
 }
 
-fn describe(checkpoint: Checkpoint, backlog: Backlog, members: &[MemberInfo]) -> GroupStatus {
+pub(super) async fn describe(
+    mesh: &Mesh,
+    checkpoint: Checkpoint,
+    control: &Control,
+    backlog_max: u64,
+) -> Result<GroupStatus, GroupError> {
+    let backlog = count_backlog(mesh, &checkpoint, control, backlog_max).await;
+    let totals = checkpoint.jobs.totals;
+    let removed = control.expired().saturating_add(control.removed().len() as u64);
+    Ok(GroupStatus {
+        workers: workers(mesh, &checkpoint).await?,
+        name: checkpoint.group,
+        channel: checkpoint.selection,
+        is_pattern: checkpoint.is_pattern,
+        backlog: backlog.unwrap_or(Backlog { is_exact: false, ..Backlog::EMPTY }),
+        acknowledged: totals.acknowledged,
+        retries: totals.retries,
+        dead_letters: totals.dead_letters.saturating_sub(removed),
+        dead_letter_channel: checkpoint.dead_letter_channel,
+        lost: totals.lost,
+        is_paused: control.is_paused,
+    })
+}
+
+/// Returns those of a checkpoint's workers that are members now.
+pub(super) async fn workers(mesh: &Mesh, checkpoint: &Checkpoint) -> Result<Vec<WorkerStatus>, GroupError> {
+    let members = mesh.members().await.map_err(|_| GroupError::Left)?;
     let workers = checkpoint.workers.iter().filter_map(|worker| {
         let node = worker.node_id()?;
         let member =
@@ -147,17 +160,65 @@ fn describe(checkpoint: Checkpoint, backlog: Backlog, members: &[MemberInfo]) ->
             running: worker.running,
         })
     });
-    let totals = checkpoint.jobs.totals;
-    GroupStatus {
-        workers: workers.collect(),
-        name: checkpoint.group,
-        channel: checkpoint.selection,
-        is_pattern: checkpoint.is_pattern,
-        backlog,
-        acknowledged: totals.acknowledged,
-        retries: totals.retries,
-        dead_letters: totals.dead_letters,
-        dead_letter_channel: checkpoint.dead_letter_channel,
-        lost: totals.lost,
+    Ok(workers.collect())
+}
+
+/// Counts the unfinished messages after a checkpoint's cursor, or since the time of a later reset. Returns `None` if
+/// the checkpoint is invalid.
+async fn count_backlog(
+    mesh: &Mesh,
+    checkpoint: &Checkpoint,
+    control: &Control,
+    limit: u64,
+) -> Option<Backlog> {
+    let subscription = Names::of(checkpoint).ok()?.subscribe(mesh);
+    let mut finished = Finished::default();
+    let mut subscription = match control.reset.since_ms {
+        Some(since_ms) if control.supersedes(checkpoint.reset_ms) => {
+            subscription.history_since(from_unix_ms(since_ms)).await.ok()?
+        }
+        _ => {
+            checkpoint
+                .jobs
+                .finished
+                .iter()
+                .for_each(|range| finished.insert(range.first.into(), range.last, None));
+            subscription.history_with_echo(History::From(checkpoint.place.parse_cursor()?)).await.ok()?
+        }
+    };
+    let mut positions = Positions::default();
+    let mut backlog = Backlog::EMPTY;
+    let now_ms = unix_ms(mesh.wall_time());
+    while let Some(item) = subscription.next_in_history().await {
+        match item {
+            Incoming::Message(message)
+                if message.lane == Lane::Reliable && !finished.contains(positions.of(&message)) =>
+            {
+                if backlog.messages == limit {
+                    backlog.is_exact = false;
+                    break;
+                }
+                backlog.messages += 1;
+                let due_ms = message.headers.get(DUE_HEADER).and_then(|due| due.parse().ok()).unwrap_or(0);
+                backlog.scheduled += u64::from(due_ms > now_ms);
+                let age_ms = now_ms.saturating_sub(unix_ms(message.published).max(due_ms));
+                backlog.oldest_age = backlog.oldest_age.max(Duration::from_millis(age_ms));
+            }
+            Incoming::Message(_) | Incoming::Gap(_) => {}
+            _ => backlog.is_exact = false,
+        }
     }
+    for list in control.lists().values().filter(|list| list.is_returning) {
+        let unfinished = list.positions().filter(|letter| !finished.contains(letter.returned())).count();
+        if unfinished > 0 {
+            backlog.messages += unfinished as u64;
+            backlog.oldest_age =
+                backlog.oldest_age.max(Duration::from_millis(now_ms.saturating_sub(list.returned_ms)));
+        }
+    }
+    Some(backlog)
+}
+
+impl Backlog {
+    const EMPTY: Self = Self { messages: 0, is_exact: true, scheduled: 0, oldest_age: Duration::ZERO };
 }

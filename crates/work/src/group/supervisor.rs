@@ -10,7 +10,6 @@ use bytes::Bytes;
 use peerchannel::NodeId;
 use peerchannel::direct::Streams;
 use peerchannel::error::StreamError;
-use prost::Message as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -58,8 +57,8 @@ struct Connector {
     worker: Arc<Worker>,
     /// Notifies the election of a dispatcher that no longer exists.
     absent: mpsc::Sender<NodeId>,
-    /// The last checkpoint of this node as the dispatcher.
-    handover: Option<Bytes>,
+    /// The parts of this node's last checkpoint as the dispatcher.
+    handover: Vec<Bytes>,
 }
 
 impl Supervisor {
@@ -74,7 +73,7 @@ impl Supervisor {
         let election = Election::new(&settings, elected);
         let streams = settings.mesh.channel(settings.names.workers()).streams();
         let connector =
-            Connector { settings: settings.clone(), worker: worker.clone(), absent, handover: None };
+            Connector { settings: settings.clone(), worker: worker.clone(), absent, handover: Vec::new() };
         let supervisor = Self { connector, roster, streams, stop };
         async move {
             let outcome = tokio::select! {
@@ -161,15 +160,17 @@ impl Supervisor {
                 never = local => match never {},
             }
         };
-        connector.handover = checkpoint.or(connector.handover.take());
+        if let Some(checkpoint) = checkpoint {
+            connector.handover = checkpoint.into_handover();
+        }
         change
     }
 }
 
-/// Returns the encoded result of the dispatcher's task, or propagates its panic.
-fn last_checkpoint(ended: Option<Result<Option<Checkpoint>, JoinError>>) -> Option<Bytes> {
+/// Returns the result of the dispatcher's task, or propagates its panic.
+fn last_checkpoint(ended: Option<Result<Option<Checkpoint>, JoinError>>) -> Option<Checkpoint> {
     match ended? {
-        Ok(checkpoint) => Some(checkpoint?.encode_to_vec().into()),
+        Ok(checkpoint) => checkpoint,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         Err(_) => None,
     }
@@ -213,7 +214,7 @@ impl Connector {
     }
 
     async fn serve(&self, stream: impl Duplex) {
-        let outbox = self.worker.connect(self.handover.clone());
+        let outbox = self.worker.connect(&self.handover);
         link::run(stream, &outbox, JOB_FRAME_MAX, |frames| {
             self.worker.on_frames(frames);
             std::future::ready(())

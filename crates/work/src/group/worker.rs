@@ -12,7 +12,7 @@ use super::frames::{Frame, JobFrame, Verdict};
 use super::link::Outbox;
 use super::position::Position;
 use super::reports::Reports;
-use super::schedule::{DeadLetter, JOBS_MAX};
+use super::schedule::{FailedJob, JOBS_MAX};
 use super::stats::{ConsumerStats, Recorder};
 use super::{ConsumerEvent, GroupError, Job, Start};
 
@@ -41,8 +41,8 @@ struct State {
     link: Option<Arc<Outbox>>,
     /// Whether the dispatcher on `link` may still send a job.
     expects_jobs: bool,
-    /// Whether the worker stopped as caught up although messages may be missing.
-    may_have_missed: bool,
+    /// Why a worker that was to catch up has stopped without that.
+    shortfall: Option<GroupError>,
     /// Whether the group's next run could start later than this one. That lasts until a dispatcher confirms a
     /// checkpoint: one that it has only loaded may come from a member's memory.
     is_start_unsaved: bool,
@@ -62,7 +62,7 @@ impl Worker {
             reports: Reports::default(),
             link: None,
             expects_jobs: false,
-            may_have_missed: false,
+            shortfall: None,
             is_start_unsaved: start != Start::Oldest,
             failure: None,
             recorder,
@@ -118,10 +118,13 @@ impl Worker {
         match (state.failure.clone(), state.reports.unsaved()) {
             (Some(failure), _) => Err(failure),
             (None, 0) if state.is_start_unsaved => Err(GroupError::StartUnsaved),
-            (None, 0) if state.may_have_missed => Err(GroupError::Incomplete),
-            (None, 0) => Ok(()),
+            (None, 0) => state.shortfall.clone().map_or(Ok(()), Err),
             (None, unsaved) => Err(GroupError::Unsaved(unsaved)),
         }
+    }
+
+    pub(super) const fn stops_when_caught_up(&self) -> bool {
+        self.until_caught_up
     }
 
     pub(super) fn stats(&self) -> ConsumerStats {
@@ -130,12 +133,12 @@ impl Worker {
 
     // ---- the link's side -----------------------------------------------------
 
-    /// Starts a new link, and returns its outbox with the initial reports. `handover` is this node's last
-    /// checkpoint, if it was the dispatcher.
-    pub(super) fn connect(&self, handover: Option<Bytes>) -> Arc<Outbox> {
+    /// Starts a new link, and returns its outbox with the initial reports. `handover` has the parts of this
+    /// node's last checkpoint, if it was the dispatcher.
+    pub(super) fn connect(&self, handover: &[Bytes]) -> Arc<Outbox> {
         let outbox = Arc::new(Outbox::default());
         self.update(|state| {
-            handover.into_iter().for_each(|checkpoint| outbox.push(Frame::Handover(checkpoint)));
+            handover.iter().for_each(|part| outbox.push(Frame::Handover(part.clone())));
             state.reports.relink().for_each(|report| outbox.push(Frame::Report(report)));
             outbox.push(Frame::Slots(u32::try_from(state.slots).unwrap_or(u32::MAX)));
             (state.link, state.expects_jobs) = (Some(outbox.clone()), state.slots > 0);
@@ -164,8 +167,15 @@ impl Worker {
                     }
                     Frame::Drained(_) => state.expects_jobs = false,
                     Frame::CaughtUp(is_complete) if self.until_caught_up && state.slots > 0 => {
-                        state.may_have_missed = !is_complete;
+                        state.shortfall = (!is_complete).then_some(GroupError::Incomplete);
                         state.drain();
+                    }
+                    Frame::Paused(_) if self.until_caught_up && state.slots > 0 => {
+                        state.shortfall = Some(GroupError::Paused);
+                        state.drain();
+                    }
+                    Frame::Paused(_) => {
+                        state.push_event(ConsumerEvent::Warning(GroupError::Paused.to_string()));
                     }
                     _ => {}
                 }
@@ -187,7 +197,7 @@ impl Worker {
         self.update(|state| state.push_event(event));
     }
 
-    pub(super) fn note_dead_letter(&self, DeadLetter { job, reason }: &DeadLetter, to: &ChannelName) {
+    pub(super) fn note_dead_letter(&self, FailedJob { job, reason }: &FailedJob, to: &ChannelName) {
         let (channel, sequence) = (job.channel.clone(), Position::from(job.position).sequence);
         let (attempts, reason, to) = (job.attempt, reason.clone(), to.clone());
         self.emit(ConsumerEvent::DeadLetter { channel, sequence, attempts, reason, to });

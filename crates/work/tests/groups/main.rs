@@ -1,7 +1,9 @@
 //! Integration tests of consumer groups. They run complete nodes on a simulated network in virtual time.
 #![allow(clippy::unwrap_used, clippy::panic)] // Test helpers may panic.
 
+mod management;
 mod recovery;
+mod waiting;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -118,12 +118,19 @@ impl Links {
         self.links.get(&worker).map(|link| &link.outbox)
     }
 
-    /// Notifies each worker once that the group has caught up.
-    pub(super) fn announce_caught_up(&mut self, is_complete: bool) {
+    /// Notifies each worker once that the group has caught up. Returns whether any did not know yet.
+    pub(super) fn announce_caught_up(&mut self, is_complete: bool) -> bool {
+        let mut is_news = false;
         for link in self.links.values_mut().filter(|link| !link.knows_caught_up) {
             link.knows_caught_up = true;
             link.outbox.push(Frame::CaughtUp(is_complete));
+            is_news = true;
         }
+        is_news
+    }
+
+    pub(super) fn announce_pause(&self) {
+        self.links.values().for_each(|link| link.outbox.push(Frame::Paused(true)));
     }
 
     pub(super) fn receipts(&self) -> Receipts {

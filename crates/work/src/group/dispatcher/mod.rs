@@ -2,7 +2,10 @@
 //! links and the group's stored progress.
 
 mod links;
+mod purges;
+mod returns;
 mod saver;
+mod warnings;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,21 +13,23 @@ use std::time::Duration;
 
 use peerchannel::membership::MemberStatus;
 use peerchannel::{Events, Incoming, MeshEvent, NodeId};
-use prost::Message as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::links::Links;
+use self::purges::Purges;
+use self::returns::{Returned, Returns};
 use self::saver::Saver;
-use super::checkpoint::{Checkpoint, Place};
+use self::warnings::Warnings;
+use super::checkpoint::{Checkpoint, Jobs, Place};
 use super::election::Roster;
 use super::frames::{Frame, Outcome};
 use super::link::Duplex;
 use super::position::{Position, unix_ms};
-use super::progress::{CONFIRM_TIMEOUT, Progress};
+use super::progress::{CONFIRM_TIMEOUT, Foreign, Progress, Update};
 use super::reader::{Read, Reader};
-use super::schedule::{JOBS_MAX, Schedule};
+use super::schedule::{JOBS_MAX, Loaded, Schedule};
 use super::worker::Worker;
 use super::{ConsumerEvent, GroupError, Settings, dead_letter};
 use crate::ledger::LEASE;
@@ -36,14 +41,14 @@ const LISTED_WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of dead letters that are published at a time.
 const DEAD_LETTERS_MAX: usize = 64;
 
-/// The numbers of dead letters in a row at which the dispatcher warns.
-const DEAD_IN_A_ROW_WARNINGS: [u64; 4] = [10, 100, 1000, 10_000];
-
 /// Maximum number of messages read before the dispatcher serves its links again.
 const READ_BURST: usize = 512;
 
-/// The longest sleep. It keeps a deadline within the range of `Instant`.
-const SLEEP_MAX: Duration = Duration::from_secs(3600);
+/// The longest sleep. It limits how late a scheduled job starts after a step of the clock.
+const SLEEP_MAX: Duration = Duration::from_secs(10);
+
+/// Time for which the final checkpoint may take.
+const FINAL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A worker and its new link.
 pub(super) type Arrival = (NodeId, Box<dyn Duplex>);
@@ -56,6 +61,13 @@ pub(super) enum Ending {
     Resigned,
 }
 
+/// Where a new reader must start.
+enum Restart {
+    At(Place),
+    /// At the time that the group was reset to.
+    AfterReset,
+}
+
 struct Dispatcher {
     settings: Arc<Settings>,
     worker: Arc<Worker>,
@@ -65,15 +77,20 @@ struct Dispatcher {
     links: Links,
     progress: Progress,
     saver: Saver,
+    returns: Returns,
+    purges: Purges,
     dead_letters: JoinSet<Position>,
-    /// Number of dead letters since the last acknowledgement.
-    dead_in_a_row: u64,
+    warnings: Warnings,
     /// The workers that the election knew of when it was last consulted.
     announced: BTreeSet<NodeId>,
     /// Whether every known worker has attached or timed out, so that jobs can be assigned.
     has_started: bool,
-    /// The place from which a new reader must start.
-    restart: Option<Place>,
+    restart: Option<Restart>,
+    /// See [`Checkpoint::reset_ms`].
+    reset_ms: u64,
+    is_paused: bool,
+    /// The size of the cursor in the last checkpoint.
+    cursor_bytes: usize,
 }
 
 /// Dispatches until `ending` fires or this node leaves the mesh. Returns the last checkpoint.
@@ -96,15 +113,21 @@ pub(super) async fn run(
 
 impl Dispatcher {
     async fn load(settings: Arc<Settings>, worker: Arc<Worker>) -> Result<Self, GroupError> {
-        let (progress, mut checkpoints) = Progress::load(&settings, &worker).await?;
-        checkpoints.sort_by_key(|checkpoint| std::cmp::Reverse(checkpoint.place.preference()));
-        let place = checkpoints.first().map(|checkpoint| &checkpoint.place);
-        let reader = Reader::open(&settings, place).await?;
+        let (progress, checkpoints) = Progress::load(&settings, &worker).await?;
+        let control = progress.control();
+        let newest_ms = checkpoints.first().map_or(0, |checkpoint| checkpoint.reset_ms);
+        let is_current =
+            |checkpoint: &Checkpoint| checkpoint.reset_ms == newest_ms && !control.supersedes(newest_ms);
+        let place = checkpoints.first().filter(|it| is_current(it)).map(|checkpoint| &checkpoint.place);
+        let reader = Reader::open(&settings, place, &control.reset).await?;
         let members = settings.mesh.members().await.map_err(|_| GroupError::Left)?;
-        let (began, mut schedule, mut links) =
-            (Instant::now(), Schedule::new(settings.retry, settings.mesh.max_message()), Links::new());
+        let began = Instant::now();
+        let mut schedule = Schedule::new(settings.retry);
+        let mut links = Links::new();
         for (rank, checkpoint) in checkpoints.iter().enumerate() {
-            schedule.merge(Duration::ZERO, unix_ms(settings.mesh.wall_time()), &checkpoint.jobs, rank == 0);
+            let counters = Jobs { totals: checkpoint.jobs.totals, ..Jobs::default() };
+            let jobs = if is_current(checkpoint) { &checkpoint.jobs } else { &counters };
+            schedule.merge(Duration::ZERO, unix_ms(settings.mesh.wall_time()), jobs, rank == 0);
             for node in checkpoint.workers.iter().filter_map(|listed| listed.node_id()) {
                 if members.iter().any(|member| member.node == node && member.status == MemberStatus::Alive) {
                     links.expect(node, began + LISTED_WORKER_TIMEOUT);
@@ -112,7 +135,14 @@ impl Dispatcher {
             }
         }
         let saver = Saver::new(checkpoints.iter().any(|checkpoint| !checkpoint.is_final));
+        let mut returns = Returns::new(settings.clone());
+        returns.on_control(control);
         Ok(Self {
+            reset_ms: newest_ms.max(control.reset.reset_ms),
+            is_paused: control.is_paused,
+            returns,
+            purges: Purges::new(settings.clone()),
+            warnings: Warnings::new(worker.clone()),
             settings,
             worker,
             began,
@@ -122,10 +152,10 @@ impl Dispatcher {
             progress,
             saver,
             dead_letters: JoinSet::new(),
-            dead_in_a_row: 0,
             announced: BTreeSet::new(),
             has_started: false,
             restart: None,
+            cursor_bytes: 0,
         })
     }
 
@@ -140,9 +170,7 @@ impl Dispatcher {
         let mut timer = std::pin::pin!(sleep_until(self.began));
         loop {
             self.read_burst()?;
-            if let Some(place) = self.restart.take() {
-                self.reader = Reader::open(&self.settings, Some(&place)).await?;
-            }
+            self.open_readers().await?;
             let deadline = self.poll(Instant::now());
             if deadline < timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(deadline);
@@ -161,16 +189,23 @@ impl Dispatcher {
                     self.links.open(worker, stream);
                 }
                 saved = self.saver.saved() => {
+                    self.progress.on_saved(saved.is_ok());
                     if let Err(problem) = saved {
-                        self.worker.emit(ConsumerEvent::Warning(format!("progress is not saved: {problem}")));
+                        self.warnings.warn(format!("progress is not saved: {problem}"));
                     }
                 }
-                checkpoint = self.progress.next() => self.merge(&checkpoint.ok_or(GroupError::Left)?),
+                update = self.progress.next() => match update.ok_or(GroupError::Left)? {
+                    Update::Progress(other) => self.merge(other),
+                    Update::Control => self.on_control(),
+                    Update::Unreadable(problem) => self.warnings.warn(problem),
+                },
+                has_purge = self.purges.next() => if has_purge { self.drop_purged() },
                 Some(Ok(position)) = self.dead_letters.join_next() => self.on_dead_letter_stored(position),
                 (worker, frames) = self.links.next() => match frames {
                     Some(frames) => frames.into_iter().for_each(|frame| self.on_frame(worker, frame)),
                     None => self.on_link_ended(worker),
                 },
+                returned = self.returns.next(), if self.schedule.wants_message() => self.on_returned(returned),
                 read = self.reader.next(), if self.schedule.wants_message() => self.on_read(read)?,
                 () = &mut timer => {}
             }
@@ -183,7 +218,7 @@ impl Dispatcher {
             self.remove_worker(worker);
         }
         self.has_started |= self.links.next_missing().is_none();
-        let assigns = self.has_started && self.saver.accepts_jobs(now);
+        let assigns = self.has_started && !self.is_paused && self.saver.accepts_jobs(now);
         if assigns {
             self.assign(now);
         }
@@ -191,23 +226,47 @@ impl Dispatcher {
             && let Some(letter) = self.schedule.poll_dead_letter()
         {
             let (settings, worker) = (self.settings.clone(), self.worker.clone());
-            self.dead_letters.spawn(dead_letter::publish(settings, worker, letter, self.needs_archive()));
+            let publish = dead_letter::publish(settings, worker, letter, self.reset_ms, self.needs_archive());
+            self.dead_letters.spawn(publish);
         }
-        if self.has_started && self.reader.is_live() && self.schedule.oldest_unfinished().is_none() {
-            self.links.announce_caught_up(!self.reader.is_incomplete());
+        self.returns.close_finished(|position| self.schedule.holds(position));
+        if let Some(published_ms) = self.schedule.oldest_published_ms() {
+            self.purges.watch(published_ms);
         }
+        self.announce_state(now);
         // An earlier checkpoint would omit the workers that have not attached yet.
         let save_at = |dispatcher: &Self| dispatcher.saver.due().filter(|_| dispatcher.has_started);
         if save_at(self).is_some_and(|due| due <= now) {
             self.save();
         }
-        let retry = self.schedule.next_retry().filter(|_| assigns);
-        let retry = retry.map(|due| now + due.saturating_sub(now - self.began).min(SLEEP_MAX));
-        let deadlines = [retry, save_at(self), self.links.next_missing().map(|(_, deadline)| deadline)];
-        deadlines.into_iter().flatten().min().unwrap_or(now + SLEEP_MAX)
+        let mut sleep = SLEEP_MAX;
+        if assigns {
+            let retry = self.schedule.next_retry().map(|due| due.saturating_sub(now - self.began));
+            sleep = retry.into_iter().chain(self.schedule.until_next_scheduled()).fold(sleep, Duration::min);
+        }
+        let deadlines = [save_at(self), self.links.next_missing().map(|(_, deadline)| deadline)];
+        deadlines.into_iter().flatten().fold(now + sleep, Instant::min)
+    }
+
+    /// Tells the workers if the group has caught up, and warns if it cannot go on.
+    fn announce_state(&mut self, now: Instant) {
+        let is_congested = self.schedule.is_congested();
+        if is_congested {
+            self.warnings.on_congested(now);
+        }
+        let has_read_all = self.reader.is_live() && (self.returns.is_read() || self.returns.has_failed());
+        let is_idle = self.has_started && self.dead_letters.is_empty() && self.schedule.is_idle();
+        if is_idle && (has_read_all || is_congested) {
+            let is_complete = !is_congested && !self.reader.is_incomplete() && self.returns.is_read();
+            let is_news = self.links.announce_caught_up(is_complete);
+            if is_news && self.worker.stops_when_caught_up() && !self.needs_archive() {
+                self.warnings.warn("no archive of the channel was found, so stored messages may be unread");
+            }
+        }
     }
 
     fn assign(&mut self, now: Instant) {
+        self.schedule.set_wall_clock(self.wall_ms());
         self.schedule.assign(now - self.began, |worker, job| {
             if let Some(outbox) = self.links.outbox(worker) {
                 self.saver.send(now, outbox, job);
@@ -224,6 +283,23 @@ impl Dispatcher {
 
     // ---- messages ------------------------------------------------------------
 
+    /// Opens the subscriptions that are due.
+    async fn open_readers(&mut self) -> Result<(), GroupError> {
+        if let Some(restart) = self.restart.take() {
+            let control = self.progress.control();
+            let place = if let Restart::At(place) = &restart { Some(place) } else { None };
+            self.reader = Reader::open(&self.settings, place, &control.reset).await?;
+            self.returns.rewind(control);
+        }
+        // Dead letters go to the end of the queue.
+        if self.reader.is_live()
+            && let Err(problem) = self.returns.open().await
+        {
+            self.on_returned(Returned::Failed(problem));
+        }
+        Ok(())
+    }
+
     fn read_burst(&mut self) -> Result<(), GroupError> {
         for _ in 0..READ_BURST {
             let wanted = self.restart.is_none() && self.schedule.wants_message();
@@ -235,6 +311,10 @@ impl Dispatcher {
 
     fn on_read(&mut self, read: Read) -> Result<(), GroupError> {
         match read {
+            Read::Message(message) if self.purges.contains(&message.job) => {
+                self.schedule.skip_purged(&message);
+                self.saver.note_change();
+            }
             Read::Message(message) => self.schedule.add_message(message),
             Read::Loss(loss) => {
                 if let Incoming::Gap(gap) = &loss {
@@ -259,24 +339,53 @@ impl Dispatcher {
         Ok(())
     }
 
+    fn on_returned(&mut self, returned: Returned) {
+        match returned {
+            Returned::Job(job) => self.schedule.add_message(Loaded { index: self.reader.take_index(), job }),
+            Returned::End { unfound: 0 } | Returned::Retry => {}
+            Returned::End { unfound } => self.warnings.warn(format!(
+                "cannot retry {unfound} dead letters: they are not in {}",
+                self.settings.dead_letters
+            )),
+            Returned::Failed(problem) => {
+                self.warnings.warn(format!("cannot read the dead letters to retry: {problem}"));
+            }
+        }
+    }
+
+    fn drop_purged(&mut self) {
+        if self.schedule.drop_purged(|job| self.purges.contains(job)) > 0 {
+            self.warnings.warn("dropping the jobs that were purged from the archives; they count as lost");
+            self.saver.note_change();
+        }
+    }
+
+    fn on_control(&mut self) {
+        let control = self.progress.control();
+        if control.is_paused && !self.is_paused {
+            self.links.announce_pause();
+        }
+        self.is_paused = control.is_paused;
+        self.returns.on_control(control);
+        if control.supersedes(self.reset_ms) {
+            self.schedule.reset();
+            self.restart = Some(Restart::AfterReset);
+            self.saver.note_change();
+        }
+        self.reset_ms = self.reset_ms.max(control.reset.reset_ms);
+    }
+
     fn on_dead_letter_stored(&mut self, position: Position) {
         self.schedule.on_dead_letter_stored(position);
         self.saver.note_change();
-        self.dead_in_a_row += 1;
-        if DEAD_IN_A_ROW_WARNINGS.contains(&self.dead_in_a_row) {
-            self.worker.emit(ConsumerEvent::Warning(format!(
-                "{} jobs in a row became dead letters: if a service that they need is down, stop the workers, or \
-                 raise the attempts and the backoff",
-                self.dead_in_a_row
-            )));
-        }
+        self.warnings.on_dead_letter();
     }
 
     /// Replaces the reader by one that starts at the group's cursor.
     fn read_again(&mut self) {
         if let Some(place) = self.reader.place().filter(|_| self.restart.is_none()) {
             self.schedule.rewind(place.index);
-            self.restart = Some(place);
+            self.restart = Some(Restart::At(place));
         }
     }
 
@@ -292,7 +401,7 @@ impl Dispatcher {
                     self.saver.note_result(self.began + now);
                 }
                 if report.outcome() == Outcome::Acknowledged {
-                    self.dead_in_a_row = 0;
+                    self.warnings.on_acknowledged();
                 }
                 self.links.note_report(worker, &report);
                 self.schedule.on_report(now, worker, &report);
@@ -300,6 +409,9 @@ impl Dispatcher {
             Frame::Slots(slots) => {
                 if let Some(running) = self.links.attach(worker) {
                     self.schedule.attach(now, worker, &running);
+                    if self.is_paused {
+                        self.links.outbox(worker).inspect(|outbox| outbox.push(Frame::Paused(true)));
+                    }
                     // An old report of missing messages must not fail this worker's wait to catch up.
                     if self.has_started && self.reader.is_incomplete() {
                         self.read_again();
@@ -311,8 +423,12 @@ impl Dispatcher {
                     self.links.outbox(worker).inspect(|outbox| outbox.push(Frame::Drained(true)));
                 }
             }
-            Frame::Handover(bytes) => _ = Checkpoint::parse(bytes).map(|checkpoint| self.merge(&checkpoint)),
-            Frame::Job(_) | Frame::Saved(_) | Frame::Drained(_) | Frame::CaughtUp(_) => return,
+            Frame::Handover(bytes) => {
+                _ = Checkpoint::parse(bytes).map(|checkpoint| self.merge(checkpoint.into()));
+            }
+            Frame::Job(_) | Frame::Saved(_) | Frame::Drained(_) | Frame::CaughtUp(_) | Frame::Paused(_) => {
+                return;
+            }
         }
         self.saver.note_change();
     }
@@ -350,35 +466,68 @@ impl Dispatcher {
     // ---- checkpoints ---------------------------------------------------------
 
     /// Merges the progress of another dispatcher, and continues from its cursor if that is preferable.
-    fn merge(&mut self, other: &Checkpoint) {
-        let own = self.restart.clone().or_else(|| self.reader.place());
-        let adopts = own.is_none_or(|own| other.place.preference() > own.preference());
-        if adopts {
-            self.schedule.rewind(0);
-            self.restart = Some(other.place.clone());
+    fn merge(&mut self, Foreign { reset_ms, place, jobs }: Foreign) {
+        let reset_ms = self.progress.control().reset_of(reset_ms, place.as_ref());
+        let is_after_reset = reset_ms > self.reset_ms;
+        // A deletion has removed the progress before it, so this comes from a release that drops the time.
+        let last = &self.progress.control().reset;
+        let follows_deletion = last.since_ms.is_none() && last.reset_ms == self.reset_ms;
+        let is_before_reset = reset_ms < self.reset_ms && !follows_deletion;
+        if is_before_reset || is_after_reset && place.is_none() {
+            return;
         }
-        self.schedule.merge(self.began.elapsed(), self.wall_ms(), &other.jobs, adopts);
+        if is_after_reset {
+            self.schedule.reset();
+            self.reset_ms = reset_ms;
+        }
+        let own = self.place();
+        let is_preferable = |other: &Place| own.is_none_or(|own| other.preference() > own.preference());
+        let adopted = place.filter(|other| is_after_reset || is_preferable(other));
+        let adopts = adopted.is_some();
+        if let Some(place) = adopted {
+            self.schedule.rewind(0);
+            self.restart = Some(Restart::At(place));
+        }
+        self.schedule.merge(self.began.elapsed(), self.wall_ms(), &jobs, adopts);
         self.saver.note_change();
+    }
+
+    /// Returns the group's cursor, unless it has yet to find its start.
+    fn place(&self) -> Option<Place> {
+        match &self.restart {
+            Some(Restart::At(place)) => Some(place.clone()),
+            Some(Restart::AfterReset) => None,
+            None => self.reader.place(),
+        }
     }
 
     /// Moves the group's cursor up to its oldest unfinished message.
     fn advance(&mut self) {
-        if let Some(index) = self.reader.caught_up_at() {
-            self.schedule.note_caught_up(index);
+        self.note_caught_up();
+        let mut limit = self.schedule.oldest_unfinished().unwrap_or(u64::MAX);
+        if self.returns.holds_cursor() {
+            limit = 0;
+        } else if self.schedule.can_hold_cursor() {
+            limit = limit.min(self.reader.id_limit().unwrap_or(u64::MAX));
         }
-        let id_limit = self.reader.id_limit().filter(|_| self.schedule.can_hold_cursor());
-        let cursor = self.reader.advance(self.schedule.oldest_unfinished().into_iter().chain(id_limit).min());
+        let cursor = self.reader.advance(limit);
         self.schedule.compact(cursor);
     }
 
-    /// Returns the current checkpoint, or `None` if a new group has not found its start yet.
-    fn checkpoint(&mut self) -> Option<Checkpoint> {
-        if self.restart.is_none() {
-            self.advance();
+    fn note_caught_up(&mut self) {
+        if self.returns.is_read()
+            && let Some(index) = self.reader.caught_up_at()
+        {
+            self.schedule.note_caught_up(index);
         }
-        let (place, names) = (self.restart.clone().or_else(|| self.reader.place())?, &self.settings.names);
+    }
+
+    /// Returns the current checkpoint, or `None` if a new group has not found its start yet.
+    fn checkpoint(&self) -> Option<Checkpoint> {
+        let place = self.place()?;
+        let names = &self.settings.names;
         let (jobs, workers) = self.schedule.snapshot(self.began.elapsed(), self.wall_ms(), place.index);
-        let checkpoint = Checkpoint {
+        Some(Checkpoint {
             group: names.group().to_owned(),
             selection: names.selection().to_owned(),
             is_pattern: names.is_pattern(),
@@ -386,9 +535,9 @@ impl Dispatcher {
             place,
             jobs,
             workers,
+            reset_ms: self.reset_ms,
             ..Checkpoint::empty()
-        };
-        Some(checkpoint.within(self.settings.mesh.max_message()))
+        })
     }
 
     /// Returns whether progress and dead letters count as saved only once an archive has them.
@@ -401,9 +550,16 @@ impl Dispatcher {
     }
 
     fn save(&mut self) {
+        if self.reader.is_cursor_outdated(self.cursor_bytes) || self.schedule.is_blocked() {
+            self.advance();
+        } else {
+            self.note_caught_up();
+        }
         let Some(checkpoint) = self.checkpoint() else { return self.saver.postpone() };
-        let saving = self.progress.save(&checkpoint, self.needs_archive());
-        self.saver.start(Box::pin(saving), self.links.receipts(), checkpoint.encoded_len());
+        self.cursor_bytes = checkpoint.place.cursor.len();
+        let records = checkpoint.jobs.finished.len() + checkpoint.jobs.attempts.len();
+        let (saving, bytes) = self.progress.save(checkpoint, self.needs_archive());
+        self.saver.start(Box::pin(saving), self.links.receipts(), bytes, records);
     }
 
     /// Ends the links after their queued jobs, so that the workers can report every assigned job to the next
@@ -415,10 +571,11 @@ impl Dispatcher {
                 self.schedule.on_dead_letter_stored(position);
             }
             self.schedule.remove_worker(self.began.elapsed(), self.settings.mesh.node_id());
+            self.advance();
             if let Some(checkpoint) = self.checkpoint() {
                 let last = Checkpoint { is_final: true, ..checkpoint };
-                let saving = self.progress.save(&last, self.needs_archive());
-                if timeout(2 * CONFIRM_TIMEOUT, saving).await.is_ok_and(|saved| saved.is_ok()) {
+                let (saving, _) = self.progress.save(last, self.needs_archive());
+                if timeout(FINAL_TIMEOUT, saving).await.is_ok_and(|saved| saved.is_ok()) {
                     self.links.receipts().send();
                 }
             }

@@ -18,8 +18,17 @@ use crate::group::link::Outbox;
 /// Minimum interval between checkpoints (a guess). Each costs every archive a sync.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
 
+/// The longest interval that the size of a checkpoint causes.
+const INTERVAL_MAX: Duration = Duration::from_secs(2);
+
 /// The rate that checkpoints may use, in bytes per second (a guess). Large ones are saved less often.
 const BYTES_PER_SECOND: u64 = 64 << 10;
+
+/// The interval for each record of the group's state, so that comparing them takes a small share of the time.
+const INTERVAL_PER_RECORD: Duration = Duration::from_micros(10);
+
+/// How long the start of a job may stay unsaved. Most jobs end sooner, and one checkpoint then has both.
+const START_DELAY: Duration = Duration::from_secs(1);
 
 /// Duration of write-ahead after a crash, from the first result. It exceeds the usual interval, so the group always makes progress.
 const WRITE_AHEAD: Duration = Duration::from_secs(1);
@@ -27,7 +36,8 @@ const WRITE_AHEAD: Duration = Duration::from_secs(1);
 type Saving = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 pub(super) struct Saver {
-    is_dirty: bool,
+    /// When the unsaved changes should be saved, if there are any.
+    wanted_at: Option<Instant>,
     not_before: Instant,
     saving: Option<(Saving, Receipts)>,
     write_ahead: WriteAhead,
@@ -46,11 +56,12 @@ enum WriteAhead {
 impl Saver {
     pub(super) fn new(follows_crash: bool) -> Self {
         let write_ahead = if follows_crash { WriteAhead::UntilResult } else { WriteAhead::FirstJobs };
-        Self { is_dirty: true, not_before: Instant::now(), saving: None, write_ahead, held: Vec::new() }
+        let now = Instant::now();
+        Self { wanted_at: Some(now), not_before: now, saving: None, write_ahead, held: Vec::new() }
     }
 
     pub(super) const fn note_change(&mut self) {
-        self.is_dirty = true;
+        self.wanted_at = Some(self.not_before);
     }
 
     pub(super) fn note_result(&mut self, now: Instant) {
@@ -76,7 +87,7 @@ impl Saver {
 
     /// Sends a job to its worker, or holds it until it is saved.
     pub(super) fn send(&mut self, now: Instant, outbox: &Arc<Outbox>, job: Box<JobFrame>) {
-        self.is_dirty = true;
+        self.wanted_at.get_or_insert(now + START_DELAY);
         if self.held.is_empty() && !self.writes_ahead(now) {
             return outbox.push(Frame::Job(job));
         }
@@ -85,6 +96,7 @@ impl Saver {
         }
         self.held.push((outbox.clone(), job));
         self.not_before = now;
+        self.note_change();
     }
 
     /// Holds a suspect until it is saved. Requires [`can_hold`](Self::can_hold).
@@ -100,13 +112,18 @@ impl Saver {
 
     /// Returns when the next checkpoint is due.
     pub(super) fn due(&self) -> Option<Instant> {
-        (self.is_dirty && self.saving.is_none()).then_some(self.not_before)
+        if self.saving.is_some() {
+            return None;
+        }
+        Some(self.wanted_at?.max(self.not_before))
     }
 
-    /// Starts saving a checkpoint of `bytes` bytes.
-    pub(super) fn start(&mut self, saving: Saving, receipts: Receipts, bytes: usize) {
-        let interval = Duration::from_millis(bytes as u64 * 1000 / BYTES_PER_SECOND).max(INTERVAL_MIN);
-        (self.is_dirty, self.not_before) = (false, Instant::now() + interval);
+    /// Starts saving `bytes` bytes, for a checkpoint that has `records` records.
+    pub(super) fn start(&mut self, saving: Saving, receipts: Receipts, bytes: usize, records: usize) {
+        let for_size = Duration::from_millis(bytes as u64 * 1000 / BYTES_PER_SECOND);
+        let for_records = INTERVAL_PER_RECORD.saturating_mul(u32::try_from(records).unwrap_or(u32::MAX));
+        self.wanted_at = None;
+        self.not_before = Instant::now() + for_size.max(for_records).clamp(INTERVAL_MIN, INTERVAL_MAX);
         self.saving = Some((saving, receipts));
     }
 
@@ -123,7 +140,7 @@ impl Saver {
         let outcome = saving.await;
         match self.saving.take() {
             Some((_, receipts)) if outcome.is_ok() => receipts.send(),
-            _ => self.is_dirty = true,
+            _ => self.note_change(),
         }
         self.release();
         outcome

@@ -5,6 +5,7 @@
 //!   read ─► behind its key ─► ready ─────► running ─► finished
 //!                               ▲            │ failed, or the worker is gone
 //!                               ├─ delayed ◄─┘
+//!                               ├◄► scheduled, until its publisher's due time
 //!                               └─► dead ─► finished, once the dead letter is stored
 //! ```
 //!
@@ -16,10 +17,12 @@
 //! That can also be before the later one has been read.
 
 mod attempts;
+mod entry;
 mod ids;
 mod inherited;
 mod keys;
 mod slots;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -27,98 +30,46 @@ use std::time::Duration;
 use peerchannel::NodeId;
 
 use self::attempts::Attempts;
+use self::entry::{Entry, State};
+pub(super) use self::entry::{FailedJob, Loaded, RetryPolicy};
 use self::ids::FinishedIds;
 use self::inherited::Inherited;
 use self::keys::KeyQueues;
 use self::slots::Slots;
-use super::checkpoint::{AttemptsRecord, FinishedRange, Jobs, Totals, Worker};
+use self::window::Window;
+pub(super) use self::window::{HELD_BYTES_MAX, HELD_MAX};
+use super::checkpoint::{FinishedRange, Jobs, Totals, Worker};
 use super::finished::{Finished, PASSED_MAX};
 use super::frames::{JobFrame, Outcome, Report};
-use super::position::{Position, millis};
-use crate::ledger::{BYTES_MAX, Time};
+use super::position::Position;
+use crate::ledger::Time;
 
-/// Maximum number of unfinished messages that a group has read. At the limit it reads no more.
+/// Maximum number of jobs that one worker holds.
 pub(super) const JOBS_MAX: usize = 4096;
 
-/// Bytes of the mesh's largest message that are set aside for each unfinished message, so that a checkpoint
-/// always fits. The message's attempts and two finished ranges take about 120 of them.
-const CHECKPOINT_BYTES_PER_JOB: usize = 256;
+/// Number of finished ranges at which the group waits for its oldest job, which holds the cursor back.
+const RANGES_MAX: usize = 2 * HELD_MAX;
 
 /// Delay before a message that conflicts with an inherited job is considered again.
 const CONFLICT_DELAY: Duration = Duration::from_millis(100);
 
-/// Factor by which reports and checkpoints from peers may exceed [`JOBS_MAX`]. Beyond it they are
+/// Maximum number of entries and of ranges that reports and checkpoints from peers can cause. Further ones are
 /// ignored, so their messages run again.
-const PEER_FACTOR: usize = 8;
-
-/// Number of ready messages that the group reads ahead of its workers (a guess).
-const READ_AHEAD: usize = 512;
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct RetryPolicy {
-    pub(super) attempts: u32,
-    pub(super) backoff: Duration,
-}
-
-impl Default for RetryPolicy {
-    fn default() -> Self {
-        Self { attempts: 5, backoff: Duration::from_secs(1) }
-    }
-}
-
-/// A message that the reader has yielded.
-#[derive(Debug)]
-pub(super) struct Loaded {
-    /// The number of messages that the group read before this one.
-    pub(super) index: u64,
-    pub(super) job: Box<JobFrame>,
-}
-
-/// A message that has used up its attempts.
-#[derive(Debug)]
-pub(super) struct DeadLetter {
-    pub(super) job: Box<JobFrame>,
-    pub(super) reason: String,
-}
-
-#[derive(Debug, Default)]
-struct Entry {
-    attempts: Attempts,
-    state: State,
-    /// Whether the message was ahead and must run again, so that its earlier result no longer counts.
-    is_repeat: bool,
-    message: Option<Loaded>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum State {
-    /// Ready, behind its key, or not read yet.
-    #[default]
-    Waiting,
-    /// Ready, and waiting for an idle worker.
-    Suspect,
-    Running(NodeId),
-    Delayed(Time),
-    /// The dead letter is being published.
-    Dead,
-    /// Finished, while an earlier message with its key is not.
-    Ahead,
-}
+const PEER_RECORDS_MAX: usize = 2 * RANGES_MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     retry: RetryPolicy,
-    // The limit on `loaded`.
-    jobs_max: usize,
     entries: BTreeMap<Position, Entry>,
-    // The read indexes of the entries that have a message, and the total size of their payloads.
-    loaded: BTreeSet<u64>,
-    bytes: usize,
+    // The entries that have a message.
+    window: Window,
     // The waiting entries that have a message and are first in their key's queue, by read index.
     ready: BTreeMap<u64, Position>,
     // Likewise, the entries in the state `Suspect`.
     suspects: BTreeMap<u64, Position>,
     delayed: BTreeSet<(Time, Position)>,
+    scheduled: BTreeSet<(u64, Position)>,
+    wall_ms: u64,
     ahead: BTreeSet<Position>,
     keys: KeyQueues,
     inherited: Inherited,
@@ -126,24 +77,36 @@ pub(super) struct Schedule {
     finished: Finished,
     ids: FinishedIds,
     totals: Totals,
-    dead_letters: VecDeque<DeadLetter>,
+    dead_letters: VecDeque<FailedJob>,
 }
 
 impl Schedule {
-    /// Creates an empty schedule, for a mesh whose messages have at most `max_message` bytes.
-    pub(super) fn new(retry: RetryPolicy, max_message: usize) -> Self {
-        Self { retry, jobs_max: JOBS_MAX.min(max_message / CHECKPOINT_BYTES_PER_JOB), ..Self::default() }
+    pub(super) fn new(retry: RetryPolicy) -> Self {
+        Self { retry, ..Self::default() }
     }
 
     // ---- messages ------------------------------------------------------------
 
     /// Returns whether the reader should supply another message.
     pub(super) fn wants_message(&self) -> bool {
-        // Finished ranges accumulate while an old job holds the cursor back.
-        let has_room = self.loaded.len() < self.jobs_max
-            && self.bytes < BYTES_MAX
-            && self.finished.len() < PASSED_MAX + 2 * self.jobs_max;
-        self.loaded.is_empty() || has_room && self.ready.len() < READ_AHEAD
+        self.window.is_empty() || self.window.has_room(self.ready.len()) && self.finished.len() < RANGES_MAX
+    }
+
+    /// Returns whether the group is at a limit, although it has no job for a free worker.
+    pub(super) fn is_blocked(&self) -> bool {
+        !self.wants_message() && self.ready.is_empty()
+    }
+
+    /// Returns whether that is because of jobs that wait for a time.
+    pub(super) fn is_congested(&self) -> bool {
+        self.is_blocked() && self.delayed.len() + self.scheduled.len() > 0
+    }
+
+    /// Returns whether every message is finished, or waits for a publisher's due time. Ignores dead letters that
+    /// have been [polled](Self::poll_dead_letter).
+    pub(super) fn is_idle(&self) -> bool {
+        let waiting = self.ready.len() + self.suspects.len() + self.delayed.len() + self.dead_letters.len();
+        self.window.is_empty() || !self.scheduled.is_empty() && waiting == 0 && self.slots.are_idle()
     }
 
     /// Adds a message from the reader, unless it is finished and not ahead.
@@ -158,8 +121,7 @@ impl Schedule {
         if entry.message.is_some() {
             return;
         }
-        self.loaded.insert(message.index);
-        self.bytes += message.job.payload.len();
+        self.window.insert(&message);
         self.keys.push(&message.job);
         entry.message = Some(message);
         if must_repeat {
@@ -182,6 +144,43 @@ impl Schedule {
         lost
     }
 
+    /// Finishes the messages for which `is_purged` returns `true`, unless they are running. Returns their number.
+    pub(super) fn drop_purged(&mut self, is_purged: impl Fn(&JobFrame) -> bool) -> u64 {
+        let is_held = |entry: &&Entry| !matches!(entry.state, State::Running(_) | State::Dead | State::Ahead);
+        let held = self.entries.values().filter(is_held).filter_map(|entry| entry.message.as_ref());
+        // In read order, each is near the front of its key's queue.
+        let purged: BTreeMap<u64, Position> =
+            held.filter(|it| is_purged(&it.job)).map(|it| (it.index, it.job.position.into())).collect();
+        for (&index, &position) in &purged {
+            // Unlike `finish`, this must not make the message repeat after an earlier one that is running.
+            self.finished.insert(position, position.sequence, Some(index));
+            self.remove_and_continue(position);
+        }
+        self.totals.lost = self.totals.lost.saturating_add(purged.len() as u64);
+        purged.len() as u64
+    }
+
+    /// Counts a purged message from the reader as lost, unless it is finished.
+    pub(super) fn skip_purged(&mut self, message: &Loaded) {
+        let position = message.job.position.into();
+        self.note_gap(position, 1);
+        self.finished.insert(position, position.sequence, Some(message.index));
+    }
+
+    /// Returns whether a message has been read and is not finished.
+    pub(super) fn holds(&self, position: Position) -> bool {
+        self.job(position).is_some()
+    }
+
+    /// Forgets all progress, because the group was reset. Running jobs continue, and the counters stay.
+    pub(super) fn reset(&mut self) {
+        self.rewind(0);
+        self.entries.retain(|_, entry| matches!(entry.state, State::Running(_) | State::Dead));
+        self.delayed.clear();
+        self.finished = Finished::default();
+        self.ids = FinishedIds::default();
+    }
+
     /// Records that the reader has read everything at `index`, and forgets the jobs that it did not yield.
     pub(super) fn note_caught_up(&mut self, index: u64) {
         self.finished.note_caught_up(index);
@@ -196,7 +195,7 @@ impl Schedule {
             if let (Some(Loaded { job, .. }), State::Running(_)) = (entry.message.take(), entry.state) {
                 self.inherited.insert(*position, &job.key, job.id_record);
             }
-            if entry.state == State::Suspect {
+            if matches!(entry.state, State::Suspect | State::Scheduled(_)) {
                 entry.state = State::Waiting;
             }
         }
@@ -204,17 +203,22 @@ impl Schedule {
             State::Waiting => entry.attempts.count() > 0 || entry.is_repeat,
             state => state != State::Ahead,
         });
-        (self.loaded, self.bytes, self.ready, self.suspects, self.ahead, self.keys) = Default::default();
+        (self.window, self.ready, self.suspects, self.scheduled, self.ahead, self.keys) = Default::default();
     }
 
     /// Returns the read index of the oldest unfinished message.
     pub(super) fn oldest_unfinished(&self) -> Option<u64> {
-        self.loaded.first().copied()
+        self.window.oldest().map(|(index, _)| index)
+    }
+
+    /// Returns the publish time of that message, in ms since 1970.
+    pub(super) fn oldest_published_ms(&self) -> Option<u64> {
+        self.window.oldest().map(|(_, published_ms)| published_ms)
     }
 
     /// Returns whether checkpoints stay small if the cursor remains behind finished messages.
     pub(super) fn can_hold_cursor(&self) -> bool {
-        self.finished.len() < PASSED_MAX + self.jobs_max / 8
+        self.finished.len() < 3 * PASSED_MAX
     }
 
     /// Drops records that the cursor at the read index `cursor` has made redundant.
@@ -226,6 +230,9 @@ impl Schedule {
 
     /// Handles a new link of a worker. Its jobs that are not in `running` count as lost.
     pub(super) fn attach(&mut self, now: Time, worker: NodeId, running: &BTreeSet<Position>) {
+        if !self.has_jobs_on(worker) {
+            return;
+        }
         let lost: Vec<_> = self.jobs_of(worker).filter(|position| !running.contains(position)).collect();
         for position in lost {
             if self.entries.get(&position).is_some_and(|entry| entry.attempts.is_open()) {
@@ -270,14 +277,7 @@ impl Schedule {
             }
             return;
         }
-        // A worker that was cut off can report an attempt that another one has superseded.
-        let is_latest = report.attempt >= entry.attempts.count();
-        let is_current = match entry.state {
-            State::Running(holder) => holder == worker && is_latest,
-            State::Waiting | State::Suspect | State::Delayed(_) => is_latest,
-            State::Dead | State::Ahead => false,
-        };
-        if !is_current {
+        if !entry.is_current(worker, report.attempt) {
             return;
         }
         entry.attempts.resume(report.attempt);
@@ -301,6 +301,14 @@ impl Schedule {
         }
     }
 
+    /// Sets the time in ms since 1970, with which publishers' due times are compared.
+    pub(super) fn set_wall_clock(&mut self, wall_ms: u64) {
+        self.wall_ms = wall_ms;
+        while let Some(&(_, position)) = self.scheduled.first().filter(|(due_ms, _)| *due_ms <= wall_ms) {
+            self.set_state(position, State::Waiting);
+        }
+    }
+
     /// Assigns ready messages to free workers, oldest first and to the least busy worker. A message without
     /// attempts left becomes a dead letter instead. While a suspect waits, one worker gets nothing.
     pub(super) fn assign(&mut self, now: Time, mut send: impl FnMut(NodeId, Box<JobFrame>)) {
@@ -311,14 +319,21 @@ impl Schedule {
             && let Some(Entry { attempts, is_repeat, message: Some(message), .. }) =
                 self.entries.get_mut(&position)
         {
+            let due_ms = message.job.due_ms().unwrap_or_else(|problem| {
+                attempts.fail(&problem);
+                attempts.reject();
+                0
+            });
             if !*is_repeat && message.job.id_record.is_some_and(|id| self.ids.contains(id)) {
                 self.finish(position);
+            } else if due_ms > self.wall_ms {
+                self.set_state(position, State::Scheduled(due_ms));
             } else if self.inherited.conflicts(&message.job.key, message.job.id_record) {
                 self.set_state(position, State::Delayed(now + CONFLICT_DELAY));
             } else if attempts.is_exhausted(self.retry) {
                 message.job.attempt = attempts.count();
                 let reason = attempts.reason().to_owned();
-                self.dead_letters.push_back(DeadLetter { job: message.job.clone(), reason });
+                self.dead_letters.push_back(FailedJob { job: message.job.clone(), reason });
                 self.set_state(position, State::Dead);
             } else if attempts.is_suspect() {
                 self.set_state(position, State::Suspect);
@@ -345,7 +360,12 @@ impl Schedule {
         self.delayed.first().map(|(due, _)| *due)
     }
 
-    pub(super) fn poll_dead_letter(&mut self) -> Option<DeadLetter> {
+    /// Returns the time until the next due time that a publisher has set.
+    pub(super) fn until_next_scheduled(&self) -> Option<Duration> {
+        self.scheduled.first().map(|(due_ms, _)| Duration::from_millis(due_ms.saturating_sub(self.wall_ms)))
+    }
+
+    pub(super) fn poll_dead_letter(&mut self) -> Option<FailedJob> {
         self.dead_letters.pop_front()
     }
 
@@ -364,14 +384,7 @@ impl Schedule {
             last,
             passed_at: read.filter(|read| *read < cursor),
         };
-        let record = |(&position, entry): (&Position, &Entry)| {
-            let mut record = AttemptsRecord { position: position.into(), ..entry.attempts.record() };
-            if let State::Delayed(due) = entry.state {
-                record.delay_ms = millis(due.saturating_sub(now));
-                record.due_ms = wall_ms.saturating_add(record.delay_ms);
-            }
-            record
-        };
+        let record = |(&position, entry): (&Position, &Entry)| entry.record(position, now, wall_ms);
         let jobs = Jobs {
             finished: self.finished.iter().map(range).collect(),
             attempts: self
@@ -445,7 +458,7 @@ impl Schedule {
     /// Makes the messages that are ahead of a running one run again, including those that are not read yet.
     fn repeat_after(&mut self, running: Position) {
         let Some(job) = self.job(running).filter(|job| !job.key.is_empty()).cloned() else { return };
-        if self.finished.has_unread() {
+        if self.finished.may_have_unread() {
             self.keys.note_started(&job);
         }
         for position in self.ahead.clone() {
@@ -489,6 +502,11 @@ impl Schedule {
             Some(_) => return self.set_state(position, State::Ahead),
             None => {}
         }
+        self.remove_and_continue(position);
+    }
+
+    /// Removes an entry, and goes on with the next unfinished message of its key.
+    fn remove_and_continue(&mut self, position: Position) {
         let mut next = self.remove(position);
         while let Some(ahead) = next.filter(|next| self.ahead.contains(next)) {
             next = self.remove(ahead);
@@ -502,8 +520,7 @@ impl Schedule {
     fn remove(&mut self, position: Position) -> Option<Position> {
         self.leave_state(position);
         let message = self.entries.remove(&position)?.message?;
-        self.loaded.remove(&message.index);
-        self.bytes -= message.job.payload.len();
+        self.window.remove(&message);
         self.keys.remove(&message.job.key, position)
     }
 
@@ -521,6 +538,7 @@ impl Schedule {
                 }
             }
             State::Delayed(due) => _ = self.delayed.insert((due, position)),
+            State::Scheduled(due_ms) => _ = self.scheduled.insert((due_ms, position)),
             State::Dead => {}
             State::Ahead => {
                 entry.attempts = Attempts::default();
@@ -542,6 +560,7 @@ impl Schedule {
                 self.inherited.remove(position);
             }
             State::Delayed(due) => _ = self.delayed.remove(&(due, position)),
+            State::Scheduled(due_ms) => _ = self.scheduled.remove(&(due_ms, position)),
             State::Dead => {}
             State::Ahead => _ = self.ahead.remove(&position),
         }
@@ -565,7 +584,7 @@ impl Schedule {
     }
 
     fn is_full(&self) -> bool {
-        self.entries.len().max(self.finished.len()) >= PEER_FACTOR * JOBS_MAX
+        self.entries.len().max(self.finished.len()) >= PEER_RECORDS_MAX
     }
 }
 

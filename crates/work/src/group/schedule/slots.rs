@@ -74,6 +74,10 @@ impl Slots {
         self.workers.get(&worker).map_or(0, |load| load.running)
     }
 
+    pub(super) fn are_idle(&self) -> bool {
+        self.workers.values().all(|load| load.running == 0)
+    }
+
     pub(super) fn snapshot(&self) -> Vec<Worker> {
         let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let worker = |(node, load): (&NodeId, &Load)| Worker {

@@ -1,11 +1,11 @@
 //! Unit tests of the `Schedule`, which assigns a group's messages to its workers.
 
 use bytes::Bytes;
-use peerchannel::channel::MESSAGE_ID_WINDOW;
+use peerchannel::channel::{DUE_HEADER, MESSAGE_ID_WINDOW};
 
 use super::*;
 use crate::group::checkpoint::FinishedId;
-use crate::group::frames::Verdict;
+use crate::group::frames::{Header, Verdict};
 
 const NOW: Time = Time::from_secs(100);
 const SECOND: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ fn with_id(sequence: u64, published_ms: u64) -> Loaded {
 /// Returns a schedule with three attempts per message, a worker for each of `slots`, and a message for each
 /// of `keys`. Workers and messages are numbered from 1.
 fn schedule(slots: &[usize], keys: &[&'static str]) -> Schedule {
-    let mut schedule = Schedule::new(RetryPolicy { attempts: 3, backoff: SECOND }, 1 << 20);
+    let mut schedule = Schedule::new(RetryPolicy { attempts: 3, backoff: SECOND });
     (1..).zip(slots).for_each(|(worker, slots)| schedule.set_slots(node(worker), *slots));
     (1..).zip(keys).for_each(|(sequence, key)| schedule.add_message(message(sequence, key)));
     schedule
@@ -153,22 +153,24 @@ fn other_copy_of_a_finished_id_is_skipped_within_the_window() {
 fn reading_stops_at_the_limits() {
     let fill = |key| {
         let mut schedule = schedule(&[], &[]);
-        let read = (1..100_000).take_while(|sequence| {
+        let read = (1..200_000).take_while(|sequence| {
             schedule.add_message(message(*sequence, key));
             schedule.wants_message()
         });
         read.count() + 1
     };
-    assert_eq!((fill(""), fill("one key")), (READ_AHEAD, JOBS_MAX));
+    assert_eq!((fill(""), fill("one key")), (512, HELD_MAX));
 }
 
 #[test]
 fn reports_of_unknown_jobs_are_bounded() {
     let mut schedule = schedule(&[1], &[]);
-    for sequence in 0..100_000 {
+    (0..PEER_RECORDS_MAX as u64 - 9)
+        .for_each(|number| schedule.finished.insert(at(2 * number + 99), 2 * number + 99, None));
+    for sequence in 0..20 {
         report(&mut schedule, (1, 2 * sequence, 0), Outcome::Acknowledged);
     }
-    assert_eq!(schedule.finished.len(), PEER_FACTOR * JOBS_MAX);
+    assert_eq!(schedule.finished.len(), PEER_RECORDS_MAX);
 }
 
 #[test]
@@ -198,21 +200,35 @@ fn running_job_keeps_its_key_across_a_rewind() {
 }
 
 #[test]
-fn state_behind_a_long_job_fits_into_a_small_message() {
-    let mut schedule = Schedule::new(RetryPolicy::default(), 64 << 10);
-    schedule.set_slots(node(1), 2);
-    // Every other sequence number is missing, so each message is a range of its own.
-    for sequence in (1..100_000).step_by(2) {
-        schedule.add_message(message(sequence, ""));
-        if !schedule.wants_message() {
-            break;
+fn hundred_thousand_waiting_jobs_do_not_stop_another() {
+    let mut schedule = schedule(&[1], &[]);
+    for sequence in 1..=100_000 {
+        let mut message = message(sequence, "");
+        if sequence % 2 == 0 {
+            message.job.headers.push(Header { name: DUE_HEADER.to_owned(), value: "5000".to_owned() });
         }
-        assign(&mut schedule, NOW);
-        if sequence > 1 {
-            report(&mut schedule, (1, sequence, 1), Outcome::Acknowledged);
+        assert!(schedule.wants_message());
+        schedule.add_message(message);
+        for attempt in assign(&mut schedule, NOW) {
+            report(&mut schedule, attempt, Outcome::Failed);
         }
     }
-    assert!(prost::Message::encoded_len(&schedule.snapshot(NOW, 0, 0).0) < 32 << 10);
+    schedule.add_message(message(100_001, ""));
+    assert_eq!(assign(&mut schedule, NOW), [(1, 100_001, 1)]);
+    report(&mut schedule, (1, 100_001, 1), Outcome::Acknowledged);
+    schedule.set_wall_clock(4999);
+    assert_eq!(assign(&mut schedule, NOW), []);
+    schedule.set_wall_clock(5000);
+    assert_eq!(assign(&mut schedule, NOW), [(1, 2, 1)]);
+}
+
+#[test]
+fn purge_drops_the_jobs_that_are_not_running() {
+    let mut schedule = schedule(&[1], &["k", "k", "", "k"]);
+    assign(&mut schedule, NOW);
+    assert_eq!(schedule.drop_purged(|job| Position::from(job.position).sequence <= 3), 2);
+    report(&mut schedule, (1, 1, 1), Outcome::Acknowledged);
+    assert_eq!(assign(&mut schedule, NOW), [(1, 4, 1)]);
 }
 
 #[test]
