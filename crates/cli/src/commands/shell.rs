@@ -12,7 +12,7 @@ use std::{fmt, io};
 
 use peerchannel::{MeshName, REQUEST_MAX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStdin, Command};
 
 use self::orphans::Awaited;
 use crate::args::{MeshOptions, Settings, duration_text};
@@ -70,15 +70,17 @@ impl ShellCommand {
         stdout: Stdio,
     ) -> Result<Vec<u8>, CommandError> {
         let unstarted = |error| CommandError::Other(format!("cannot start the command: {error}"));
-        let (mut command, _group) = shell(&self.text).map_err(unstarted)?;
+        let (mut command, mut watchdog) = shell(&self.text).map_err(unstarted)?;
         for name in &self.hidden {
             command.env_remove(name);
         }
         command.envs(self.passed.iter().cloned()).envs(variables);
-        command.stdin(Stdio::piped()).stdout(stdout).kill_on_drop(true);
+        command.stdout(stdout).kill_on_drop(true);
         let (child, _awaited) = Awaited::spawn(&mut command).map_err(unstarted)?;
+        // It has the reading end of the payload's pipe, which would keep a write from failing.
+        drop(command);
         let mut child = Running(child);
-        let output = output(&mut child.0, payload);
+        let output = output(&mut child.0, watchdog.as_mut(), payload);
         let Some(limit) = self.timeout else { return output.await };
         tokio::time::timeout(limit, output).await.map_err(|_| {
             CommandError::Other(format!("the command timed out after {}", duration_text(limit)))
@@ -141,13 +143,34 @@ impl Drop for Running {
     }
 }
 
-async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, CommandError> {
-    let mut stdin = child.stdin.take().expect("it was spawned with a pipe");
+/// The leader of a command's process group. It kills the group when its own stdin closes, which happens when this is
+/// dropped, and also when this process is killed and cannot clean up.
+///
+/// It keeps the command's stdin open until it reads a line. A command therefore never takes a part of its payload
+/// for the whole, because this process has died while writing it.
+#[cfg_attr(windows, allow(dead_code))] // Windows has no process groups.
+struct Watchdog {
+    process: Child,
+    /// The writing end of the command's stdin.
+    payload: Option<ChildStdin>,
+}
+
+async fn output(
+    child: &mut Child,
+    mut watchdog: Option<&mut Watchdog>,
+    payload: &[u8],
+) -> Result<Vec<u8>, CommandError> {
+    let shared = watchdog.as_mut().and_then(|watchdog| watchdog.payload.take());
+    let mut stdin = shared.or_else(|| child.stdin.take()).expect("it was spawned with a pipe");
     let stdout = child.stdout.take();
     let write = async move {
         // A command need not read its input.
         let _ = stdin.write_all(payload).await;
         drop(stdin);
+        if let Some(orders) = watchdog.and_then(|watchdog| watchdog.process.stdin.as_mut()) {
+            // If the watchdog is gone, so is its end of the pipe.
+            let _ = orders.write_all(b"\n").await;
+        }
         std::future::pending().await
     };
     let read = async {
@@ -168,33 +191,34 @@ async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, CommandErr
     }
 }
 
-/// Builds a command that runs `text` in a shell, in a new process group. Also returns a watchdog process,
-/// which leads the group.
-///
-/// The watchdog kills the group when the watchdog's stdin closes. That happens when its `Child` handle is
-/// dropped, and also when this process is killed and cannot clean up.
+/// Builds a command that runs `text` in a shell, in the process group of a new watchdog.
 #[cfg(unix)]
-fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
-    let leader = Command::new("/bin/sh")
-        .args(["-c", "trap '' HUP INT QUIT TERM TSTP TTIN TTOU; read -r line; kill -s KILL 0"])
+fn shell(text: &str) -> io::Result<(Command, Option<Watchdog>)> {
+    const SCRIPT: &str =
+        "trap '' HUP INT QUIT TERM TSTP TTIN TTOU; read -r line && exec >&- && read -r line; kill -s KILL 0";
+    let (reader, writer) = io::pipe()?;
+    let process = Command::new("/bin/sh")
+        .args(["-c", SCRIPT])
         .env_clear()
         .process_group(0)
         .stdin(Stdio::piped())
-        .stdout(Stdio::null())
+        .stdout(writer.try_clone()?)
         .stderr(Stdio::null())
         .spawn()?;
-    let group = leader.id().and_then(|id| i32::try_from(id).ok());
+    let payload = Some(ChildStdin::from_std(std::os::fd::OwnedFd::from(writer).into())?);
+    let group = process.id().and_then(|id| i32::try_from(id).ok());
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", text]).process_group(group.ok_or_else(|| io::Error::other("no process group"))?);
-    Ok((command, Some(leader)))
+    command.args(["-c", text]).stdin(reader);
+    command.process_group(group.ok_or_else(|| io::Error::other("no process group"))?);
+    Ok((command, Some(Watchdog { process, payload })))
 }
 
 /// Builds a shell command. `cmd` has its own quoting rules, so the text is passed verbatim.
 #[cfg(windows)]
-fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
+fn shell(text: &str) -> io::Result<(Command, Option<Watchdog>)> {
     const CREATE_NEW_PROCESS_GROUP: u32 = 0x200;
     let mut command = Command::new("cmd");
-    command.creation_flags(CREATE_NEW_PROCESS_GROUP);
+    command.creation_flags(CREATE_NEW_PROCESS_GROUP).stdin(Stdio::piped());
     command.args(["/D", "/S", "/C"]).raw_arg(format!("\"{text}\""));
     Ok((command, None))
 }
