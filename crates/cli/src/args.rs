@@ -35,13 +35,13 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 
 pub(crate) use cert::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
-pub(crate) use config_file::config_folder;
+pub(crate) use config_file::{config_folder, state_folder};
 pub(crate) use dashboard::{DashboardArgs, PageArgs, TopologyArgs};
 pub(crate) use directory::{ResolverCommand, ServeArgs, Shape};
 pub(crate) use duration::{duration_text, duration_value, parse_bool, parse_duration, parse_size};
 pub(crate) use files::{ReceiveFilesArgs, SendFileArgs};
 pub(crate) use general::{General, Global};
-pub(crate) use groups::{BACKLOG_MAX, ConsumeArgs, GroupsArgs, StartAt};
+pub(crate) use groups::{Action, BACKLOG_MAX, ConsumeArgs, GroupArgs, GroupsArgs, StartAt};
 pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
 pub(crate) use mesh_choice::{admits, with_ticket};
@@ -50,7 +50,7 @@ pub(crate) use mqtt::{MqttArgs, MqttOptions, MqttPlan};
 pub(crate) use operands::{Doubt, NO_MESH, Operands, Payload, Resolved, WithoutPayload, channel_hint};
 pub(crate) use permissions::{CreateArgs, EnrollArgs, ExpelArgs, RightsArgs};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
-pub(crate) use since::parse_since;
+pub(crate) use since::{parse_due, parse_since};
 pub(crate) use store::{ArchiveArgs, Archived, Keep};
 pub(crate) use store_tools::{ChannelFilter, StoreCommand, StoreTarget};
 pub(crate) use web::WebArgs;
@@ -118,6 +118,8 @@ pub(crate) enum Command {
     Consume(ConsumeArgs),
     /// List the consumer groups with their backlogs, workers and dead letters
     Groups(GroupsArgs),
+    /// Pause, reset or delete a consumer group, or list, retry and drop its dead letters
+    Group(GroupArgs),
     /// Store messages on disk and serve history to all members
     Archive(ArchiveArgs),
     /// Inspect, verify, export, purge or back up a message store
@@ -191,6 +193,7 @@ impl Command {
             | Self::Reply(ReplyArgs { mesh, options, .. })
             | Self::Consume(ConsumeArgs { mesh, options, .. })
             | Self::Groups(GroupsArgs { look: LookArgs { mesh, options, .. }, .. })
+            | Self::Group(GroupArgs { look: LookArgs { mesh, options, .. }, .. })
             | Self::Archive(ArchiveArgs { mesh, options, .. })
             | Self::ReceiveFiles(ReceiveFilesArgs { mesh, options, .. })
             | Self::Node(NodeArgs { mesh, options, .. })
@@ -283,6 +286,7 @@ One JSON object per line, events on stdout, commands on stdin:
   {\"cmd\":\"reply\",\"request\":1,\"payload\":\"text\"}  {\"cmd\":\"fail\",\"request\":1,\"reason\":\"text\"}
   {\"cmd\":\"consume\",\"channel\":\"c\",\"group\":\"g\"}  {\"cmd\":\"stop_consuming\",\"group\":\"g\"}
   {\"cmd\":\"ack\",\"job\":1}  {\"cmd\":\"fail\",\"job\":1,\"reason\":\"text\"}  {\"cmd\":\"release\",\"job\":1}
+  {\"cmd\":\"group\",\"action\":\"pause\",\"group\":\"g\"}
   {\"cmd\":\"groups\"}  {\"cmd\":\"members\"}  {\"cmd\":\"stats\"}  {\"cmd\":\"refresh\"}  {\"cmd\":\"leave\"}
   {\"cmd\":\"metadata\",\"payload\":\"out for lunch\"}  {\"cmd\":\"suspend\"}  {\"cmd\":\"resume\"}
   {\"cmd\":\"ban\",\"node\":\"NODE\",\"lasts_ms\":3600000}  {\"cmd\":\"unban\",\"node\":\"NODE\"}  {\"cmd\":\"bans\"}

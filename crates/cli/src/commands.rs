@@ -58,6 +58,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Reply(args) => reply::run(args, settings, stop).await,
         Command::Consume(args) => consume::run(args, settings, stop).await,
         Command::Groups(args) => groups::run(args, settings, stop).await,
+        Command::Group(args) => groups::manage(args, settings, stop).await,
         Command::Archive(args) => archive::run(args, settings, stop).await,
         Command::Store(command) => store::run(command, stop).await,
         Command::SendFile(args) => files::send(args, settings, stop).await,

@@ -23,19 +23,19 @@ pub(crate) struct GroupOptions {
 }
 
 impl GroupOptions {
+    /// Returns the name of the group's channel, or the text of its pattern.
+    pub(crate) fn selection(&self) -> &str {
+        match &self.channels {
+            Channels::One(name) => name.as_str(),
+            Channels::Matching(pattern) => pattern.as_str(),
+            Channels::All => "#",
+        }
+    }
+
     /// Starts the worker.
     pub(crate) fn join(&self, mesh: &Mesh) -> Result<Consumer, GroupError> {
-        let group = Group::new(mesh, &self.name).start(match (self.since, self.start) {
-            (Some(since), _) => Start::Since(since.elapsed().unwrap_or_default()),
-            (None, Some(StartAt::New)) => Start::New,
-            (None, Some(StartAt::Oldest) | None) => Start::Oldest,
-        });
-        let mut group = match &self.channels {
-            Channels::One(name) => group.channel(name.as_str()),
-            Channels::Matching(pattern) => group.matching(pattern.as_str()),
-            // The library has no group for all channels, because they include those of the groups.
-            Channels::All => group.matching("#"),
-        };
+        let mut group =
+            select(Group::new(mesh, &self.name), &self.channels).start(start(self.start, self.since));
         if let Some(jobs) = self.concurrency {
             group = group.concurrency(jobs);
         }
@@ -52,5 +52,23 @@ impl GroupOptions {
             group = group.until_caught_up();
         }
         group.join()
+    }
+}
+
+/// Sets a group's channel or pattern.
+pub(crate) fn select(group: Group, channels: &Channels) -> Group {
+    match channels {
+        Channels::One(name) => group.channel(name.as_str()),
+        Channels::Matching(pattern) => group.matching(pattern.as_str()),
+        // The library has no group for all channels, because they include those of the groups.
+        Channels::All => group.matching("#"),
+    }
+}
+
+pub(crate) fn start(start: Option<StartAt>, since: Option<SystemTime>) -> Start {
+    match (since, start) {
+        (Some(since), _) => Start::Since(since.elapsed().unwrap_or_default()),
+        (None, Some(StartAt::New)) => Start::New,
+        (None, Some(StartAt::Oldest) | None) => Start::Oldest,
     }
 }

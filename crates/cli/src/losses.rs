@@ -19,6 +19,8 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) struct Losses {
     lost: u64,
     incomplete: Option<IncompleteReason>,
+    /// Whether an archive did not answer. It may have supplied the messages since.
+    is_unanswered: bool,
     /// Whether the subscription waits for a key. Its next message shows that nothing was lost.
     awaits_key: bool,
     unprinted: bool,
@@ -39,6 +41,9 @@ impl Losses {
             Incoming::Incomplete(report) if report.reason == IncompleteReason::KeyMissing => {
                 self.awaits_key = true;
             }
+            Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryUnanswered => {
+                self.is_unanswered = true;
+            }
             Incoming::Gap(gap) => self.lost = self.lost.saturating_add(gap.count()),
             Incoming::Lagged(missed) => self.lost = self.lost.saturating_add(*missed),
             Incoming::Incomplete(report) => self.incomplete = Some(report.reason),
@@ -48,6 +53,15 @@ impl Losses {
             self.warned = Some(Instant::now());
             tell(&format!("warning: {incoming}"));
         }
+    }
+
+    pub(crate) const fn is_unanswered(&self) -> bool {
+        self.is_unanswered
+    }
+
+    /// Records that nothing is lost because of the archives that did not answer.
+    pub(crate) const fn note_recovered(&mut self) {
+        self.is_unanswered = false;
     }
 
     /// Records that the process is stopping before all received messages were written.
@@ -65,6 +79,7 @@ impl Losses {
             .awaits_key
             .then_some(IncompleteReason::KeyMissing)
             .or(self.incomplete)
+            .or(self.is_unanswered.then_some(IncompleteReason::HistoryUnanswered))
             .map(|reason| format!("messages may be missing: {reason}"));
         let unprinted =
             self.unprinted.then(|| "stopped before all received messages were written to stdout".to_owned());

@@ -11,6 +11,7 @@ mod args;
 mod commands;
 mod credential;
 mod failure;
+mod group_action;
 mod group_options;
 mod held_notes;
 mod input;

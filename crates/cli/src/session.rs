@@ -94,7 +94,8 @@ pub(crate) async fn visit(
 ) -> Result<Option<Mesh>, Failure> {
     if options.store.is_some() {
         return Err(Failure::usage(
-            "--store is for `archive`, `publish`, `subscribe`, `consume`, `node`, `chat`, `web`, `mqtt` and `receive-files`",
+            "--store is for `archive`, `publish`, `subscribe`, `consume`, `node`, `chat`, `web`, `mqtt` and `receive-files`; \
+             to reach that store, run `archive` with it meanwhile",
         ));
     }
     if options.outbox.is_some() {
@@ -271,6 +272,7 @@ async fn prepare(
     let outbox = outbox.map(|folder| StoreOptions::new(folder).outbox_only());
     match options.store.map(StoreOptions::new).or(outbox) {
         Some(store) => {
+            let store = store.lock_timeout(options.lock_timeout);
             let forgotten = options.forget_archive.into_iter();
             let store = forgotten.fold(store, |store, id| store.forget_archive(id.0));
             let store =

@@ -66,16 +66,25 @@ pub(super) fn default_path() -> Option<PathBuf> {
 
 /// Returns the folder of the default file and the default member files.
 pub(crate) fn config_folder() -> Option<PathBuf> {
+    user_folder("XDG_CONFIG_HOME", ".config")
+}
+
+/// Returns the folder in which commands remember facts between their runs.
+pub(crate) fn state_folder() -> Option<PathBuf> {
+    user_folder("XDG_STATE_HOME", ".local/state")
+}
+
+fn user_folder(variable: &str, default: &str) -> Option<PathBuf> {
     // The XDG Base Directory Specification requires that a relative path be ignored.
     let folder = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let in_home = |path| std::env::home_dir().filter(|home| home.is_absolute()).map(|home| home.join(path));
-    let base = folder("XDG_CONFIG_HOME").or_else(|| {
+    let base = folder(variable).or_else(|| {
         if cfg!(windows) {
             folder("APPDATA")
         } else if cfg!(target_os = "macos") {
             in_home("Library/Application Support")
         } else {
-            in_home(".config")
+            in_home(default)
         }
     });
     Some(base?.join("peerchannel"))

@@ -1,4 +1,4 @@
-//! The options of `consume` and `groups`.
+//! The options of `consume`, `groups` and `group`.
 
 use std::num::NonZeroU8;
 use std::time::{Duration, SystemTime};
@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use peerchannel::ChannelPattern;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::duration::parse_time_limit;
 use super::{LookArgs, MeshOptions, parse_duration, parse_since};
@@ -40,8 +40,8 @@ chooses these values, so quote them.
 
 The first Ctrl-C or SIGTERM lets running jobs finish and saves the progress; a second one kills them. A
 command that exits with an error during the shutdown uses up no attempt.
-Failures, dead letters and lost messages are reported on stderr. Exits 1 if messages were lost or progress
-was not saved; dead letters do not change the exit status.
+Failures, dead letters and lost messages are reported on stderr. Exits 1 if messages were missing or progress
+was not saved; dead letters, and jobs that are purged while it runs, do not change the exit status.
 
 Examples:
   peerchannel consume shop --channel orders --group billing --command ./bill --password-file shop.pass
@@ -88,8 +88,8 @@ pub(crate) struct ConsumeArgs {
     /// Kill a command that runs longer than this, which fails the attempt; default: no limit
     #[arg(long, value_name = "TIME", value_parser = parse_time_limit)]
     pub(crate) timeout: Option<Duration>,
-    /// Exit once the group has finished every message; with status 1 if interrupted before, or if no member
-    /// is found within 30 s
+    /// Exit once the group has finished every message, including retries but not those with a later --due; with
+    /// status 1 if interrupted before, if the group is paused, or if no member is found within 30 s
     #[arg(long)]
     pub(crate) until_caught_up: bool,
     /// Print a JSON line for each finished attempt; the command's stdout then goes to stderr
@@ -125,12 +125,79 @@ pub(crate) enum StartAt {
 Shows each group as of its last saved progress. The backlog includes the messages that are running or wait
 for a retry. It is counted by reading the messages, and `+` marks a count that is incomplete.
 
-Example:
-  peerchannel groups shop --password-file shop.pass")]
+Examples:
+  peerchannel groups shop --password-file shop.pass
+  peerchannel groups shop --watch 30s --metrics 127.0.0.1:9464 --password-file shop.pass")]
 pub(crate) struct GroupsArgs {
     #[command(flatten)]
     pub(crate) look: LookArgs,
     /// Stop counting a group's backlog at N messages
     #[arg(long, value_name = "N", default_value_t = BACKLOG_MAX)]
     pub(crate) backlog_max: u64,
+    /// Keep running, and read the groups again after each such pause; with --metrics, for monitoring
+    #[arg(long, value_name = "TIME", value_parser = parse_time_limit)]
+    pub(crate) watch: Option<Duration>,
+}
+
+/// Arguments of `group`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The group need not have a running worker. A change is confirmed once an archive has stored it.
+
+Examples:
+  peerchannel group pause shop --group billing --password-file shop.pass
+  peerchannel group dead-letters shop --group billing --password-file shop.pass
+  peerchannel group retry shop --group billing --all --password-file shop.pass
+  peerchannel group reset shop --group billing --since 2h --password-file shop.pass")]
+pub(crate) struct GroupArgs {
+    /// What to do
+    pub(crate) action: Action,
+    /// The group's name
+    #[arg(long, value_name = "G", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) group: String,
+    /// The group's channel, if several groups have its name
+    #[arg(long, value_name = "C")]
+    pub(crate) channel: Option<String>,
+    /// The group's pattern, if several groups have its name
+    #[arg(long = "match", value_name = "PATTERN", conflicts_with = "channel")]
+    pub(crate) pattern: Option<ChannelPattern>,
+    /// With reset: where the group starts again
+    #[arg(long, value_name = "WHERE")]
+    pub(crate) start: Option<StartAt>,
+    /// With reset: start again with the messages published since then: an age such as 2h, or a date or time
+    #[arg(long, value_name = "WHEN", value_parser = parse_since)]
+    pub(crate) since: Option<SystemTime>,
+    /// With dead-letters: list the oldest N, by default 100. With show: count at most N jobs, by default 100000
+    #[arg(long, value_name = "N")]
+    pub(crate) limit: Option<usize>,
+    /// With retry and drop: all dead letters
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// With retry and drop: one dead letter, as dead-letters names it (repeatable)
+    #[arg(long = "letter", value_name = "NAME")]
+    pub(crate) letters: Vec<String>,
+    #[command(flatten)]
+    pub(crate) look: LookArgs,
+}
+
+/// The first argument of `group`, and the field `action` in `node --json`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Action {
+    /// Show the group's backlog, workers and counters
+    Show,
+    /// Start no further jobs, also after a restart
+    Pause,
+    /// End a pause
+    Resume,
+    /// Run every message from --start or --since on, and skip earlier ones
+    Reset,
+    /// Delete the progress and drop the dead letters, once all workers have stopped
+    Delete,
+    /// List the dead letters
+    DeadLetters,
+    /// Send dead letters back to the group
+    Retry,
+    /// Take dead letters off the list
+    Drop,
 }

@@ -39,6 +39,10 @@ pub(crate) struct MeshOptions {
     #[arg(skip)]
     #[serde(skip)]
     pub(crate) default_name: Option<&'static str>,
+    /// How long the command waits for a store that another process is using.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) lock_timeout: Duration,
     /// UDP address to listen on, such as :4555 or localhost:4555; default: a random port on all interfaces
     #[arg(long, value_name = "ADDR:PORT", help_heading = MESH, value_parser = parse_address)]
     pub(crate) listen: Option<SocketAddr>,

@@ -61,6 +61,10 @@ pub(crate) struct PublishArgs {
     /// Give the message an id of up to 128 bytes (107 with lines on stdin), so that a retry counts once
     #[arg(long, value_name = "ID", value_parser = parse_id, conflicts_with_all = ["hops", "volatile"])]
     pub(crate) id: Option<String>,
+    /// Let consumer groups start the job only then: a delay such as 10m, or a date or time such as
+    /// 2027-01-31T14:30, in UTC unless an offset such as +01:00 follows. Subscribers get it at once
+    #[arg(long, value_name = "WHEN", value_parser = super::parse_due, conflicts_with_all = ["hops", "volatile"])]
+    pub(crate) due: Option<SystemTime>,
     /// Send at the lowest priority
     #[arg(long, conflicts_with_all = ["hops", "volatile"])]
     pub(crate) background: bool,
@@ -70,7 +74,7 @@ pub(crate) struct PublishArgs {
     /// Wait until K archives have synced the messages to disk
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=16), conflicts_with_all = ["hops", "volatile"])]
     pub(crate) stored: Option<u8>,
-    /// How long to wait for the first neighbor, and for each acknowledgement
+    /// How long to wait for an outbox that is in use, for the first neighbor, and for each acknowledgement
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -86,8 +90,8 @@ several can match. --json prints the events `message`, `gap`, `lagged` and `inco
 --raw prints only payloads, byte for byte, each followed by a newline; with --count 1, nothing is added.
 
 A slow reader catches up from this node's retention (64 MiB). Publishers wait for it while it reads
-64 KiB/s, and for 10 s if it stalls. Any loss, and an unanswered history request, is reported on stderr
-and makes the exit status 1.
+64 KiB/s, and for 10 s if it stalls. Any loss, and a history request that stays unanswered, is reported
+on stderr and makes the exit status 1.
 
 Examples:
   peerchannel sub kitchen --channel chat --channel news --history 50 --password-file kitchen.pass

@@ -1,4 +1,4 @@
-//! Parsing of `--since`: an age, a date, or a date and time.
+//! Parsing of `--since` and `--due`: a duration, a date, or a date and time.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,6 +13,15 @@ const EXPECTED: &str = "expected an age such as 90s, 2h or 7d, a date such as 20
 /// Parses a past point in time. A date or time without an offset is in UTC.
 pub(crate) fn parse_since(text: &str) -> Result<SystemTime, String> {
     resolve(text, SystemTime::now())
+}
+
+/// Parses a delay from now, or a point in time. A past one is valid, so that a command can be repeated.
+pub(crate) fn parse_due(text: &str) -> Result<SystemTime, String> {
+    let time = match parse_age(text) {
+        Ok(delay) => SystemTime::now().checked_add(delay),
+        Err(_) => parse_date(text).ok().or_else(|| parse_date_time(text)),
+    };
+    time.ok_or_else(|| EXPECTED.replace("an age", "a delay"))
 }
 
 fn resolve(text: &str, now: SystemTime) -> Result<SystemTime, String> {

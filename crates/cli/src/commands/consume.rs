@@ -1,5 +1,6 @@
 //! `consume`: a worker of a consumer group, which runs a command for each job.
 
+mod archive_mark;
 mod runner;
 mod variables;
 
@@ -11,6 +12,7 @@ use peerchannel::{ChannelName, Channels, Mesh};
 use peerchannel_work::{Consumer, ConsumerEvent, GroupError};
 use tokio::task::JoinSet;
 
+use self::archive_mark::ArchiveMark;
 use self::runner::Runner;
 use super::shell::ShellCommand;
 use crate::args::{ConsumeArgs, Settings};
@@ -21,10 +23,18 @@ use crate::losses::Losses;
 use crate::output::{Lines, tell};
 use crate::session;
 use crate::signals::{Stop, note_running};
+use crate::tuning::Tuned;
 use crate::watch::{ALONE_TIME, no_member_text, still_alone, watch};
 
 /// How long `--until-caught-up` waits for a first neighbor, as in `subscribe`.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a worker that is an archive waits for other members, which may have newer progress, before it starts
+/// alone. Most meshes are found within a second.
+const ALONE_AFTER: Duration = Duration::from_secs(3);
+
+/// How long a worker whose group has used an archive waits for one to appear among the members (a guess).
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the exit may be delayed by reading the group's status for a note (a guess).
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,12 +51,26 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     let interrupted = || {
         if group.until_caught_up { Err(Failure::runtime("interrupted before catching up")) } else { Ok(()) }
     };
-    let Some(mesh) = session::join(args.mesh.as_deref(), args.options.clone(), settings, &mut stop).await?
-    else {
+    let complete = settings.complete(args.options.clone());
+    let mut options = args.options.clone();
+    if complete.store.is_some() && complete.outbox.is_none() {
+        options.tuning.splice(0..0, "standalone=true".parse::<Tuned>());
+    }
+    let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return interrupted();
     };
     // Only the first subscription to events has those since the join, and the group subscribes too.
-    let events = mesh.events();
+    let mut watching = std::pin::pin!(watch(&mesh, mesh.events(), member_timeout(&mesh, &group)));
+    let mark = ArchiveMark::of(&mesh, &complete, &group);
+    let ready = tokio::select! {
+        ready = prepare(&mesh, &group, &mark) => ready,
+        failure = &mut watching => Err(failure),
+        () = stop.requested() => interrupted(),
+    };
+    if ready.is_err() {
+        session::leave(&mesh).await;
+        return ready;
+    }
     let consumer = match group.join(&mesh) {
         Ok(consumer) => consumer,
         Err(error) => {
@@ -65,15 +89,17 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     };
     let mut worker =
         Worker { consumer, runner: Arc::new(runner), running: JoinSet::new(), losses: Losses::unthrottled() };
-    let member_timeout = group.until_caught_up.then_some(MEMBER_TIMEOUT);
     let ended = tokio::select! {
         () = worker.work() => Ok(()),
         () = stop.requested() => interrupted(),
-        failure = watch(&mesh, events, member_timeout) => Err(failure),
+        failure = &mut watching => Err(failure),
         // Further commands would fail on their first write, and their messages would become dead letters.
         () = lines.closed() => Err(Failure::runtime("stdout was closed")),
-        never = advise(&mesh, &group.channels) => match never {},
+        never = advise(&mesh, &group, &mark) => match never {},
     };
+    if mesh.has_archive_for(&group.channels) {
+        mark.set();
+    }
     let has_caught_up = group.until_caught_up && ended.is_ok();
     let stats = worker.consumer.stats();
     let has_run_jobs = stats.acknowledged > 0 || stats.failed > 0;
@@ -95,6 +121,32 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     }
     drop(lines);
     written.wait().await.and(finished).and(ended)
+}
+
+fn member_timeout(mesh: &Mesh, group: &GroupOptions) -> Option<Duration> {
+    (group.until_caught_up && !mesh.is_standalone()).then_some(MEMBER_TIMEOUT)
+}
+
+/// Waits for the members and the archive without which the worker would take the group for an older or a new one.
+async fn prepare(mesh: &Mesh, group: &GroupOptions, mark: &ArchiveMark) -> Result<(), Failure> {
+    if mesh.is_standalone() {
+        let _ = tokio::time::timeout(ALONE_AFTER, mesh.wait_members()).await;
+        if tokio::time::timeout(ALONE_AFTER, mesh.flush_outbox()).await.is_err() && !mesh.is_online() {
+            tell("warning: messages in the store's outbox become jobs only once another member is running");
+        }
+    } else if group.until_caught_up
+        && let Err(failure) = mark.check_unset()
+    {
+        mesh.wait_members().await?;
+        let began = tokio::time::Instant::now();
+        while !mesh.has_archive_for(&group.channels) {
+            if began.elapsed() > ARCHIVE_TIMEOUT {
+                return Err(failure);
+            }
+            tokio::time::sleep(ARCHIVE_TIMEOUT / 100).await;
+        }
+    }
+    Ok(())
 }
 
 fn group_options(args: &ConsumeArgs) -> Result<GroupOptions, Failure> {
@@ -129,13 +181,18 @@ fn invalid_option(error: &GroupError, group: &GroupOptions) -> Failure {
 }
 
 /// Prints notes that explain why no jobs arrive, or why they are not durable.
-async fn advise(mesh: &Mesh, channels: &Channels) -> std::convert::Infallible {
+async fn advise(mesh: &Mesh, group: &GroupOptions, mark: &ArchiveMark) -> std::convert::Infallible {
     let alone = async {
         still_alone(mesh).await;
         tell(&format!("note: {}", no_member_text(mesh, ALONE_TIME).await));
     };
     let unarchived = async {
-        if mesh.wait_members().await.is_ok() && !mesh.has_archive_for(channels) {
+        if mesh.wait_members().await.is_err() {
+            return;
+        }
+        if mesh.has_archive_for(&group.channels) {
+            mark.set();
+        } else {
             tell(
                 "note: no archive keeps this channel, so its messages exist only in the members' memory; the \
                  `archive` command stores them",
@@ -148,11 +205,8 @@ async fn advise(mesh: &Mesh, channels: &Channels) -> std::convert::Infallible {
 
 /// Prints a note if a group that has caught up has never finished a message, as with a misspelled channel.
 async fn note_if_no_messages(mesh: &Mesh, group: &GroupOptions) {
-    let (selection, is_pattern) = match &group.channels {
-        Channels::One(name) => (name.as_str(), false),
-        Channels::Matching(pattern) => (pattern.as_str(), true),
-        Channels::All => ("#", true),
-    };
+    let selection = group.selection();
+    let is_pattern = !matches!(group.channels, Channels::One(_));
     let Ok(groups) = peerchannel_work::groups(mesh, 0).await else { return };
     let has_finished_any = groups.iter().any(|status| {
         (status.name == group.name && status.channel == selection && status.is_pattern == is_pattern)
@@ -202,6 +256,8 @@ impl Worker {
         self.work().await;
         let detail = closed.as_ref().err().map(ToString::to_string);
         self.runner.print(&GroupLine::stopped(None, &self.runner.group, self.consumer.stats(), detail)).await;
+        // The group's cursor skips nothing that a missing archive has, and `close` reports if it did not catch up.
+        self.losses.note_recovered();
         closed.map_err(|error| Failure::runtime(error.to_string())).and(self.losses.verdict())
     }
 }

@@ -321,6 +321,10 @@ impl Node {
                 let list = workers::list_groups(self.mesh.clone(), backlog_max, reference.clone());
                 self.spawn_query(reference, list).await?;
             }
+            Command::Group(action) => {
+                let answer = workers::manage_group(self.mesh.clone(), action, reference.clone());
+                self.spawn_query(reference, answer).await?;
+            }
             Command::Permission(command) => {
                 let run = command.run(self.mesh.clone(), self.lines.clone(), reference.clone());
                 self.spawn_query(reference, run).await?;

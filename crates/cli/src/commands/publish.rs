@@ -3,6 +3,7 @@
 
 mod outbox;
 mod template;
+mod turns;
 
 use std::collections::VecDeque;
 use std::io::IsTerminal as _;
@@ -17,7 +18,9 @@ use peerchannel::{Channel, Mesh, Priority, PublishError, Published, Reached};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use self::outbox::Drain;
 use self::template::Template;
+use self::turns::Turns;
 use crate::args::{Archived, Doubt, PublishArgs, Resolved, Settings, WithoutPayload};
 use crate::failure::Failure;
 use crate::input::{self, InputLine, unread};
@@ -74,12 +77,18 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
         args.options.require_archive = options.require_archive;
         args.options.require_archive.push(Archived(Channels::One(channel.clone())));
     }
+    if options.outbox.is_some() {
+        args.options.lock_timeout = args.timeout;
+    }
+    let turns = Turns::new(options.outbox);
+    let waiting = turns.wait();
     let Some(mesh) =
         session::join_as(peerchannel::Role::Transient, name.as_deref(), args.options, settings, &mut stop)
             .await?
     else {
         return Err(Failure::runtime("stopped before anything was published"));
     };
+    drop(waiting);
     // After the join, the other end of a pipe has had time to write.
     if doubt == Some(Doubt::MayBeMesh) {
         unread::warn_if_piped();
@@ -95,7 +104,7 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
     };
     let stored = args.stored.map(usize::from);
     if has_store && lane == Lane::Reliable && stored.is_none() && !args.delivered {
-        return outbox::run(&mesh, &channel, (source, &template), args.timeout, flag, stop).await;
+        return outbox::run(&mesh, &channel, (source, &template), (args.timeout, &turns), flag, stop).await;
     }
     let (events, later_events) = (mesh.events(), mesh.events());
     let inherited = outbox::waiting(&mesh).await.unwrap_or_default();
@@ -121,7 +130,8 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
     ledger.settle();
     if has_store && why.is_none() {
         // Best effort: the next run retries whatever remains in the outbox.
-        let _ = timeout(args.timeout, mesh.flush_outbox()).await;
+        let drain = Drain { mesh: &mesh, time_limit: args.timeout, others: Some((inherited, &turns)) };
+        let _ = timeout(args.timeout, drain.run(ledger.last.as_ref())).await;
     }
     let kept = outbox::waiting(&mesh).await.unwrap_or_default();
     let mut awaited = outbox::awaited(&mesh);

@@ -31,6 +31,9 @@ const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_i
 /// How long `--until-caught-up` without `--timeout` waits for a first neighbor; the default of `publish`.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long the exit may be delayed by a round of catch-up that is about to end (a guess).
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Prints messages until `--count` is reached, `--until-caught-up` is satisfied, `--timeout` expires or a
 /// signal arrives.
 pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
@@ -84,6 +87,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
             read = printer.print() => read?,
             () = after(&mesh, args.timeout) => timed_out = true,
         }
+        printer.await_recovery(&mesh, &selections).await;
         printer.finish().await
     };
     let watching = async {
@@ -107,12 +111,18 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
             Err(_) => printer.losses.note_unprinted(),
         }
     }
+    if printer.subscription.has_recovered() {
+        printer.losses.note_recovered();
+    }
     let (printed, complete) = (printer.printed, printer.losses.verdict());
     // With a cursor or a start time, having nothing to read is routine.
     let reads_all = printer.checkpoint.is_none() && matches!(start, Some(Start::Last(1..) | Start::Latest));
     let has_caught_up = read.is_ok() && refused.is_none() && !timed_out && !stopped && goal.is_catching_up;
     if printed == 0 && reads_all && has_caught_up && !args.patterns.is_empty() {
         tell("note: no message in the history matches --match, whose wildcards are + and #");
+    }
+    if has_caught_up && complete.is_ok() && !has_archive(&mesh, &selections) {
+        tell("note: no archive was found, so only the messages in the members' memory were read");
     }
     drop((lines, printer));
     // The node also commits what arrives after --count or --timeout. A skipped retry counts as read.
@@ -135,6 +145,10 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         Ok(()) if stopped => goal.check(printed, Cutoff::Signal).and(complete),
         Ok(()) => complete,
     }
+}
+
+fn has_archive(mesh: &Mesh, selections: &[Selection]) -> bool {
+    selections.iter().any(|selection| mesh.has_archive_for(&selection.channels()))
 }
 
 /// The values of `--count` and `--until-caught-up`.
@@ -246,6 +260,16 @@ impl Printer {
             self.printed += u64::from(matches!(incoming, Incoming::Message(_)));
             self.losses.note(&incoming);
             self.unwritten = self.format.bytes(incoming);
+        }
+    }
+
+    /// Gives an archive that has answered late a moment to confirm that nothing else is missing.
+    async fn await_recovery(&mut self, mesh: &Mesh, selections: &[Selection]) {
+        if self.losses.is_unanswered() && !self.goal.is_catching_up && has_archive(mesh, selections) {
+            let began = tokio::time::Instant::now();
+            while !self.subscription.has_recovered() && began.elapsed() < RECOVERY_TIMEOUT {
+                tokio::time::sleep(RECOVERY_TIMEOUT / 100).await;
+            }
         }
     }
 

@@ -1,13 +1,16 @@
 //! The JSON lines about consumer groups and their jobs.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::num::NonZeroU64;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel::Incoming;
-use peerchannel_work::{ConsumerEvent, ConsumerStats, GroupStatus, Job};
+use peerchannel_work::{ConsumerEvent, ConsumerStats, DeadLetter, DeadLetters, GroupStatus, Job};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::{Attributes, Body, is_false, millis, text_of};
+use crate::args::Action;
+use crate::group_action::{Answer, GroupAction};
 
 /// One line on stdout about a consumer group.
 #[derive(Debug, Serialize)]
@@ -58,6 +61,46 @@ pub(crate) enum GroupLine {
         reference: Option<Value>,
         groups: Vec<GroupEntry>,
     },
+    /// A change to a group is stored. With dead letters, `count` were affected and `left` remain.
+    GroupChanged {
+        #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
+        reference: Option<Value>,
+        group: String,
+        action: Action,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        count: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        left: Option<u64>,
+    },
+    /// The oldest of a group's `total` dead letters.
+    DeadLetters {
+        #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
+        reference: Option<Value>,
+        group: String,
+        total: u64,
+        letters: Vec<LetterEntry>,
+    },
+}
+
+/// One letter in the list of a `dead_letters` event.
+#[derive(Debug, Serialize)]
+pub(crate) struct LetterEntry {
+    letter: String,
+    detail: String,
+    attempts: u32,
+    failed: u64,
+    can_retry: bool,
+    channel: String,
+    from: String,
+    epoch: u64,
+    seq: u64,
+    published: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(flatten)]
+    attributes: Attributes,
+    #[serde(flatten)]
+    body: Body,
 }
 
 /// The fields that describe one attempt at a message.
@@ -87,6 +130,12 @@ pub(crate) struct GroupEntry {
     pattern: bool,
     backlog: u64,
     backlog_exact: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scheduled: Option<NonZeroU64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    oldest_age_ms: Option<NonZeroU64>,
+    #[serde(skip_serializing_if = "is_false")]
+    paused: bool,
     workers: Vec<WorkerEntry>,
     acknowledged: u64,
     retries: u64,
@@ -147,6 +196,25 @@ impl GroupLine {
         Self::Groups { reference, groups: groups.into_iter().map(GroupEntry::new).collect() }
     }
 
+    pub(crate) fn answer(reference: Option<Value>, request: &GroupAction, answer: Answer) -> Self {
+        let (group, action) = (request.name.clone(), request.action);
+        match answer {
+            Answer::Status(status) => Self::groups(reference, vec![status]),
+            Answer::Changed => Self::GroupChanged { reference, group, action, count: None, left: None },
+            Answer::Removed(removed) => Self::GroupChanged {
+                reference,
+                group,
+                action,
+                count: Some(removed.count),
+                left: Some(removed.left),
+            },
+            Answer::Letters(DeadLetters { letters, total, .. }) => {
+                let letters = letters.into_iter().map(LetterEntry::new).collect();
+                Self::DeadLetters { reference, group, total, letters }
+            }
+        }
+    }
+
     /// Serializes the line, without a trailing newline.
     pub(crate) fn text(&self) -> String {
         text_of(self)
@@ -162,12 +230,40 @@ impl Attempt {
             name: job.name.as_str().to_owned(),
             epoch: job.epoch.get(),
             seq: job.sequence.get(),
-            published: millis(job.published.duration_since(UNIX_EPOCH).unwrap_or_default()),
+            published: unix_ms(job.published),
             number: job.attempt,
-            key: (!job.key.is_empty()).then(|| String::from_utf8_lossy(&job.key).into_owned()),
+            key: key_text(&job.key),
             attributes: Attributes::new(job.id.as_deref(), &job.headers),
         }
     }
+}
+
+impl LetterEntry {
+    fn new(letter: DeadLetter) -> Self {
+        Self {
+            attempts: letter.attempts,
+            failed: unix_ms(letter.failed),
+            can_retry: letter.can_retry,
+            channel: letter.channel.as_str().to_owned(),
+            from: letter.from.to_string(),
+            epoch: letter.epoch.get(),
+            seq: letter.sequence.get(),
+            published: unix_ms(letter.published),
+            key: key_text(&letter.key),
+            attributes: Attributes::new(letter.id.as_deref(), &letter.headers),
+            body: Body::new(&letter.payload),
+            letter: letter.letter,
+            detail: letter.reason,
+        }
+    }
+}
+
+fn unix_ms(time: SystemTime) -> u64 {
+    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+fn key_text(key: &[u8]) -> Option<String> {
+    (!key.is_empty()).then(|| String::from_utf8_lossy(key).into_owned())
 }
 
 impl GroupEntry {
@@ -185,6 +281,9 @@ impl GroupEntry {
             pattern: status.is_pattern,
             backlog: status.backlog.messages,
             backlog_exact: status.backlog.is_exact,
+            scheduled: NonZeroU64::new(status.backlog.scheduled),
+            oldest_age_ms: NonZeroU64::new(millis(status.backlog.oldest_age)),
+            paused: status.is_paused,
             acknowledged: status.acknowledged,
             retries: status.retries,
             dead_letters: status.dead_letters,
@@ -197,7 +296,7 @@ impl GroupEntry {
 #[cfg(test)]
 impl GroupLine {
     /// The number of variants.
-    pub(super) const KINDS: usize = 7;
+    pub(super) const KINDS: usize = 9;
 
     /// Returns samples with every field of every variant, for the comparison with docs/json.md.
     pub(super) fn samples() -> Vec<Self> {
@@ -216,8 +315,38 @@ impl GroupLine {
             key: Some(text()),
             attributes: Attributes::new(Some("x"), &headers),
         };
-        let entry = GroupEntry { pattern: true, ..GroupEntry::default() };
+        let entry = GroupEntry {
+            pattern: true,
+            paused: true,
+            scheduled: Some(NonZeroU64::MIN),
+            oldest_age_ms: Some(NonZeroU64::MIN),
+            ..GroupEntry::default()
+        };
+        let letter = |payload: &[u8]| LetterEntry {
+            letter: text(),
+            detail: text(),
+            attempts: 1,
+            failed: 1,
+            can_retry: true,
+            channel: text(),
+            from: text(),
+            epoch: 1,
+            seq: 1,
+            published: 1,
+            key: Some(text()),
+            attributes: Attributes::new(Some("x"), &headers),
+            body: Body::new(payload),
+        };
+        let letters = vec![letter(b"x"), letter(b"\xff")];
         vec![
+            Self::DeadLetters { reference: reference(), group: text(), total: 1, letters },
+            Self::GroupChanged {
+                reference: reference(),
+                group: text(),
+                action: Action::Drop,
+                count: Some(1),
+                left: Some(1),
+            },
             Self::Job { job: 1, attempt: attempt(), body: Body::new(b"x") },
             Self::Job { job: 1, attempt: attempt(), body: Body::new(b"\xff") },
             Self::JobFinished { attempt: attempt(), acknowledged: false, lasted_ms: 1, detail: Some(text()) },

@@ -1,6 +1,7 @@
 //! End-to-end tests of the commands `consume` and `groups`.
 
 mod full;
+mod operations;
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt as _;

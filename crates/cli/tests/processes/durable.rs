@@ -232,3 +232,56 @@ async fn kill_archives_under_load(kills: u64) {
         (0..LANES).map(|number| lane(place.clone(), number, kills / LANES)).collect();
     lanes.join_all().await;
 }
+
+#[test]
+fn runs_that_overlap_on_one_outbox_take_turns() {
+    let place = Place::open();
+    std::thread::scope(|scope| {
+        for _ in 0..5 {
+            scope.spawn(|| {
+                succeeds(ran(&place, NO_SEED, "publish m x --channel c --outbox outbox --timeout 8s", ""))
+            });
+        }
+    });
+    let (_archive, at) = archive(&place, NO_SEED, "archive");
+    assert!(
+        succeeds(ran(&place, &at, "publish m --channel c --outbox outbox", "")).contains("5 from the outbox")
+    );
+}
+
+#[test]
+fn publish_does_not_wait_for_the_archive_of_another_channel() {
+    let place = Place::open();
+    let member = place.node("member", &[]);
+    let at = member.addr();
+    let folder = place.path("archive");
+    let archive =
+        place.node_with("archive", &[&at], &["--store", folder.to_str().unwrap(), "--keep", "kept"]);
+    succeeds(ran(&place, &at, "publish m 1 --channel kept --outbox outbox --stored 1", ""));
+    archive.crash();
+    succeeds(ran(&place, &at, "publish m 2 --channel kept --outbox outbox --timeout 1s", ""));
+    // Its timeout exceeds the time that the command is given.
+    let other = succeeds(ran(&place, &at, "publish m 3 --channel other --outbox outbox --timeout 1h", ""));
+    assert!(other.contains("the outbox holds 1,"), "{other}");
+}
+
+#[test]
+fn subscriber_that_starts_before_its_archive_succeeds_once_nothing_is_missing() {
+    let place = Place::open();
+    let member = place.node("member", &[]);
+    let at = member.addr();
+    let (first, _) = archive(&place, &at, "archive");
+    succeeds(ran(&place, &at, "publish m --channel c --stored 1", "1\n2\n"));
+    succeeds(ran(&place, &at, "subscribe m --channel c --history 9 --cursor place --count 1", ""));
+    first.crash();
+    member.crash();
+
+    let member = place.node("member", &[]);
+    let at = member.addr();
+    let words = ["subscribe", "m", "--channel", "c", "--cursor", "place", "--count", "1", "--json"];
+    let mut subscriber = Proc::start("subscriber", command(&place, &at, &words));
+    subscriber.wait("incomplete", ONLINE);
+    let _second = archive(&place, &at, "archive");
+    assert_eq!(subscriber.wait_end(ONLINE * 3).0.code(), Some(0), "{}", subscriber.stderr());
+    assert_eq!(subscriber.all("message")[0]["payload"], "2");
+}

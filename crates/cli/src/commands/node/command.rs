@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 use super::filter::Rule;
 use super::permissions::PermissionCommand;
 use crate::commands::subscribe::Start;
+use crate::group_action::GroupAction;
 use crate::group_options::GroupOptions;
 use crate::job_result::JobResult;
 
@@ -49,6 +50,7 @@ pub(super) enum Command {
     Groups {
         backlog_max: u64,
     },
+    Group(GroupAction),
     Direct {
         to: NodeId,
         payload: Vec<u8>,
@@ -136,8 +138,8 @@ impl Request {
             written::parse(Value::Object(object))
         } else {
             Err("no \"cmd\": use one of publish, subscribe, unsubscribe, direct, request, serve, \
-                 stop_serving, reply, fail, consume, stop_consuming, ack, groups, members, stats, filter, \
-                 metadata, suspend, resume, ban, unban, bans, invite, expel, expulsions, refresh, leave"
+                 stop_serving, reply, fail, consume, stop_consuming, ack, release, groups, group, members, stats, \
+                 filter, metadata, suspend, resume, ban, unban, bans, invite, expel, expulsions, refresh, leave"
                 .to_owned())
         };
         match parsed {

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
+use crate::group_action::GroupAction;
 use crate::group_options::GroupOptions;
 use crate::job_result::JobResult;
 use crate::json::{GroupLine, Line};
@@ -153,6 +154,18 @@ pub(super) async fn list_groups(mesh: Mesh, backlog_max: u64, reference: Option<
         Ok(groups) => GroupLine::groups(reference, groups).text(),
         Err(error @ GroupError::Left) => Line::error(reference, "left", &error).text(),
         Err(error) => Line::error(reference, "groups", &error).text(),
+    }
+}
+
+/// Returns the line that answers the `group` command.
+pub(super) async fn manage_group(mesh: Mesh, action: GroupAction, reference: Option<Value>) -> String {
+    match action.run(&mesh).await {
+        Ok(answer) => GroupLine::answer(reference, &action, answer).text(),
+        Err(error @ GroupError::Left) => Line::error(reference, "left", &error).text(),
+        Err(error @ GroupError::Forbidden(_)) => {
+            Line::error_because(reference, "group", "forbidden", &error).text()
+        }
+        Err(error) => Line::error(reference, "group", &error).text(),
     }
 }
 

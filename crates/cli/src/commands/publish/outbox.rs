@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use peerchannel::{Channel, Events, Mesh, MeshEvent, Published};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{Lane, Source, TOO_LARGE_HINT, Template, count, publish};
+use super::{Lane, Source, TOO_LARGE_HINT, Template, Turns, count, is_acknowledged, publish};
 use crate::failure::Failure;
 use crate::input::InputLine;
 use crate::output::say;
@@ -20,13 +20,19 @@ use crate::watch::watch_quietly;
 /// that it can count the message as accepted.
 const STOP_GRACE: Duration = Duration::from_secs(1);
 
+/// Interval at which the size of the outbox is checked.
+const DRAIN_POLL: Duration = Duration::from_millis(100);
+
+/// Time without progress after which the outbox is taken to wait for a member that is down (a guess).
+const STALL_TIME: Duration = Duration::from_secs(1);
+
 /// Publishes the input to the outbox, then sends the stored messages until the outbox is empty or stops
 /// shrinking. `flag` is the option that named the folder.
 pub(super) async fn run(
     mesh: &Mesh,
     channel: &Channel,
     input: (Source, &Template),
-    time_limit: Duration,
+    (time_limit, turns): (Duration, &Turns),
     flag: &str,
     mut stop: Stop,
 ) -> Result<(), Failure> {
@@ -36,7 +42,8 @@ pub(super) async fn run(
     let mut stop_input = stop.clone();
     let work = async {
         let last = accept((mesh, channel), input, (time_limit, &mut stop_input), &mut accepted).await?;
-        let is_drained = drain(mesh, time_limit).await?;
+        let drain = Drain { mesh, time_limit, others: Some((inherited, turns)) };
+        let is_drained = drain.run(last.as_ref()).await?;
         let Some(value) = last.filter(|_| is_drained && is_keyed) else { return Ok(is_drained) };
         // A value that lost to an earlier one goes through the outbox again.
         if !matches!(timeout(time_limit, value.committed()).await, Ok(Ok(()))) {
@@ -44,7 +51,7 @@ pub(super) async fn run(
                 "no member confirmed the value's date within {time_limit:?}"
             )));
         }
-        drain(mesh, time_limit).await
+        drain.run(Some(&value)).await
     };
     let result = tokio::select! {
         result = work => result,
@@ -104,7 +111,7 @@ pub(super) async fn send_all(
     time_limit: Duration,
     flag: &str,
 ) -> Result<(), Failure> {
-    let is_drained = drain(mesh, time_limit).await?;
+    let is_drained = Drain { mesh, time_limit, others: None }.run(None).await?;
     let events: Vec<_> = std::iter::from_fn(|| events.try_next()).collect();
     check_intact(&events)?;
     check_permitted(&events, flag)?;
@@ -166,17 +173,41 @@ fn check_intact(events: &[MeshEvent]) -> Result<(), Failure> {
         .map_or(Ok(()), |event| Err(Failure::runtime(format!("{event}; earlier messages may be lost"))))
 }
 
-/// Sends the outbox's messages until the outbox is empty, or has not shrunk for `time_limit`. Returns whether
-/// it was emptied.
-async fn drain(mesh: &Mesh, time_limit: Duration) -> Result<bool, Failure> {
-    let mut before = waiting(mesh).await?;
-    while timeout(time_limit, mesh.flush_outbox()).await.is_err() {
-        let left = waiting(mesh).await?;
-        if left >= std::mem::replace(&mut before, left) {
-            return Ok(false);
+/// The wait for the outbox to empty.
+pub(super) struct Drain<'a> {
+    pub(super) mesh: &'a Mesh,
+    pub(super) time_limit: Duration,
+    /// If the run may leave messages to a later one: the number that it found, and the runs that wait.
+    pub(super) others: Option<(u64, &'a Turns)>,
+}
+
+impl Drain<'_> {
+    /// Waits until the outbox is empty or has not shrunk for the time limit, or until waiting is of no use to the
+    /// run whose last message is `own`. Returns whether it was emptied.
+    pub(super) async fn run(&self, own: Option<&Published>) -> Result<bool, Failure> {
+        let mut before = waiting(self.mesh).await?;
+        let mut shrank = Instant::now();
+        let mut flushed = std::pin::pin!(self.mesh.flush_outbox());
+        while timeout(DRAIN_POLL.min(self.time_limit), &mut flushed).await.is_err() {
+            let left = waiting(self.mesh).await?;
+            if left < std::mem::replace(&mut before, left) {
+                shrank = Instant::now();
+            }
+            if shrank.elapsed() >= self.time_limit {
+                return Ok(false);
+            }
+            let Some((inherited, turns)) = self.others else { continue };
+            let is_sent = left <= inherited && own.is_some_and(|own| is_acknowledged(own, None));
+            let is_stalled = shrank.elapsed() >= STALL_TIME;
+            if is_sent && is_stalled && !self.mesh.awaited_archives().is_empty() {
+                return Ok(false);
+            }
+            if (is_stalled || !self.mesh.is_online()) && turns.is_another_waiting() {
+                return Ok(false);
+            }
         }
+        Ok(true)
     }
-    Ok(true)
 }
 
 /// Returns one line of text for each archive whose confirmation the outbox is still waiting for.

@@ -1,5 +1,7 @@
 //! The key, id and headers that `publish` gives to each of its messages.
 
+use std::time::SystemTime;
+
 use peerchannel::channel::{Headers, Publish};
 use peerchannel::{Bytes, Channel};
 
@@ -9,12 +11,13 @@ use crate::failure::Failure;
 /// Maximum length of `--id` in bytes for lines of stdin. It leaves room for `#` and the 20 digits of a `u64`.
 const LINES_ID_MAX: usize = ID_MAX - 21;
 
-/// The values of `--keyed`, `--id` and `--header`.
+/// The values of `--keyed`, `--id`, `--header` and `--due`.
 pub(super) struct Template {
     /// The key; empty if the messages have none.
     pub(super) key: Bytes,
     id: Option<String>,
     headers: Headers,
+    due: Option<SystemTime>,
 }
 
 impl Template {
@@ -23,7 +26,12 @@ impl Template {
         for (name, value) in &args.headers {
             headers.append(name, value).map_err(|error| Failure::usage(format!("--header: {error}")))?;
         }
-        Ok(Self { key: args.keyed.clone().unwrap_or_default().into(), id: args.id.clone(), headers })
+        Ok(Self {
+            key: args.keyed.clone().unwrap_or_default().into(),
+            id: args.id.clone(),
+            headers,
+            due: args.due,
+        })
     }
 
     /// Fails if the id is too long to append a line number to it.
@@ -40,7 +48,10 @@ impl Template {
     /// Builds the reliable message at position `number` of the input, from 1. Each position has its own id,
     /// so that readers drop a repeated run but no line of one run.
     pub(super) fn message(&self, channel: &Channel, number: u64, payload: Bytes) -> Publish {
-        let message = channel.message(payload).key(self.key.clone()).headers(self.headers.clone());
+        let mut message = channel.message(payload).key(self.key.clone()).headers(self.headers.clone());
+        if let Some(time) = self.due {
+            message = message.due(time);
+        }
         match &self.id {
             None => message,
             Some(id) if number == 1 => message.id(id),

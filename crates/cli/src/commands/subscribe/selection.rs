@@ -12,8 +12,8 @@ use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use peerchannel::{
-    ChannelName, ChannelPattern, Channels, Cursor, Gap, History, HistoryError, Incoming, Mesh, Message,
-    Subscription,
+    ChannelName, ChannelPattern, Channels, Cursor, Gap, History, HistoryError, Incoming, IncompleteReason,
+    Mesh, Message, Subscription,
 };
 
 use crate::failure::Failure;
@@ -140,6 +140,8 @@ pub(super) struct Merged {
 struct Selected {
     channels: Channels,
     subscription: Subscription,
+    /// Whether it has reported that an archive did not answer.
+    was_unanswered: bool,
 }
 
 impl Merged {
@@ -156,7 +158,11 @@ impl Merged {
         cursor: Option<Cursor>,
     ) -> Result<(), Failure> {
         let subscription = selection.subscribe(mesh, start, cursor).await?;
-        self.subscriptions.push(Selected { channels: selection.channels(), subscription });
+        self.subscriptions.push(Selected {
+            channels: selection.channels(),
+            subscription,
+            was_unanswered: false,
+        });
         Ok(())
     }
 
@@ -164,6 +170,7 @@ impl Merged {
     pub(super) async fn next(&mut self) -> Option<Incoming> {
         loop {
             let (index, incoming) = poll_fn(|context| self.poll(context)).await?;
+            self.subscriptions[index].was_unanswered |= matches!(&incoming, Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryUnanswered);
             let (Incoming::Message(Message { channel, .. }) | Incoming::Gap(Gap { channel, .. })) = &incoming
             else {
                 return Some(incoming);
@@ -195,6 +202,13 @@ impl Merged {
             }
         }
         result
+    }
+
+    /// Returns whether the archives that did not answer have since supplied what was missing.
+    pub(super) fn has_recovered(&self) -> bool {
+        self.subscriptions
+            .iter()
+            .all(|selected| !selected.was_unanswered || selected.subscription.has_recovered())
     }
 
     /// Stops accepting new messages. Those already received are still yielded.

@@ -38,9 +38,9 @@ const PRINTED_MAX: usize = 60;
 /// debug-build processes share a small machine.
 pub(crate) const ONLINE: Duration = Duration::from_secs(10);
 
-/// Variables that keep a process, and its children, away from the user's configuration file and cache.
-pub(crate) const ISOLATED: [(&str, &str); 2] =
-    [("PEERCHANNEL_NO_CONFIG", "1"), ("XDG_RUNTIME_DIR", "/dev/null")];
+/// Variables that keep a process, and its children, away from the user's configuration file, cache and state.
+pub(crate) const ISOLATED: [(&str, &str); 3] =
+    [("PEERCHANNEL_NO_CONFIG", "1"), ("XDG_RUNTIME_DIR", "/dev/null"), ("XDG_STATE_HOME", "/dev/null")];
 
 /// One test's folder, mesh credential and ports.
 pub(crate) struct Place {

@@ -5,19 +5,20 @@ use std::num::NonZeroUsize;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use data_encoding::BASE64;
-use peerchannel::channel::Headers;
+use peerchannel::channel::{DUE_HEADER, Headers};
 use peerchannel::security::Invitee;
 use peerchannel::{ChannelName, ChannelPattern, Channels, MemberName, NodeId, Verdict};
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::{Command, Copies, OutgoingRequest, Publish, PublishLane, Recipients};
-use crate::args::{BACKLOG_MAX, StartAt, parse_since};
+use crate::args::{Action, BACKLOG_MAX, StartAt, parse_due, parse_since};
 use crate::commands::BAN_TIME;
 use crate::commands::node::filter::Rule;
 use crate::commands::node::inbox::ALL;
 use crate::commands::node::permissions::PermissionCommand;
 use crate::commands::subscribe::Start;
+use crate::group_action::GroupAction;
 use crate::group_options::GroupOptions;
 use crate::job_result::{JobResult, Retry};
 
@@ -45,6 +46,7 @@ enum Written {
     Ack { job: u64 },
     Release { job: u64 },
     Groups { backlog_max: Option<u64> },
+    Group(WrittenGroup),
     Members {},
     Stats {},
     Filter { channel: String, verdict: WrittenVerdict, contains: Option<String> },
@@ -72,6 +74,7 @@ struct WrittenPublish {
     key: Option<String>,
     id: Option<String>,
     headers: Option<BTreeMap<String, Value>>,
+    due: Option<Value>,
     count: Option<bool>,
     stored: Option<NonZeroUsize>,
     timeout_ms: Option<u64>,
@@ -100,6 +103,20 @@ struct WrittenConsume {
     start: Option<StartAt>,
     since: Option<Value>,
     until_caught_up: Option<bool>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WrittenGroup {
+    action: Action,
+    group: String,
+    channel: Option<String>,
+    pattern: Option<String>,
+    start: Option<StartAt>,
+    since: Option<Value>,
+    limit: Option<usize>,
+    all: Option<bool>,
+    letters: Option<Vec<String>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -164,6 +181,7 @@ fn check(written: Written) -> Result<Command, String> {
         Written::Groups { backlog_max } => {
             Command::Groups { backlog_max: backlog_max.unwrap_or(BACKLOG_MAX) }
         }
+        Written::Group(group) => group.check()?,
         Written::Members {} => Command::Members,
         Written::Stats {} => Command::Stats,
         Written::Filter { channel, verdict, contains } => {
@@ -207,17 +225,20 @@ impl WrittenPublish {
             ("stored", self.stored.is_some()),
             ("id", self.id.is_some()),
             ("headers", self.headers.is_some()),
+            ("due", self.due.is_some()),
         ];
+        let mut headers = headers(&self.headers.unwrap_or_default())?;
+        if let Some(due) = &self.due {
+            headers.append(DUE_HEADER, due_ms(due)?.to_string()).map_err(|error| format!("due: {error}"))?;
+        }
         let lane = match (self.hops, self.volatile.unwrap_or(false), self.key) {
             (Some(_), true, _) => return Err("hops and volatile cannot be used together".into()),
             (None, true, key) => PublishLane::Volatile { key: key.unwrap_or_default() },
             (Some(_), false, Some(_)) => return Err("hops and key cannot be used together".into()),
             (Some(hops), false, None) => PublishLane::Local { hops },
-            (None, false, key) => PublishLane::Reliable {
-                key: key.unwrap_or_default(),
-                id: self.id,
-                headers: headers(&self.headers.unwrap_or_default())?,
-            },
+            (None, false, key) => {
+                PublishLane::Reliable { key: key.unwrap_or_default(), id: self.id, headers }
+            }
         };
         if !matches!(lane, PublishLane::Reliable { .. })
             && let Some((field, _)) = reliable_only.iter().find(|(_, is_given)| *is_given)
@@ -313,6 +334,36 @@ impl WrittenConsume {
             until_caught_up: self.until_caught_up.unwrap_or(false),
         }))
     }
+}
+
+impl WrittenGroup {
+    fn check(self) -> Result<Command, String> {
+        let has_channels = self.channel.is_some() || self.pattern.is_some();
+        let action = GroupAction {
+            action: self.action,
+            name: self.group,
+            channels: if has_channels { Some(channels(self.channel, self.pattern)?) } else { None },
+            start: self.start,
+            since: self.since.as_ref().map(since).transpose()?,
+            limit: self.limit,
+            all: self.all.unwrap_or(false),
+            letters: self.letters.unwrap_or_default(),
+        };
+        action.check(str::to_owned)?;
+        Ok(Command::Group(action))
+    }
+}
+
+/// Converts a time, given in ms since 1970 or as text like that of `--due`.
+fn due_ms(written: &Value) -> Result<u128, String> {
+    match (written.as_str(), written.as_u64()) {
+        (Some(text), _) => {
+            parse_due(text).map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
+        }
+        (_, Some(ms)) => Ok(ms.into()),
+        _ => Err("expected ms since 1970, or text such as \"10m\"".to_owned()),
+    }
+    .map_err(|why| format!("due {written}: {why}"))
 }
 
 /// Converts headers from their form in events, where a name that repeats has an array of values.
