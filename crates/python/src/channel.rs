@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use peerchannel::channel::Publish;
 use peerchannel::error::PublishRejectReason;
@@ -21,6 +21,7 @@ use crate::pending::{Pending, within};
 use crate::receiver::{Receiver, Source};
 use crate::request;
 use crate::runtime::{Local, Runtime};
+use crate::subscription::Since;
 use crate::turns::Turn;
 
 /// How long `publish` waits for a first neighbor when the buffer for messages published offline is full. It
@@ -78,6 +79,7 @@ impl Channel {
     /// Publishes a message. Returns a `Published` if the mesh accepts the message at once. Otherwise returns
     /// a `Pending` that resolves to the `Published`.
     #[expect(clippy::needless_pass_by_value, reason = "PyO3 extracts arguments by value")]
+    #[expect(clippy::too_many_arguments, reason = "a dictionary of options would slow down every message")]
     fn publish<'py>(
         &self,
         py: Python<'py>,
@@ -85,11 +87,12 @@ impl Channel {
         key: Option<Payload>,
         id: Option<&str>,
         headers: Option<HeadersArgument>,
+        due: Option<Since>,
         timeout: Option<Seconds>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (shared, runtime) = (self.0.get()?, self.0.runtime());
         let (key, payload) = (key.unwrap_or_default().0, payload.as_bytes()?);
-        let is_plain = key.is_empty() && id.is_none() && headers.is_none();
+        let is_plain = key.is_empty() && id.is_none() && headers.is_none() && due.is_none();
         let payload = if let Some(mut arena) = shared.turn.try_take().filter(|_| is_plain) {
             // Fast path, which needs neither a future nor the runtime. Keyed values skip it, since they may
             // have to wait for their timestamp, and `publish_now` takes no id or headers.
@@ -110,6 +113,14 @@ impl Channel {
         }
         if let Some(HeadersArgument(headers)) = headers {
             message = message.headers(headers);
+        }
+        match due {
+            Some(Since::Time(time)) => message = message.due(time),
+            Some(Since::Age(delay)) => {
+                let time = SystemTime::now().checked_add(delay);
+                message = message.due(time.ok_or_else(|| Failure::invalid("due is too far in the future"))?);
+            }
+            None => {}
         }
         let shared = shared.clone();
         let mut publishing =

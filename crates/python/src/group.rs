@@ -165,7 +165,7 @@ fn configure(mesh: &Mesh, name: &str, options: &Options<'_>) -> PyResult<Group> 
 }
 
 /// `"oldest"`, `"new"` or an age.
-struct StartArgument(Start);
+pub(crate) struct StartArgument(pub(crate) Start);
 
 impl FromPyObject<'_, '_> for StartArgument {
     type Error = PyErr;
@@ -270,6 +270,9 @@ impl ToPython for GroupStatus {
                 dead_letters: self.dead_letters,
                 dead_letter_channel: self.dead_letter_channel,
                 lost: self.lost,
+                is_paused: self.is_paused,
+                scheduled: self.backlog.scheduled,
+                oldest_age: self.backlog.oldest_age.as_secs_f64(),
             }
         )
     }

@@ -26,6 +26,7 @@ mod answers;
 mod channel;
 mod files;
 mod group;
+mod group_admin;
 mod guard;
 mod join;
 mod leave;
@@ -53,6 +54,7 @@ mod _native {
         files::Files,
         fork::{Pause, before_fork},
         group::{Consumer, Job},
+        group_admin::GroupAdmin,
         join::join,
         log::Log,
         mesh::Mesh,

@@ -19,6 +19,7 @@ use crate::failure::Failure;
 use crate::files::{Exchanges, Files};
 use crate::fork::Port;
 use crate::group::{Consumer, Consumers};
+use crate::group_admin::GroupAdmin;
 use crate::leave::Ledger;
 use crate::lock;
 use crate::members::{self, Recipient};
@@ -239,6 +240,24 @@ impl Mesh {
                 timeout,
                 "the groups were not listed",
                 peerchannel_work::groups(&joined.mesh, max_backlog.0),
+            )
+            .await
+        })
+    }
+
+    fn group(
+        &self,
+        name: String,
+        channel: Option<String>,
+        pattern: Option<String>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Pending> {
+        let runtime = self.joined.runtime();
+        self.spawn(async move |joined| {
+            within(
+                timeout,
+                "the group was not found",
+                GroupAdmin::find(runtime, &joined.mesh, name, channel, pattern),
             )
             .await
         })

@@ -64,7 +64,7 @@ macro_rules! converted_by_pyo3 {
     )*};
 }
 
-converted_by_pyo3!(bool, u64, String, crate::permissions::Invitation);
+converted_by_pyo3!(bool, u64, String, crate::permissions::Invitation, crate::group_admin::GroupAdmin);
 converted_by_pyo3!(crate::mesh::Mesh, crate::channel::Published, crate::receiver::Receiver);
 converted_by_pyo3!(crate::request::Request, crate::work::Claim, crate::group::Job, crate::mqtt::MqttListener);
 

@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import threading
+from datetime import UTC, datetime
 from queue import Queue
 
 import pytest
@@ -215,3 +216,37 @@ async def test_two_workers_handle_each_message_once(archive, order):
         await asyncio.gather(ann.wait_members(), bob.wait_members())
         await asyncio.gather(with_callback(ann), with_iterator(bob))
     assert sorted(runs) == sorted(texts)
+
+
+def test_a_delayed_job_is_not_started_early(join, archive, order):
+    order("later", due=3600)
+    order("now", due=datetime.now(UTC))
+    worker = join(archive)
+    assert remaining(worker) == [("now", 1)]
+    status = worker.group("billing").status()
+    assert (status.backlog, status.scheduled, status.is_paused) == (1, 1, False)
+
+
+def test_a_group_and_its_dead_letters_are_managed(join, archive, order):
+    order("tea", "coffee", key="k")
+    worker = join(archive)
+    with worker.consume("billing", channel="orders", until_caught_up=True) as consumer:
+        for job in consumer:
+            job.reject("no stock")
+    with pytest.raises(GroupError, match="no such group"):
+        archive.group("biling")
+    billing = archive.group("billing")
+    listed = billing.dead_letters(limit=1)
+    (tea,) = listed.letters
+    assert (listed.total, tea.payload, tea.key, tea.reason) == (2, b"tea", b"k", "no stock")
+    assert (billing.drop_dead_letters([tea]), billing.retry_dead_letters("all")) == (1, 1)
+
+    billing.pause()
+    with pytest.raises(GroupError, match="paused"):
+        remaining(worker)
+    billing.resume()
+    assert remaining(worker) == [("coffee", 1)]
+    billing.reset("oldest")
+    assert remaining(worker) == [("tea", 1), ("coffee", 1)]
+    billing.delete()
+    assert archive.groups() == []

@@ -235,10 +235,47 @@ class GroupStatus:
     acknowledged: int
     retries: int
     dead_letters: int
-    """How many messages it has moved to `dead_letter_channel`."""
+    """The messages that it has moved to `dead_letter_channel`, less the retried and dropped."""
     dead_letter_channel: str
     lost: int
     """Messages that had expired or were otherwise lost before it read them."""
+    is_paused: bool = False
+    scheduled: int = 0
+    """Of the backlog, the jobs that are not due yet."""
+    oldest_age: float = 0
+    """The time since the oldest of the others was published or became due."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class DeadLetter:
+    """A message that has used up its attempts."""
+
+    letter: str
+    """The name by which it can be retried or dropped."""
+    reason: str
+    attempts: int
+    failed: float
+    can_retry: bool
+    """False if it lacks its payload or some headers, or is not from a worker of the group."""
+    channel: str
+    """The channel of the original message, which the following fields describe too."""
+    node_id: str
+    epoch: int
+    sequence: int
+    published: float
+    key: bytes
+    id: str | None
+    header_items: list[tuple[str, str]] = field(hash=False)
+    payload: bytes
+
+
+@dataclass(frozen=True, kw_only=True)
+class DeadLetters:
+    """The dead letters of a group that were neither retried nor dropped."""
+
+    letters: list[DeadLetter] = field(hash=False)
+    """The oldest of them."""
+    total: int
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -24,6 +24,7 @@ from .._values import (  # noqa: F401
 )
 from ._channel import Channel, Published
 from ._files import Files
+from ._group_admin import GroupAdmin
 from ._groups import Consumer, Job
 from ._listener import Listener
 from ._mesh import Mesh, join
@@ -37,6 +38,7 @@ __all__ = [
     "Channel",
     "Consumer",
     "Files",
+    "GroupAdmin",
     "Invitation",
     "Job",
     "Listener",

@@ -38,6 +38,7 @@ class Channel:
         key: Payload | None = None,
         id: str | None = None,
         headers: Headers | None = None,
+        due: Seconds | datetime | None = None,
         timeout: Seconds | None = None,
     ) -> "Published":
         """Publishes a message. Each member gets it once and in order, or a report of its loss.
@@ -56,12 +57,14 @@ class Channel:
                 message if one with the same id was published in the channel within 10 minutes.
             headers: Names and values, both text, as a mapping or as pairs. They may take 4,096
                 bytes, where each header counts 8 bytes more than its text.
+            due: A delay or a time before which no consumer group starts the message as a job.
+                Subscriptions yield it at once. A naive `datetime` is in local time.
             timeout: A limit on these waits.
 
         Raises:
             PublishError: The message was not accepted.
         """
-        published = self._native.publish(payload, key, id, headers, timeout)
+        published = self._native.publish(payload, key, id, headers, due, timeout)
         if published.__class__ is Pending:
             published = finish(published)
         # Yielding afterwards keeps concurrent publishers in the order of their calls.

@@ -16,6 +16,7 @@ from .._threads import interruptions
 from .._values import Direct, Event, GroupStatus, Loss, Member, Status, StoreStatus, StoreUsage
 from ._channel import Channel
 from ._files import Files
+from ._group_admin import GroupAdmin
 from ._groups import Consumer
 from ._mqtt import MqttListener
 from ._permissions import Invitation
@@ -246,6 +247,23 @@ class Mesh:
             GroupError: No archive or neighbor answered.
         """
         return finish(self._native.groups(max_backlog, timeout))
+
+    def group(
+        self,
+        name: str,
+        *,
+        channel: str | None = None,
+        pattern: str | None = None,
+        timeout: Seconds | None = None,
+    ) -> GroupAdmin:
+        """Finds a consumer group, to manage it and its dead letters.
+
+        `channel` or `pattern` is needed only if several groups have the name.
+
+        Raises:
+            GroupError: The mesh has no such group or several, or no archive or neighbor answered.
+        """
+        return GroupAdmin(finish(self._native.group(name, channel, pattern, timeout)))
 
     def files(
         self,
