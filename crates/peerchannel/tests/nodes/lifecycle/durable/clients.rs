@@ -168,6 +168,9 @@ async fn append(site: &Site, mesh: &Mesh, channel: &str) {
     if channel == "log/steady" && payload.ends_with(['0', '1', '2', '3', '4', '5', '6']) {
         message = message.key("steady");
     }
+    if payload.ends_with(['6', '7']) && !site.clocks_differ {
+        message = message.due(mesh.wall_time() + ms(5000));
+    }
     let published = message.await.unwrap();
     if published.stored_within(2, ms(4000)).await.is_ok() {
         site.oracle.stored(payload);

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use peerchannel::{Disk as _, Limits, Mesh, SimulatedDisk, StoreOptions};
+use tokio::time::Instant;
 
 use super::{MACHINES, READERS, SKEW_MAX_S, Site};
 
@@ -43,6 +44,7 @@ impl<'a> Archives<'a> {
             if site.damages_store {
                 self.flip_byte();
             }
+            let began = Instant::now();
             match fault {
                 0 => self.kill(index),
                 1 => (0..3).for_each(|index| self.kill(index)),
@@ -65,6 +67,9 @@ impl<'a> Archives<'a> {
             }
             self.disks[index].set_full(false);
             self.restart().await;
+            if fault == 1 || fault >= 5 || site.damages_store {
+                site.outages.lock().unwrap().push((began, Instant::now()));
+            }
             site.partition(&[]);
         }
     }

@@ -2,24 +2,26 @@
 //!
 //! The oracle requires that:
 //! * every stored message is acknowledged in the end, or dead-lettered if its handler always fails;
-//! * a message runs again only after its handler failed, or after a disruption. A disruption is a killed
-//!   worker, a partition, or a worker that reported unsaved results;
+//! * a message runs again only after its handler failed, or for a reason in docs/jobs.md: its own worker died before
+//!   the result was saved, an earlier message with its key ran, the mesh was partitioned, or all archives were down;
 //! * if a message with a key runs again, its publisher's later ones run again after it, except in a partition;
 //! * a healthy message becomes a dead letter only in a partition, or after it has lost enough workers as a suspect;
-//! * a retry waits for the delay that its handler chose, unless there is a disruption or the clocks differ.
+//! * a retry waits for the delay that its handler chose, unless one of those reasons applies or the clocks differ;
+//! * no job starts before the due time that its publisher chose;
+//! * a dead letter that the operator has sent back runs again, although the operator also pauses the group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use chacha20::ChaCha8Rng;
-use peerchannel::channel::MESSAGE_ID_WINDOW;
+use peerchannel::channel::{DUE_HEADER, MESSAGE_ID_WINDOW};
 use peerchannel::{Mesh, NodeId};
-use peerchannel_work::{Consumer, ConsumerEvent, Group, Job};
+use peerchannel_work::{Consumer, ConsumerEvent, Group, GroupError, Job, Letters};
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::oracle::NUMBER_HEADER;
 use super::{READERS, Site, ms};
@@ -30,6 +32,9 @@ const WORKERS: [u16; 3] = [1, 4, READERS];
 /// How long a partition can affect the group after it has healed: the sides must find each other, and a
 /// dispatcher's lease must expire or be renewed.
 const AFTERMATH: Duration = Duration::from_secs(30);
+
+/// Time within which a result is saved: the longest interval between checkpoints, and the timeout of one.
+const SAVED_WITHIN: Duration = Duration::from_secs(4);
 
 /// The delay that some handlers choose. It often spans a change of dispatcher.
 const CHOSEN_DELAY: Duration = Duration::from_secs(6);
@@ -42,8 +47,8 @@ pub(super) struct Workers {
     rng: Mutex<ChaCha8Rng>,
     /// Whether workers are killed. Otherwise they only close in order.
     kills: bool,
-    clocks_differ: bool,
     running: Mutex<Vec<Worker>>,
+    operator: Mutex<Option<Mesh>>,
     records: Arc<Mutex<Records>>,
 }
 
@@ -57,15 +62,20 @@ struct Worker {
 struct Records {
     /// The runs of each message, by its number.
     runs: BTreeMap<u64, Vec<Run>>,
-    /// When a worker was killed or reported unsaved results.
-    disruptions: Vec<Instant>,
+    /// When each worker was killed or reported unsaved results.
+    disruptions: BTreeMap<NodeId, Instant>,
+    /// When the operator first sent each dead letter back.
+    returned: BTreeMap<u64, Instant>,
+    early: Vec<u64>,
     dead_letters: BTreeSet<u64>,
     losses: BTreeSet<String>,
 }
 
 #[derive(Debug)]
 struct Run {
+    worker: NodeId,
     began: Instant,
+    ended: Option<Instant>,
     published: SystemTime,
     /// The publisher, if the message has a key.
     keyed_by: Option<NodeId>,
@@ -85,8 +95,8 @@ impl Workers {
         Self {
             rng,
             kills: seed % 4 < 2,
-            clocks_differ: seed % 2 == 1,
             running: Mutex::default(),
+            operator: Mutex::default(),
             records: Arc::default(),
         }
     }
@@ -105,7 +115,7 @@ impl Workers {
                 let Worker { mesh, close, task } = workers.remove(0);
                 if self.kills && self.below(2) == 0 {
                     tracing::info!(node = %mesh.node_id().short(), "killing a worker");
-                    self.records.lock().unwrap().disruptions.push(Instant::now());
+                    self.records.lock().unwrap().disruptions.insert(mesh.node_id(), Instant::now());
                     site.world.kill(mesh);
                     task.abort();
                 } else {
@@ -126,6 +136,36 @@ impl Workers {
         *self.running.lock().unwrap() = workers;
     }
 
+    /// Pauses and resumes the group, and sends its dead letters back, until the faults end.
+    pub(super) async fn operate(&self, site: &Site) {
+        let mesh = site.join(READERS).await.unwrap();
+        let group = Group::new(&mesh, "g");
+        let act = async || {
+            let admin = group.admin().await?;
+            admin.pause().await?;
+            for letter in admin.dead_letters(1).await?.letters {
+                let began = Instant::now();
+                admin.retry_dead_letters(Letters::Named(vec![letter.letter])).await?;
+                let number = letter.headers.get(NUMBER_HEADER).unwrap().parse().unwrap();
+                self.records.lock().unwrap().returned.entry(number).or_insert(began);
+            }
+            Ok::<_, GroupError>(())
+        };
+        while Instant::now() + ms(12_000) < site.end {
+            sleep(ms(12_000)).await;
+            let outcome = timeout(ms(5000), act()).await;
+            tracing::info!(?outcome, "the operator has acted");
+            for _ in 0..100 {
+                match async { group.admin().await?.resume().await }.await {
+                    Ok(()) | Err(GroupError::UnknownGroup(_)) => break,
+                    Err(_) => sleep(ms(1000)).await,
+                }
+            }
+        }
+        // Its memory may have the only copy of a change that no archive has confirmed.
+        self.operator.lock().unwrap().replace(mesh);
+    }
+
     pub(super) fn violations(&self, site: &Site) -> Vec<String> {
         let (records, mut violations) = (self.records.lock().unwrap(), Vec::new());
         let is_done = |number: &u64| {
@@ -143,7 +183,8 @@ impl Workers {
         for (number, runs) in &records.runs {
             for pair in runs.windows(2).filter(|pair| pair[0].succeeded != Some(false)) {
                 if !is_outside_id_window(&pair[0], &pair[1])
-                    && !records.was_disrupted(site, &pair[0], &pair[1])
+                    && !records.may_be_unsaved(site, &pair[0], &pair[1])
+                    && !records.follows_earlier_job(*number, &pair[0], &pair[1])
                 {
                     violations.push(format!("the group ran {number} twice: {runs:?}"));
                 }
@@ -153,17 +194,25 @@ impl Workers {
             let is_early = |pair: &[Run]| {
                 pair[0].retry_at.is_some_and(|due| pair[1].began + ms(10) < due)
                     && !is_outside_id_window(&pair[0], &pair[1])
-                    && !records.was_disrupted(site, &pair[0], &pair[1])
+                    && !records.may_be_unsaved(site, &pair[0], &pair[1])
             };
-            if !self.clocks_differ && runs.windows(2).any(is_early) {
+            if !site.clocks_differ && runs.windows(2).any(is_early) {
                 violations.push(format!("the group retried {number} early: {runs:?}"));
+            }
+        }
+        violations.extend(
+            records.early.iter().map(|number| format!("the group started {number} before it was due")),
+        );
+        for (number, at) in &records.returned {
+            if records.runs[number].iter().all(|run| run.began < *at) {
+                violations.push(format!("the dead letter {number} was sent back, but has not run again"));
             }
         }
         violations.extend(records.stale_keys(site));
         let was_never_partitioned = site.partitions.lock().unwrap().iter().all(|(_, side)| side.is_empty());
         for number in records.dead_letters.iter().filter(|number| !always_fails(**number)) {
             let first = records.runs.get(number).map(|runs| runs[0].began);
-            let losses = records.disruptions.iter().filter(|at| Some(**at) >= first).count();
+            let losses = records.disruptions.values().filter(|at| Some(**at) >= first).count();
             if losses < FATAL_LOSSES && was_never_partitioned {
                 violations.push(format!("the group dead-lettered {number}: {:?}", records.runs.get(number)));
             }
@@ -174,7 +223,7 @@ impl Workers {
     async fn start(&self, site: &Site, machine: u16) -> Worker {
         let (mesh, (close, closed)) = (site.join(machine).await.unwrap(), oneshot::channel());
         let group = Group::new(&mesh, "g").matching("log/#").concurrency(4).attempts(3).backoff(ms(300));
-        let task = tokio::spawn(work(group.join().unwrap(), closed, self.records.clone()));
+        let task = tokio::spawn(work(mesh.clone(), group.join().unwrap(), closed, self.records.clone()));
         Worker { mesh, close, task }
     }
 
@@ -198,16 +247,31 @@ impl Workers {
 }
 
 impl Records {
-    /// Returns whether a disruption explains why `second` repeats `first`.
-    fn was_disrupted(&self, site: &Site, first: &Run, second: &Run) -> bool {
-        was_partitioned(site, first, second)
-            || self.disruptions.iter().any(|at| (first.began..=second.began).contains(at))
+    /// Returns whether the group may have lacked the result of `first` when it started `second`.
+    fn may_be_unsaved(&self, site: &Site, first: &Run, second: &Run) -> bool {
+        let saved = first.ended.unwrap_or(second.began) + SAVED_WITHIN;
+        let has_died = self.disruptions.get(&first.worker).is_some_and(|at| *at <= saved);
+        let outages = site.outages.lock().unwrap();
+        let had_outage =
+            outages.iter().any(|(from, to)| *from <= second.began && first.began <= *to + SAVED_WITHIN);
+        let has_lost_worker = self.disruptions.values().any(|at| (first.began..=second.began).contains(at));
+        has_died || had_outage && has_lost_worker || was_partitioned(site, first, second)
+    }
+
+    /// Returns whether an earlier message with the same key has run between two runs of `number`.
+    fn follows_earlier_job(&self, number: u64, first: &Run, second: &Run) -> bool {
+        let mut earlier = self.runs.range(..number).flat_map(|(_, runs)| runs);
+        first.keyed_by.is_some()
+            && earlier.any(|run| {
+                run.keyed_by == first.keyed_by && (first.began..=second.began).contains(&run.began)
+            })
     }
 
     /// Describes each message whose repeat was not followed by a later one with its key that had run before.
     fn stale_keys(&self, site: &Site) -> Vec<String> {
         let mut stale = Vec::new();
-        for (number, runs) in &self.runs {
+        // The operator can send a dead letter back without learning that it worked.
+        for (number, runs) in self.runs.iter().filter(|(number, _)| !self.dead_letters.contains(number)) {
             let [first, .., repeat @ Run { keyed_by: Some(_), .. }] = &runs[..] else { continue };
             for (later, runs) in self.runs.range(number + 1..) {
                 let last = runs.last().unwrap();
@@ -238,14 +302,19 @@ fn is_outside_id_window(first: &Run, second: &Run) -> bool {
         > MESSAGE_ID_WINDOW
 }
 
-async fn work(mut consumer: Consumer, mut closed: oneshot::Receiver<()>, records: Arc<Mutex<Records>>) {
+async fn work(
+    mesh: Mesh,
+    mut consumer: Consumer,
+    mut closed: oneshot::Receiver<()>,
+    records: Arc<Mutex<Records>>,
+) {
     let mut handlers = JoinSet::new();
     loop {
         tokio::select! {
             biased;
             _ = &mut closed => break,
             event = consumer.next() => match event.unwrap() {
-                ConsumerEvent::Job(job) => _ = handlers.spawn(handle(*job, records.clone())),
+                ConsumerEvent::Job(job) => _ = handlers.spawn(handle(mesh.clone(), *job, records.clone())),
                 event => {
                     tracing::info!(%event, "group");
                     records.lock().unwrap().losses.insert(event.to_string());
@@ -256,20 +325,26 @@ async fn work(mut consumer: Consumer, mut closed: oneshot::Receiver<()>, records
     let began = Instant::now();
     if let Err(error) = consumer.close().await {
         tracing::info!(%error, "closed a worker");
-        records.lock().unwrap().disruptions.extend([began, Instant::now()]);
+        records.lock().unwrap().disruptions.insert(mesh.node_id(), began);
     }
 }
 
 /// Runs a job. Its number decides how long it takes, and whether it fails always, once or never.
-async fn handle(job: Job, records: Arc<Mutex<Records>>) {
+async fn handle(mesh: Mesh, job: Job, records: Arc<Mutex<Records>>) {
     let number: u64 = job.headers.get(NUMBER_HEADER).unwrap().parse().unwrap();
     tracing::info!(number, attempt = job.attempt, "job");
     let index = {
         let mut records = records.lock().unwrap();
+        let due = job.headers.get(DUE_HEADER).map(|due| SystemTime::UNIX_EPOCH + ms(due.parse().unwrap()));
+        if due > Some(mesh.wall_time()) {
+            records.early.push(number);
+        }
         let runs = records.runs.entry(number).or_default();
         let keyed_by = if job.key.is_empty() { None } else { Some(job.from) };
         runs.push(Run {
+            worker: mesh.node_id(),
             began: Instant::now(),
+            ended: None,
             published: job.published,
             keyed_by,
             retry_at: None,
@@ -282,6 +357,7 @@ async fn handle(job: Job, records: Arc<Mutex<Records>>) {
     let mut records = records.lock().unwrap();
     let run = &mut records.runs.get_mut(&number).unwrap()[index];
     run.succeeded = Some(succeeds);
+    run.ended = Some(Instant::now());
     if succeeds {
         job.ack();
     } else if number % 2 == 1 {

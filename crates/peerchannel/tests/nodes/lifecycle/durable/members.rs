@@ -11,10 +11,10 @@ use crate::permissions::invitee;
 /// The rights of each machine. Two of the archives cannot read what they store.
 const RIGHTS: [&str; MACHINES as usize] = [
     "archive read:jobs publish:jobs",
-    "archive read:# read:$groups/# publish:# publish:$groups/# publish:$dead/#",
+    "archive read:# read:$groups/# read:$dead/# publish:# publish:$groups/# publish:$dead/#",
     "archive",
     "archive read:# read:$groups/# read:$mqtt/# publish:# publish:$groups/# publish:$mqtt/#",
-    "read:# read:$groups/# publish:# publish:$groups/# publish:$dead/#",
+    "read:# read:$groups/# read:$dead/# publish:# publish:$groups/# publish:$dead/#",
     "archive read:# read:$groups/# read:$mqtt/# read:$dead/# publish:# publish:$groups/# publish:$mqtt/# \
      publish:$dead/#",
 ];

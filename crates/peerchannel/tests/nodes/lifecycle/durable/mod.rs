@@ -59,6 +59,9 @@ struct Site {
     clocks: Arc<[AtomicU64; MACHINES as usize]>,
     readers_share_nodes: bool,
     damages_store: bool,
+    clocks_differ: bool,
+    /// When the archives lost data or were all down, and until when.
+    outages: Mutex<Vec<(Instant, Instant)>>,
     /// When each partition began, and the machines on one side of it. An empty side heals the network.
     partitions: Mutex<Vec<(Instant, Vec<u16>)>>,
     end: Instant,
@@ -90,6 +93,8 @@ async fn run_with(seed: u64, members: Option<Members>) -> Verdict {
         clocks: Arc::new(std::array::from_fn(|_| AtomicU64::new(SKEW_MAX_S))),
         readers_share_nodes: !seed.is_multiple_of(3),
         damages_store: seed % 5 == 2,
+        clocks_differ: seed % 2 == 1,
+        outages: Mutex::default(),
         partitions: Mutex::default(),
         end: Instant::now() + FAULTS_FOR,
     };
@@ -123,8 +128,9 @@ async fn run_with(seed: u64, members: Option<Members>) -> Verdict {
         jobs.run(&site),
         mqtt.run(&site),
         workers.run(&site),
+        workers.operate(&site),
         archives.inject_faults(),
-        faults::step_clocks(&site, seed % 2 == 1),
+        faults::step_clocks(&site, site.clocks_differ),
         async {
             if let Some(members) = &site.members {
                 members.expel_guests(&site).await;

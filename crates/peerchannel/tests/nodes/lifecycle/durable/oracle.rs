@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Mutex;
 
+use peerchannel::channel::DUE_HEADER;
 use peerchannel::channel::MESSAGE_ID_WINDOW;
 use peerchannel::{Incoming, Message};
 
@@ -154,7 +155,12 @@ impl Records {
             if before >= Some(message.sequence) {
                 verdict.violations.push(format!("{reader:?} read {payload} out of order"));
             }
-            if !message.headers.iter().eq([(NUMBER_HEADER, &*payload)]) {
+            if !message
+                .headers
+                .iter()
+                .filter(|(name, _)| *name != DUE_HEADER)
+                .eq([(NUMBER_HEADER, &*payload)])
+            {
                 verdict.violations.push(format!("{reader:?} read {payload} with {:?}", message.headers));
             }
             // A clock step can date a retry outside the window of the copy that was read before it.
