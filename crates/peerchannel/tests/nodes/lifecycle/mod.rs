@@ -25,6 +25,15 @@ fn stored_messages_reach_every_reader_once_and_values_converge() {
 }
 
 #[test]
+fn group_keeps_key_order_attempts_and_due_times_while_its_workers_are_killed() {
+    Runs::new(
+        "group_keeps_key_order_attempts_and_due_times_while_its_workers_are_killed",
+        durable::run_group,
+    )
+    .check(0..3);
+}
+
+#[test]
 fn expelled_members_stay_out_and_the_others_lose_nothing() {
     Runs::new("expelled_members_stay_out_and_the_others_lose_nothing", permissions::run).check(0..2);
 }

@@ -5,8 +5,8 @@
 //! * a message runs again only after its handler failed, or for a reason in docs/jobs.md: its own worker died before
 //!   the result was saved, an earlier message with its key ran, the mesh was partitioned, or all archives were down;
 //! * if a message with a key runs again, its publisher's later ones run again after it, except in a partition;
-//! * a healthy message becomes a dead letter only in a partition, or after it has lost enough workers as a suspect;
-//! * a retry waits for the delay that its handler chose, unless one of those reasons applies or the clocks differ;
+//! * a healthy message becomes a dead letter only after it has used up its attempts as a suspect;
+//! * a retry waits for the backoff or the delay that its handler chose, unless one of those reasons applies or the clocks differ;
 //! * no job starts before the due time that its publisher chose;
 //! * a dead letter that the operator has sent back runs again, although the operator also pauses the group.
 
@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 
 use chacha20::ChaCha8Rng;
 use peerchannel::channel::{DUE_HEADER, MESSAGE_ID_WINDOW};
-use peerchannel::{Mesh, NodeId};
+use peerchannel::{Mesh, Message, NodeId};
 use peerchannel_work::{Consumer, ConsumerEvent, Group, GroupError, Job, Letters};
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
@@ -39,14 +39,17 @@ const SAVED_WITHIN: Duration = Duration::from_secs(4);
 /// The delay that some handlers choose. It often spans a change of dispatcher.
 const CHOSEN_DELAY: Duration = Duration::from_secs(6);
 
-/// Number of workers that a message must lose to use up three attempts, if its handler fails once.
-const FATAL_LOSSES: usize = 4;
+const ATTEMPTS: u32 = 3;
+
+/// Number of attempts that end with their worker and do not count, before a message is a suspect.
+const FREE_LOSSES: u32 = 2;
 
 /// The actors' RNG and records. The RNG is separate, so that the group does not change the other actors' choices.
 pub(super) struct Workers {
     rng: Mutex<ChaCha8Rng>,
     /// Whether workers are killed. Otherwise they only close in order.
     kills: bool,
+    backoff: Duration,
     running: Mutex<Vec<Worker>>,
     operator: Mutex<Option<Mesh>>,
     records: Arc<Mutex<Records>>,
@@ -60,6 +63,7 @@ struct Worker {
 
 #[derive(Default)]
 struct Records {
+    backoff: Duration,
     /// The runs of each message, by its number.
     runs: BTreeMap<u64, Vec<Run>>,
     /// When each worker was killed or reported unsaved results.
@@ -67,7 +71,8 @@ struct Records {
     /// When the operator first sent each dead letter back.
     returned: BTreeMap<u64, Instant>,
     early: Vec<u64>,
-    dead_letters: BTreeSet<u64>,
+    /// The attempts of each dead letter.
+    dead_letters: BTreeMap<u64, u32>,
     losses: BTreeSet<String>,
 }
 
@@ -79,7 +84,7 @@ struct Run {
     published: SystemTime,
     /// The publisher, if the message has a key.
     keyed_by: Option<NodeId>,
-    /// When the retry is due, if the handler has chosen a delay.
+    /// When the retry is due, if there is one.
     retry_at: Option<Instant>,
     /// Whether the handler succeeded; `None` until it ends.
     succeeded: Option<bool>,
@@ -90,14 +95,15 @@ const fn always_fails(number: u64) -> bool {
 }
 
 impl Workers {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, kills: bool, backoff: Duration) -> Self {
         let rng = Mutex::new(ChaCha8Rng::seed_from_u64(seed.rotate_left(32) ^ 1));
         Self {
             rng,
-            kills: seed % 4 < 2,
+            kills,
+            backoff,
             running: Mutex::default(),
             operator: Mutex::default(),
-            records: Arc::default(),
+            records: Arc::new(Mutex::new(Records { backoff, ..Records::default() })),
         }
     }
 
@@ -166,10 +172,15 @@ impl Workers {
         self.operator.lock().unwrap().replace(mesh);
     }
 
+    /// Returns whether the violations that remain are final.
+    pub(super) fn has_finished(&self, site: &Site) -> bool {
+        !self.violations(site).iter().any(|text| text.contains("has not"))
+    }
+
     pub(super) fn violations(&self, site: &Site) -> Vec<String> {
         let (records, mut violations) = (self.records.lock().unwrap(), Vec::new());
         let is_done = |number: &u64| {
-            records.dead_letters.contains(number)
+            records.dead_letters.contains_key(number)
                 || records
                     .runs
                     .get(number)
@@ -209,12 +220,9 @@ impl Workers {
             }
         }
         violations.extend(records.stale_keys(site));
-        let was_never_partitioned = site.partitions.lock().unwrap().iter().all(|(_, side)| side.is_empty());
-        for number in records.dead_letters.iter().filter(|number| !always_fails(**number)) {
-            let first = records.runs.get(number).map(|runs| runs[0].began);
-            let losses = records.disruptions.values().filter(|at| Some(**at) >= first).count();
-            if losses < FATAL_LOSSES && was_never_partitioned {
-                violations.push(format!("the group dead-lettered {number}: {:?}", records.runs.get(number)));
+        for (number, attempts) in &records.dead_letters {
+            if !always_fails(*number) && *attempts < ATTEMPTS + FREE_LOSSES {
+                violations.push(format!("the group dead-lettered {number} after {attempts} attempts"));
             }
         }
         violations
@@ -222,7 +230,8 @@ impl Workers {
 
     async fn start(&self, site: &Site, machine: u16) -> Worker {
         let (mesh, (close, closed)) = (site.join(machine).await.unwrap(), oneshot::channel());
-        let group = Group::new(&mesh, "g").matching("log/#").concurrency(4).attempts(3).backoff(ms(300));
+        let group =
+            Group::new(&mesh, "g").matching("log/#").concurrency(4).attempts(ATTEMPTS).backoff(self.backoff);
         let task = tokio::spawn(work(mesh.clone(), group.join().unwrap(), closed, self.records.clone()));
         Worker { mesh, close, task }
     }
@@ -234,9 +243,10 @@ impl Workers {
         let mut letters = history.await.unwrap();
         tokio::spawn(async move {
             while let Some(item) = letters.next().await {
-                let number =
-                    item.message().map(|letter| letter.headers.get(NUMBER_HEADER).unwrap().parse::<u64>());
-                records.lock().unwrap().dead_letters.extend(number.map(Result::unwrap));
+                let Some(Message { headers, .. }) = item.message() else { continue };
+                let number = headers.get(NUMBER_HEADER).unwrap().parse().unwrap();
+                let attempts = headers.get("dead-letter-attempts").unwrap().parse().unwrap();
+                records.lock().unwrap().dead_letters.insert(number, attempts);
             }
         });
     }
@@ -271,7 +281,7 @@ impl Records {
     fn stale_keys(&self, site: &Site) -> Vec<String> {
         let mut stale = Vec::new();
         // The operator can send a dead letter back without learning that it worked.
-        for (number, runs) in self.runs.iter().filter(|(number, _)| !self.dead_letters.contains(number)) {
+        for (number, runs) in self.runs.iter().filter(|(number, _)| !self.dead_letters.contains_key(number)) {
             let [first, .., repeat @ Run { keyed_by: Some(_), .. }] = &runs[..] else { continue };
             for (later, runs) in self.runs.range(number + 1..) {
                 let last = runs.last().unwrap();
@@ -355,12 +365,15 @@ async fn handle(mesh: Mesh, job: Job, records: Arc<Mutex<Records>>) {
     sleep(ms(if number % 37 == 3 { 18_000 } else { number * 37 % 400 })).await;
     let succeeds = !always_fails(number) && (index > 0 || number % 7 != 2);
     let mut records = records.lock().unwrap();
+    let backoff = records.backoff;
     let run = &mut records.runs.get_mut(&number).unwrap()[index];
     run.succeeded = Some(succeeds);
     run.ended = Some(Instant::now());
     if succeeds {
         job.ack();
     } else if number % 2 == 1 {
+        // The last attempt has no retry, and the operator may send its dead letter back at once.
+        run.retry_at = (job.attempt < ATTEMPTS).then(|| Instant::now() + backoff);
         job.fail("as planned");
     } else if always_fails(number) {
         job.reject("as planned");

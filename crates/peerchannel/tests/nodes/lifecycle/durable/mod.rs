@@ -76,28 +76,29 @@ pub(crate) async fn run_sealed(seed: u64) -> Verdict {
     Box::pin(run_with(seed, Some(Members::new()))).await
 }
 
+/// Runs only the consumer group, whose workers are killed. Partitions and outages excuse most of what its oracle
+/// checks, so this scenario has none.
+pub(crate) async fn run_group(seed: u64) -> Verdict {
+    let site = Site { clocks_differ: false, ..Site::new(seed, None) };
+    let _archives = Archives::start(&site, 0).await;
+    let workers = groups::Workers::new(seed, true, ms(4000));
+    workers.read_dead_letters(&site).await;
+    tokio::join!(clients::steady_writer(&site), workers.run(&site), workers.operate(&site));
+    for _ in 0..SETTLE_MAX {
+        sleep(ms(1000)).await;
+        if workers.has_finished(&site) {
+            break;
+        }
+    }
+    Verdict {
+        delivered: site.oracle.due().len(),
+        violations: workers.violations(&site),
+        ..Verdict::default()
+    }
+}
+
 async fn run_with(seed: u64, members: Option<Members>) -> Verdict {
-    let mut rng = ChaCha8Rng::seed_from_u64(seed);
-    let conditions = Conditions {
-        loss: if rng.random_bool(0.25) { 0.02 } else { 0.0 },
-        uplink: rng.random_bool(0.25).then_some(2_000_000),
-        jitter: 0.2,
-        ..Conditions::default()
-    };
-    let mut site = Site {
-        world: World::with(seed, conditions, ms(0)),
-        members,
-        oracle: Arc::default(),
-        rng: Mutex::new(rng),
-        processes: AtomicU16::new(0),
-        clocks: Arc::new(std::array::from_fn(|_| AtomicU64::new(SKEW_MAX_S))),
-        readers_share_nodes: !seed.is_multiple_of(3),
-        damages_store: seed % 5 == 2,
-        clocks_differ: seed % 2 == 1,
-        outages: Mutex::default(),
-        partitions: Mutex::default(),
-        end: Instant::now() + FAULTS_FOR,
-    };
+    let mut site = Site::new(seed, members);
     if let Some(members) = &site.members {
         members.enroll(&site).await;
         site.end = Instant::now() + FAULTS_FOR;
@@ -113,7 +114,7 @@ async fn run_with(seed: u64, members: Option<Members>) -> Verdict {
     let readers =
         vec![(Reader::Plain, None), (Reader::History, all.clone()), (Reader::Latest, latest.clone())];
     clients::start_readers(&site, readers).await;
-    let (jobs, workers) = (requests::Jobs::new(seed), groups::Workers::new(seed));
+    let (jobs, workers) = (requests::Jobs::new(seed), groups::Workers::new(seed, seed % 4 < 2, ms(300)));
     workers.read_dead_letters(&site).await;
     let (value_outbox, outbox, resumed, ..) = tokio::join!(
         values::outbox_runs(&site),
@@ -163,6 +164,30 @@ async fn run_with(seed: u64, members: Option<Members>) -> Verdict {
 }
 
 impl Site {
+    fn new(seed: u64, members: Option<Members>) -> Self {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let conditions = Conditions {
+            loss: if rng.random_bool(0.25) { 0.02 } else { 0.0 },
+            uplink: rng.random_bool(0.25).then_some(2_000_000),
+            jitter: 0.2,
+            ..Conditions::default()
+        };
+        Self {
+            world: World::with(seed, conditions, ms(0)),
+            members,
+            oracle: Arc::default(),
+            rng: Mutex::new(rng),
+            processes: AtomicU16::new(0),
+            clocks: Arc::new(std::array::from_fn(|_| AtomicU64::new(SKEW_MAX_S))),
+            readers_share_nodes: !seed.is_multiple_of(3),
+            damages_store: seed % 5 == 2,
+            clocks_differ: seed % 2 == 1,
+            outages: Mutex::default(),
+            partitions: Mutex::default(),
+            end: Instant::now() + FAULTS_FOR,
+        }
+    }
+
     /// Prepares a new process on a machine.
     fn join(&self, machine: u16) -> Join {
         match &self.members {
