@@ -41,9 +41,7 @@ impl Losses {
             Incoming::Incomplete(report) if report.reason == IncompleteReason::KeyMissing => {
                 self.awaits_key = true;
             }
-            Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryUnanswered => {
-                self.is_unanswered = true;
-            }
+            _ if is_unanswered(incoming) => self.is_unanswered = true,
             Incoming::Gap(gap) => self.lost = self.lost.saturating_add(gap.count()),
             Incoming::Lagged(missed) => self.lost = self.lost.saturating_add(*missed),
             Incoming::Incomplete(report) => self.incomplete = Some(report.reason),
@@ -86,4 +84,9 @@ impl Losses {
         let causes: Vec<String> = [lost, incomplete, unprinted].into_iter().flatten().collect();
         if causes.is_empty() { Ok(()) } else { Err(Failure::runtime(causes.join("; "))) }
     }
+}
+
+/// Returns whether an item reports that an archive did not answer.
+pub(crate) fn is_unanswered(incoming: &Incoming) -> bool {
+    matches!(incoming, Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryUnanswered)
 }

@@ -115,6 +115,9 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
     if ended.is_ok() && timeout(DRAIN_TIMEOUT, node.drain()).await.is_err() {
         node.losses.note_unprinted();
     }
+    if node.inbox.has_recovered() {
+        node.losses.note_recovered();
+    }
     let complete = if args.lossless { node.losses.verdict() } else { Ok(()) };
     let complete = node.expulsion.take().map_or(complete, Err);
     if let Some(broker) = node.broker.take() {

@@ -61,7 +61,8 @@ fn empty_history_of_a_pattern_is_noted_unless_it_starts_at_a_time() {
     let read =
         |start| visit(&place, &member.addr(), &format!("subscribe m --match s {start} --until-caught-up"));
     read("--history 5").expect(0, &["no message in the history matches"]);
-    assert_eq!(read("--since 1h").stderr, "");
+    let only_note = "note: no archive was found, so only the messages in the members' memory were read\n";
+    assert_eq!(read("--since 1h").stderr, only_note);
 }
 
 #[test]

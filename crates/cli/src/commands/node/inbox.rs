@@ -13,6 +13,7 @@ use peerchannel::{ChannelName, Channels, Incoming, Mesh, Subscription};
 
 use super::selection::Selection;
 use crate::commands::subscribe::Start;
+use crate::losses::is_unanswered;
 
 /// The channel name that stands for all channels in JSON commands.
 pub(super) const ALL: &str = "*";
@@ -26,12 +27,26 @@ pub(super) struct Inbox {
     // Round-robin offset for polling the subscriptions, so that a busy channel cannot starve the others.
     turn: usize,
     lossless: bool,
+    /// Whether a subscription was removed while an archive still owed it messages.
+    has_given_up: bool,
 }
 
 #[derive(Debug)]
 struct Source {
     channels: Channels,
     subscription: Subscription,
+    /// Whether it has reported that an archive did not answer.
+    was_unanswered: bool,
+}
+
+impl Source {
+    const fn new(channels: Channels, subscription: Subscription) -> Self {
+        Self { channels, subscription, was_unanswered: false }
+    }
+
+    fn awaits_archive(&self) -> bool {
+        self.was_unanswered && !self.subscription.has_recovered()
+    }
 }
 
 impl Inbox {
@@ -39,10 +54,11 @@ impl Inbox {
     pub(super) fn all(mesh: &Mesh, lossless: bool) -> Self {
         let subscription = in_mode(mesh.subscribe_all(), lossless);
         Self {
-            subscriptions: vec![Source { channels: Channels::All, subscription }],
+            subscriptions: vec![Source::new(Channels::All, subscription)],
             selection: Selection::new(),
             turn: 0,
             lossless,
+            has_given_up: false,
         }
     }
 
@@ -50,6 +66,7 @@ impl Inbox {
     pub(super) async fn next(&mut self) -> Option<Incoming> {
         loop {
             let (index, incoming) = self.any().await?;
+            self.subscriptions[index].was_unanswered |= is_unanswered(&incoming);
             let channel = match &incoming {
                 Incoming::Message(message) => Some(&message.channel),
                 Incoming::Gap(gap) => Some(&gap.channel),
@@ -110,7 +127,7 @@ impl Inbox {
         let subscription = subscription.await.map_err(|error| error.to_string())?;
         self.selection.subscribe(channels)?;
         self.remove_covered(channels);
-        self.subscriptions.push(Source { channels: with_normalized_name(channels), subscription });
+        self.subscriptions.push(Source::new(with_normalized_name(channels), subscription));
         Ok(())
     }
 
@@ -118,6 +135,11 @@ impl Inbox {
         self.selection.unsubscribe(channels)?;
         self.remove_covered(channels);
         Ok(())
+    }
+
+    /// Returns whether the archives that did not answer have since supplied what was missing.
+    pub(super) fn has_recovered(&self) -> bool {
+        !self.has_given_up && !self.subscriptions.iter().any(Source::awaits_archive)
     }
 
     /// Stops accepting new messages.
@@ -128,8 +150,11 @@ impl Inbox {
     /// Removes the subscriptions with history that `channels` covers.
     fn remove_covered(&mut self, channels: &Channels) {
         let channels = with_normalized_name(channels);
-        self.subscriptions
-            .retain(|source| source.channels == Channels::All || !channels.covers(&source.channels));
+        let is_covered =
+            |source: &mut Source| source.channels != Channels::All && channels.covers(&source.channels);
+        for removed in self.subscriptions.extract_if(.., is_covered) {
+            self.has_given_up |= removed.awaits_archive();
+        }
     }
 }
 

@@ -12,11 +12,12 @@ use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use peerchannel::{
-    ChannelName, ChannelPattern, Channels, Cursor, Gap, History, HistoryError, Incoming, IncompleteReason,
-    Mesh, Message, Subscription,
+    ChannelName, ChannelPattern, Channels, Cursor, Gap, History, HistoryError, Incoming, Mesh, Message,
+    Subscription,
 };
 
 use crate::failure::Failure;
+use crate::losses::is_unanswered;
 use crate::session;
 
 /// Where a selection without a saved cursor starts.
@@ -170,7 +171,7 @@ impl Merged {
     pub(super) async fn next(&mut self) -> Option<Incoming> {
         loop {
             let (index, incoming) = poll_fn(|context| self.poll(context)).await?;
-            self.subscriptions[index].was_unanswered |= matches!(&incoming, Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryUnanswered);
+            self.subscriptions[index].was_unanswered |= is_unanswered(&incoming);
             let (Incoming::Message(Message { channel, .. }) | Incoming::Gap(Gap { channel, .. })) = &incoming
             else {
                 return Some(incoming);
