@@ -41,9 +41,11 @@ test("a member can be found and selected in the graph, by search and by keyboard
   await page.keyboard.press("Escape");
   assert.equal(await page.locator("#details").isVisible(), false);
 
-  await dashboard.row(members[0].node).getByRole("button").press("ArrowDown");
+  // The rows may have changed places since the page was opened.
+  const [first, second] = await dashboard.members();
+  await dashboard.row(first.node).getByRole("button").press("ArrowDown");
   await page.keyboard.press("Enter");
-  await dashboard.shows("#details-name", members[1].name);
+  await dashboard.shows("#details-name", second.name);
 
   await page.getByLabel("Search members").fill(other.node.slice(0, 10));
   assert.deepEqual(
