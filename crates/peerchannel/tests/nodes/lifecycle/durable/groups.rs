@@ -29,8 +29,8 @@ use super::{READERS, Site, ms};
 /// The machines of the workers.
 const WORKERS: [u16; 3] = [1, 4, READERS];
 
-/// How long a partition can affect the group after it has healed: the sides must find each other, and a
-/// dispatcher's lease must expire or be renewed.
+/// How long a partition can affect the group after it has healed, or the death of its dispatcher: the sides must find
+/// each other, and a dispatcher's lease must expire or be renewed.
 const AFTERMATH: Duration = Duration::from_secs(30);
 
 /// Time within which a result is saved: the longest interval between checkpoints, and the timeout of one.
@@ -148,18 +148,17 @@ impl Workers {
         let group = Group::new(&mesh, "g");
         let act = async || {
             let admin = group.admin().await?;
-            admin.pause().await?;
             for letter in admin.dead_letters(1).await?.letters {
                 let began = Instant::now();
                 admin.retry_dead_letters(Letters::Named(vec![letter.letter])).await?;
                 let number = letter.headers.get(NUMBER_HEADER).unwrap().parse().unwrap();
                 self.records.lock().unwrap().returned.entry(number).or_insert(began);
             }
-            Ok::<_, GroupError>(())
+            admin.pause().await
         };
         while Instant::now() + ms(12_000) < site.end {
             sleep(ms(12_000)).await;
-            let outcome = timeout(ms(5000), act()).await;
+            let outcome = timeout(ms(20_000), act()).await;
             tracing::info!(?outcome, "the operator has acted");
             for _ in 0..100 {
                 match async { group.admin().await?.resume().await }.await {
@@ -260,7 +259,13 @@ impl Records {
     /// Returns whether the group may have lacked the result of `first` when it started `second`.
     fn may_be_unsaved(&self, site: &Site, first: &Run, second: &Run) -> bool {
         let saved = first.ended.unwrap_or(second.began) + SAVED_WITHIN;
-        let has_died = self.disruptions.get(&first.worker).is_some_and(|at| *at <= saved);
+        // Any other worker may have been the dispatcher, whose death leaves the result with this worker alone.
+        let lacked_dispatcher =
+            |until: Instant| self.disruptions.values().any(|at| *at <= saved && until <= *at + AFTERMATH);
+        let has_died = self
+            .disruptions
+            .get(&first.worker)
+            .is_some_and(|at| *at <= second.began && lacked_dispatcher(*at));
         let outages = site.outages.lock().unwrap();
         let had_outage =
             outages.iter().any(|(from, to)| *from <= second.began && first.began <= *to + SAVED_WITHIN);
