@@ -36,6 +36,9 @@ const ALONE_AFTER: Duration = Duration::from_secs(3);
 /// How long a worker whose group has used an archive waits for one to appear among the members (a guess).
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
+const STRANDED_OUTBOX: &str =
+    "messages in the store's outbox become jobs only once another member is running";
+
 /// How long the exit may be delayed by reading the group's status for a note (a guess).
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -103,7 +106,10 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     let has_caught_up = group.until_caught_up && ended.is_ok();
     let stats = worker.consumer.stats();
     let has_run_jobs = stats.acknowledged > 0 || stats.failed > 0;
-    let finished = worker.finish().await;
+    let mut finished = worker.finish().await;
+    if has_caught_up && finished.is_ok() && has_stranded_outbox(&mesh).await {
+        finished = Err(Failure::runtime(format!("did not catch up: {STRANDED_OUTBOX}")));
+    }
     if has_caught_up && finished.is_ok() && !has_run_jobs {
         tokio::select! {
             _ = tokio::time::timeout(STATUS_TIMEOUT, note_if_no_messages(&mesh, &group)) => {}
@@ -123,6 +129,12 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     written.wait().await.and(finished).and(ended)
 }
 
+/// Returns whether a lone worker's outbox has messages that it cannot send to itself.
+async fn has_stranded_outbox(mesh: &Mesh) -> bool {
+    let is_alone = mesh.is_standalone() && !mesh.is_online();
+    is_alone && matches!(mesh.store_usage().await, Ok(Some(usage)) if usage.outbox_messages > 0)
+}
+
 fn member_timeout(mesh: &Mesh, group: &GroupOptions) -> Option<Duration> {
     (group.until_caught_up && !mesh.is_standalone()).then_some(MEMBER_TIMEOUT)
 }
@@ -131,8 +143,9 @@ fn member_timeout(mesh: &Mesh, group: &GroupOptions) -> Option<Duration> {
 async fn prepare(mesh: &Mesh, group: &GroupOptions, mark: &ArchiveMark) -> Result<(), Failure> {
     if mesh.is_standalone() {
         let _ = tokio::time::timeout(ALONE_AFTER, mesh.wait_members()).await;
-        if tokio::time::timeout(ALONE_AFTER, mesh.flush_outbox()).await.is_err() && !mesh.is_online() {
-            tell("warning: messages in the store's outbox become jobs only once another member is running");
+        let _ = tokio::time::timeout(ALONE_AFTER, mesh.flush_outbox()).await;
+        if has_stranded_outbox(mesh).await {
+            tell(&format!("warning: {STRANDED_OUTBOX}"));
         }
     } else if group.until_caught_up
         && let Err(failure) = mark.check_unset()

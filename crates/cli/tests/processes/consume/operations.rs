@@ -120,6 +120,15 @@ fn lone_worker_with_a_store_needs_no_other_member() {
 }
 
 #[test]
+fn lone_worker_that_cannot_empty_its_outbox_has_not_caught_up() {
+    let place = Place::open();
+    succeeds(ran(&place, NO_SEED, "publish m 1 --channel c --store store --timeout 100ms", ""));
+    catch_up(&place, NO_SEED, "--channel c --store store --keep c", RECORD).expect(1, &["did not catch up"]);
+    catch_up(&place, NO_SEED, "--channel c --store store", RECORD).expect(0, &[]);
+    assert_eq!(recorded(&place), [1]);
+}
+
+#[test]
 fn group_that_has_used_an_archive_fails_in_a_mesh_that_has_never_seen_it() {
     let place = Place::open();
     let at = place.reserve_address();
