@@ -227,7 +227,8 @@ impl GroupAdmin {
             Letters::All => order,
             Letters::Named(names) => choose(&names, &listed, order)?,
         };
-        let removed = Removed { count: chosen.len() as u64, left: (listed.len() - chosen.len()) as u64 };
+        let removed =
+            Removed { count: chosen.len() as u64, left: listed.len().saturating_sub(chosen.len()) as u64 };
 
         // The lists of earlier calls are combined, so that they stay few and lose the letters that have expired.
         let control = stored.control();

@@ -72,7 +72,12 @@ impl Returns {
 
     /// Adopts the lists that are being sent back.
     pub(super) fn on_control(&mut self, control: &Control) {
+        let before = self.lists.len();
         self.lists.retain(|key, _| control.lists().get(key).is_some_and(|list| list.is_returning));
+        if self.lists.len() < before && !self.unread.is_empty() {
+            let listed: BTreeSet<_> = self.lists.values().flat_map(|list| list.value.positions()).collect();
+            self.unread.retain(|letter| listed.contains(letter));
+        }
         for (key, value) in control.lists().iter().filter(|(_, list)| list.is_returning) {
             if !self.lists.contains_key(key) {
                 self.unread.extend(value.positions());
