@@ -6,7 +6,8 @@ use peerchannel_security::ExpulsionFolder;
 use peerchannel_wire::{Expulsion, MeshId};
 
 use super::certificate_files::{CertificateFiles, Loaded};
-use super::permissions::{ExpulsionStore, MemberSource};
+use super::host::MemberSource;
+use super::permissions::ExpulsionStore;
 use crate::types::JoinError;
 
 #[derive(Debug, Clone)]

@@ -6,8 +6,7 @@ use peerchannel_mesh::{DirectError, Node};
 use peerchannel_wire::{MemberName, MemberStatus, NodeId};
 
 use super::durable::Durable;
-use super::info::MeshInfo;
-use super::shared::SharedCore;
+use super::host::{MeshInfo, SharedCore};
 use crate::dispatch::Registry;
 use crate::net::{Listeners, LocalNode, MeshEntry, PeerRoute, Reservation};
 

@@ -12,12 +12,10 @@ use peerchannel_wire::{ChannelName, Channels, MemberName, NodeId};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::command::{Accepted, Command, PublishLane, PublishRequest, WhenBusy};
-use super::cooperate::cooperate;
 use super::durable::Durable;
-use super::info::{MeshInfo, Readiness};
+use super::host::{MeshInfo, Readiness, SharedCore, cooperate};
 use super::publish::PUBLISHERS_MAX;
 use super::requester::Requester;
-use super::shared::SharedCore;
 use crate::dispatch::{QueueReceiver, Registry};
 use crate::net::Listeners;
 use crate::types::{HintLog, Incoming, Incomplete, Left, PublishError};

@@ -11,7 +11,7 @@ use peerchannel_wire::{
     GrantId, GrantTerms, MemberStatus, NodeAddress, NodeId, RelayAddress, TicketFacts, WebSocketUrl,
 };
 
-use super::info::MeshInfo;
+use super::host::MeshInfo;
 use crate::platform::{millis, wall_ms};
 use crate::types::{InviteError, MemberInfo, Status};
 

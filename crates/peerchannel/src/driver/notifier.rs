@@ -9,8 +9,7 @@ use tokio::sync::watch;
 
 use super::context::Context;
 use super::filter::FilterPanics;
-use super::host::Disruptions;
-use super::info::Readiness;
+use super::host::{Disruptions, Readiness};
 use super::outputs;
 use super::unanswered::UnreachableFilter;
 use crate::types::{Direct, Gap, Incoming, IncomingDirect, Incomplete, MeshEvent, MeshSize, Refusal};

@@ -11,8 +11,7 @@ use peerchannel_wire::{
 };
 
 use super::command::{Accepted, PublishLane, PublishRequest, WhenBusy};
-use super::info::MeshInfo;
-use super::shared::SharedCore;
+use super::host::{MeshInfo, SharedCore};
 use crate::types::PublishError;
 
 /// Maximum number of blocked publishes that the driver queues (a guess). Further callers wait for a semaphore

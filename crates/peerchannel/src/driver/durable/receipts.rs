@@ -24,9 +24,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use tracing::Instrument as _;
 
 use super::writer::Writer;
-use crate::driver::archives::{Archive, Archives};
 use crate::driver::command::Accepted;
-use crate::driver::host::Host;
+use crate::driver::host::{Archive, Archives, Host};
 use crate::driver::replay::{FrameReader, SessionError, connect, write_frames};
 use crate::types::{Left, PublishError, StoredError};
 

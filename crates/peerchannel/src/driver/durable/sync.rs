@@ -20,8 +20,7 @@ use super::monitor::Monitor;
 use super::pull::Demands;
 use super::sync_plan::{DOUBTS_MAX, Doubt, Filtering, Peer, Share, Step, SyncPlan, is_missed, lacking};
 use super::writer::{Receipt, Writer};
-use crate::driver::archives::{Archive, FEW_ARCHIVES};
-use crate::driver::host::Host;
+use crate::driver::host::{Archive, FEW_ARCHIVES, Host};
 use crate::driver::replay::{Checked, Reading, SessionError, Source, Verifier};
 use crate::types::{Left, PublishError};
 

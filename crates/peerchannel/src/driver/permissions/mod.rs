@@ -4,12 +4,8 @@
 //! `replay`.
 
 mod expulsions;
-mod member;
-mod records;
 mod renewal;
 
 pub(crate) use self::expulsions::ExpulsionStore;
 pub(super) use self::expulsions::Expulsions;
-pub(crate) use self::member::MemberSource;
-pub(super) use self::records::FormerRecords;
 pub(super) use self::renewal::{renew, serve_renewals};

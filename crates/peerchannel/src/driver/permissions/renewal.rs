@@ -13,10 +13,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::MemberSource;
 use crate::driver::certificate_files::Reloader;
-use crate::driver::host::Host;
-use crate::driver::member_link::connect_to_member;
+use crate::driver::host::{Host, MemberSource, connect_to_member};
 use crate::net::{Builtin, MemberStream, stream};
 use crate::platform::unix_time;
 use crate::types::{MeshEvent, log_target};

@@ -22,8 +22,7 @@ use super::plan::{Cut, Progress};
 use super::session::SessionError;
 use super::source::{SEARCH_MAX, Source};
 use super::survey::Survey;
-use crate::driver::archives::Archives;
-use crate::driver::host::Host;
+use crate::driver::host::{Archives, Host};
 use crate::platform::millis;
 use crate::types::StreamError;
 

@@ -9,8 +9,7 @@ use peerchannel_wire::{
     Batch, Channels, Listed, LoggedBatch, NodeId, PublisherRecord, ReplayEnd, ReplayQuery, Sequence, StreamId,
 };
 
-use crate::driver::host::Host;
-use crate::driver::shared::SharedCore;
+use crate::driver::host::{Host, SharedCore};
 use crate::platform::wall_ms;
 
 /// Maximum number of entries to read each time the core's lock is taken. Reading them takes well under a

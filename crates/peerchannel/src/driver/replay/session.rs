@@ -11,8 +11,7 @@ use peerchannel_wire::{ChannelName, DecodeError, FrameDecoder, NodeId, ReplayRep
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::driver::host::Host;
-use crate::driver::member_link::connect_to_member;
+use crate::driver::host::{Host, connect_to_member};
 use crate::net::{Builtin, MemberStream, stream};
 use crate::types::{Left, Printable, StreamError};
 

@@ -12,8 +12,7 @@ use super::ledger::ARCHIVES_MAX;
 use super::memory::Memory;
 use super::session::{FrameReader, SessionError, connect_with};
 use super::unexpired::Unexpired;
-use crate::driver::archives::{Archive, Archives, FEW_ARCHIVES};
-use crate::driver::host::Host;
+use crate::driver::host::{Archive, Archives, FEW_ARCHIVES, Host};
 use crate::net::MemberStream;
 use crate::platform::blocking_if;
 

@@ -16,7 +16,7 @@ use tokio::sync::mpsc::WeakSender;
 
 use self::sessions::Sessions;
 use super::command::Command;
-use super::shared::SharedCore;
+use super::host::SharedCore;
 use crate::net::Listeners;
 
 pub(crate) use self::workers::Workers;

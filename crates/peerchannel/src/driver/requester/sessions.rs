@@ -13,8 +13,7 @@ use tokio::task::JoinSet;
 
 use super::lock;
 use crate::driver::command::{Command, ask};
-use crate::driver::member_link::connect_to_member;
-use crate::driver::shared::SharedCore;
+use crate::driver::host::{SharedCore, connect_to_member};
 use crate::net::Listeners;
 use crate::net::exchange::{Lane, Session, Turn, Turns};
 use crate::types::{Left, MemberInfo, RequestError};

@@ -15,8 +15,7 @@ use tracing::Instrument as _;
 
 use super::keys::{Keys, lock};
 use super::session::{Reconciled, reconcile};
-use crate::driver::archives::Archive;
-use crate::driver::host::Host;
+use crate::driver::host::{Archive, Host};
 use crate::types::{Left, StoredError};
 
 /// The bounds of the delay after a failed reconciliation, which doubles.

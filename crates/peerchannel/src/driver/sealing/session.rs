@@ -15,8 +15,7 @@ use zeroize::Zeroizing;
 
 use super::Keys;
 use super::lookup::Wanted;
-use crate::driver::host::Host;
-use crate::driver::member_link::connect_to_member;
+use crate::driver::host::{Host, connect_to_member};
 use crate::driver::replay::{FrameReader, SessionError, write_frames};
 use crate::net::{Builtin, MemberStream, stream};
 use crate::types::StreamError;

@@ -19,8 +19,7 @@ use super::slot::{Checked, Slot, Verdict, Write};
 use super::sources::{ANSWER_WAIT, has_legacy_neighbor};
 use crate::driver::command::{Accepted, PublishLane, WhenBusy};
 use crate::driver::handle::WeakHandle;
-use crate::driver::host::Host;
-use crate::driver::shared::SharedCore;
+use crate::driver::host::{Host, SharedCore};
 use crate::types::{Left, PublishError};
 
 /// Maximum number of channels whose writes are checked for conflicting values at once. Each check opens

@@ -12,9 +12,8 @@ use tracing::Instrument as _;
 
 use super::lineage::Lineage;
 use super::settlement::{Facts, Trace};
-use crate::driver::archives::Archives;
 use crate::driver::durable::receipts::{Custody, Receipts};
-use crate::driver::host::Host;
+use crate::driver::host::{Archives, Host};
 use crate::driver::replay::Survey;
 
 /// Maximum number of concurrent surveys, which ask other members which messages they hold.

@@ -12,8 +12,8 @@ use peerchannel_store::StoreError;
 use peerchannel_wire::{ChannelName, Channels, Position, Sequence, StreamId};
 
 use super::seen::SeenArchives;
-use crate::driver::archives::Archives;
 use crate::driver::durable::writer::Writer;
+use crate::driver::host::Archives;
 use crate::types::StoreId;
 
 pub(crate) struct Lineage {

@@ -17,10 +17,9 @@ use peerchannel_wire::{ChannelName, LoggedBatch, Sequence, StreamId, StreamRange
 use super::in_flight::EntryRef;
 use super::settlement::Disposition;
 use super::{Outbox, State};
-use crate::driver::archives::Archives;
 use crate::driver::command::Accepted;
 use crate::driver::durable::writer::{Promise, Receipt};
-use crate::driver::host::Host;
+use crate::driver::host::{Archives, Host};
 use crate::driver::replay::record_of;
 use crate::types::Left;
 

@@ -11,9 +11,8 @@ use peerchannel_wire::{ChannelName, Channels, Tier};
 use super::inquiry::{Inquiry, Surveys};
 use super::settlement::{Action, Sent, Settlement};
 use super::{Outbox, pump};
-use crate::driver::archives::Archive;
 use crate::driver::durable::receipts::{REFRESH, Receipts};
-use crate::driver::host::Host;
+use crate::driver::host::{Archive, Host};
 use crate::driver::replay::{Source, Verifier};
 use crate::types::{Left, StoreId};
 

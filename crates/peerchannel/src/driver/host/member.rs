@@ -49,7 +49,7 @@ impl MemberSource {
         self.path.as_deref()
     }
 
-    pub(super) fn set_overdue(&self, is_overdue: bool) {
+    pub(crate) fn set_overdue(&self, is_overdue: bool) {
         self.is_overdue.send_replace(is_overdue);
     }
 
@@ -60,11 +60,11 @@ impl MemberSource {
         is_pending.then_some(async move { _ = is_overdue.wait_for(|is_overdue| !is_overdue).await })
     }
 
-    pub(super) fn replace(&self, credential: MemberCredential) {
+    pub(crate) fn replace(&self, credential: MemberCredential) {
         self.credential.send_replace(credential);
     }
 
-    pub(super) async fn save(&self) -> Result<(), MemberFileError> {
+    pub(crate) async fn save(&self) -> Result<(), MemberFileError> {
         let (Some(path), credential) = (&self.path, self.credential()) else { return Ok(()) };
         with_file(path, move |path| Ok(credential.save(path)?)).await
     }

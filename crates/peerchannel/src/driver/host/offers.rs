@@ -16,7 +16,7 @@ const RECORDS_MAX: usize = 4096;
 /// This type has no size limit for batches, because the outbox enforces one. The outbox offers at most a
 /// quarter of the retention limit, and withdraws each batch once an archive has stored it.
 #[derive(Debug, Default)]
-pub(super) struct Offers {
+pub(crate) struct Offers {
     /// The batches of each stream, keyed by their last sequence number.
     batches: BTreeMap<StreamId, BTreeMap<Sequence, Arc<Batch>>>,
     /// The publishers' records, oldest first.
@@ -24,11 +24,11 @@ pub(super) struct Offers {
 }
 
 impl Offers {
-    pub(super) fn add(&mut self, LoggedBatch { stream, batch, .. }: &LoggedBatch) {
+    pub(crate) fn add(&mut self, LoggedBatch { stream, batch, .. }: &LoggedBatch) {
         self.batches.entry(stream.clone()).or_default().insert(batch.last(), batch.clone());
     }
 
-    pub(super) fn withdraw(&mut self, range: &StreamRange) {
+    pub(crate) fn withdraw(&mut self, range: &StreamRange) {
         if let Some(batches) = self.batches.get_mut(range.stream()) {
             batches.remove(&range.last());
             if batches.is_empty() {
@@ -37,7 +37,7 @@ impl Offers {
         }
     }
 
-    pub(super) fn set_record(&mut self, origin: NodeId, record: Option<PublisherRecord>) {
+    pub(crate) fn set_record(&mut self, origin: NodeId, record: Option<PublisherRecord>) {
         self.records.retain(|known| known.record.facts().node != origin);
         self.records.extend(record);
         if self.records.len() > RECORDS_MAX {
@@ -45,16 +45,16 @@ impl Offers {
         }
     }
 
-    pub(super) fn record(&self, origin: NodeId) -> Option<&PublisherRecord> {
+    pub(crate) fn record(&self, origin: NodeId) -> Option<&PublisherRecord> {
         self.records.iter().rfind(|known| known.record.facts().node == origin)
     }
 
-    pub(super) fn streams(&self) -> impl Iterator<Item = &StreamId> {
+    pub(crate) fn streams(&self) -> impl Iterator<Item = &StreamId> {
         self.batches.keys()
     }
 
     /// Adds the offered batches of `listed.stream` to `listed`.
-    pub(super) fn extend(&self, listed: &mut Listed) {
+    pub(crate) fn extend(&self, listed: &mut Listed) {
         self.batches
             .get(&listed.stream)
             .into_iter()
@@ -63,7 +63,7 @@ impl Offers {
     }
 
     /// Returns the offered batch that contains `sequence`, or else the stream's next offered batch.
-    pub(super) fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Option<&Arc<Batch>> {
+    pub(crate) fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Option<&Arc<Batch>> {
         self.batches.get(stream)?.range(sequence..).next().map(|(_, batch)| batch)
     }
 }

@@ -1,5 +1,15 @@
 //! [`Host`], the handle through which background tasks access their mesh without keeping it joined.
 
+mod archives;
+mod checked_mutex;
+mod cooperate;
+mod info;
+mod member;
+mod member_link;
+mod offers;
+mod records;
+mod shared;
+
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
@@ -11,65 +21,71 @@ use peerchannel_wire::{
 };
 use tokio::sync::{mpsc, watch};
 
-use super::archives::{Archive, Archives};
+pub(crate) use self::archives::Archive;
+pub(crate) use self::archives::Archives;
+pub(crate) use self::archives::FEW_ARCHIVES;
+pub(crate) use self::cooperate::cooperate;
+pub(crate) use self::info::MeshInfo;
+pub(crate) use self::info::Readiness;
+pub(crate) use self::member::MemberSource;
+pub(crate) use self::member_link::connect_to_member;
+pub(crate) use self::records::FormerRecords;
+pub(crate) use self::shared::SharedCore;
 use super::command::{Command, ask};
-use super::info::{MeshInfo, Readiness};
-use super::permissions::FormerRecords;
-use super::shared::SharedCore;
 use crate::dispatch::Registry;
 use crate::types::Left;
 
 /// Counters of events that can make live delivery miss messages. After such an event, an archive may have
 /// messages that this node lacks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Disruptions {
+pub(crate) struct Disruptions {
     /// Number of times this node came online.
-    pub(super) connects: u64,
+    pub(crate) connects: u64,
     /// Number of events other than coming online that may have made this node miss messages: an archive
     /// appeared or changed, this node was paused, or it lost track of a stream.
-    pub(super) others: u64,
+    pub(crate) others: u64,
 }
 
 /// The handle through which background tasks access their mesh.
 pub(crate) struct Host {
-    pub(super) info: Arc<MeshInfo>,
-    pub(super) core: Weak<SharedCore>,
-    pub(super) commands: mpsc::WeakSender<Command>,
-    pub(super) registry: Arc<Registry>,
-    pub(super) readiness: watch::Receiver<Readiness>,
+    pub(crate) info: Arc<MeshInfo>,
+    pub(crate) core: Weak<SharedCore>,
+    pub(crate) commands: mpsc::WeakSender<Command>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) readiness: watch::Receiver<Readiness>,
     /// Notified when a neighbor connects, or an archive appears, changes or disappears.
-    pub(super) peers: watch::Receiver<()>,
-    pub(super) disruptions: watch::Receiver<Disruptions>,
-    pub(super) config: peerchannel_mesh::Config,
+    pub(crate) peers: watch::Receiver<()>,
+    pub(crate) disruptions: watch::Receiver<Disruptions>,
+    pub(crate) config: peerchannel_mesh::Config,
     /// `None` unless the mesh requires certificates.
-    pub(super) certification: Option<Certification>,
-    pub(super) history_trust: HistoryTrust,
-    pub(super) former_records: FormerRecords,
-    pub(super) rule: Option<AdmissionRule>,
+    pub(crate) certification: Option<Certification>,
+    pub(crate) history_trust: HistoryTrust,
+    pub(crate) former_records: FormerRecords,
+    pub(crate) rule: Option<AdmissionRule>,
     /// This node's store, if it archives any channel.
-    pub(super) archive: Option<Arc<Store>>,
+    pub(crate) archive: Option<Arc<Store>>,
     /// How far this node's archive has copied each other archive. Each entry has the channels of one local
     /// storage rule, and the watermark reached in the other archive.
-    pub(super) copied: watch::Sender<Vec<(Channels, Watermark)>>,
+    pub(crate) copied: watch::Sender<Vec<(Channels, Watermark)>>,
 }
 
 impl Host {
-    pub(super) fn core(&self) -> Result<Arc<SharedCore>, Left> {
+    pub(crate) fn core(&self) -> Result<Arc<SharedCore>, Left> {
         self.core.upgrade().ok_or(Left)
     }
 
     /// Calls the core. The call must not produce outputs, because the driver is not woken.
-    pub(super) fn with<T>(&self, call: impl FnOnce(&mut Node, Time) -> T) -> Result<T, Left> {
+    pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Node, Time) -> T) -> Result<T, Left> {
         Ok(self.core()?.with(call))
     }
 
     /// Returns the wall-clock time, in milliseconds since the Unix epoch.
-    pub(super) fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.registry.clock().now_ms()
     }
 
     /// Returns whether members may have limited rights, so that every message needs its publisher's certificate.
-    pub(super) fn has_restricted(&self) -> bool {
+    pub(crate) fn has_restricted(&self) -> bool {
         self.certification.as_ref().is_some_and(Certification::has_restricted)
     }
 
@@ -89,16 +105,16 @@ impl Host {
         self.certification.as_ref()?.expelled_through(name)
     }
 
-    pub(super) fn is_online(&self) -> bool {
+    pub(crate) fn is_online(&self) -> bool {
         self.readiness.borrow().online
     }
 
-    pub(super) fn archives(&self) -> Archives {
+    pub(crate) fn archives(&self) -> Archives {
         self.with(|core, _| Archives::of(core)).unwrap_or_default()
     }
 
     /// Returns the other live archives that may store a channel.
-    pub(super) fn archives_of(&self, channel: &ChannelName) -> Vec<NodeId> {
+    pub(crate) fn archives_of(&self, channel: &ChannelName) -> Vec<NodeId> {
         self.archives().live(&Channels::One(channel.clone())).map(Archive::node).collect()
     }
 
@@ -107,13 +123,13 @@ impl Host {
     }
 
     /// Returns whether this node needs no neighbor to empty its outbox: it is standalone, and archives every channel.
-    pub(super) fn is_own_archive(&self) -> bool {
+    pub(crate) fn is_own_archive(&self) -> bool {
         let keeps_all = |store: &Arc<Store>| store.rules().channels().any(|kept| *kept == Channels::All);
         self.is_standalone() && self.archive.as_ref().is_some_and(keeps_all)
     }
 
     /// Waits until this node can look for history: it has [settled](Self::settled), or is standalone and offline.
-    pub(super) async fn can_replay(&self) -> Result<(), Left> {
+    pub(crate) async fn can_replay(&self) -> Result<(), Left> {
         let mut readiness = self.readiness.clone();
         tokio::select! {
             biased;
@@ -130,7 +146,7 @@ impl Host {
     }
 
     /// Returns whether this node or one of `archives` declares that it stores all of `channels`.
-    pub(super) fn is_covered<'a>(
+    pub(crate) fn is_covered<'a>(
         &self,
         mut archives: impl Iterator<Item = &'a Archive>,
         channels: &Channels,
@@ -143,32 +159,32 @@ impl Host {
     }
 
     /// Returns whether this node archives any of `channels`.
-    pub(super) fn keeps(&self, channels: &Channels) -> bool {
+    pub(crate) fn keeps(&self, channels: &Channels) -> bool {
         self.archive.iter().flat_map(|store| store.rules().channels()).any(|kept| kept.may_overlap(channels))
     }
 
     /// Returns this node's position in each stream of `channels`. When this method returns, all messages up
     /// to these positions have been passed to the subscriptions.
-    pub(super) async fn delivered(&self, channels: &Channels) -> Result<HashMap<StreamId, Sequence>, Left> {
+    pub(crate) async fn delivered(&self, channels: &Channels) -> Result<HashMap<StreamId, Sequence>, Left> {
         ask(&self.commands, |reply| Command::Positions { channels: channels.clone(), reply }).await
     }
 
-    pub(super) fn is_alive(&self, node: NodeId) -> bool {
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         self.with(|core, _| core.member(node).is_some_and(|member| member.status == MemberStatus::Alive))
             == Ok(true)
     }
 
-    pub(super) fn neighbors(&self) -> Vec<NodeId> {
+    pub(crate) fn neighbors(&self) -> Vec<NodeId> {
         self.with(|core, _| core.neighbors().map(|neighbor| neighbor.node).collect()).unwrap_or_default()
     }
 
-    pub(super) fn knows_members(&self) -> bool {
+    pub(crate) fn knows_members(&self) -> bool {
         self.readiness.borrow().members_known
     }
 
     /// Waits until this node has received the member table and its baseline, which is the position of each
     /// stream when it joined. Cancel safe.
-    pub(super) async fn settled(&self) -> Result<(), Left> {
+    pub(crate) async fn settled(&self) -> Result<(), Left> {
         // The core has no event for the baseline, which arrives shortly after the first neighbor connects.
         const POLL: std::time::Duration = std::time::Duration::from_millis(10);
         // A neighbor of release 0.1.0 may never complete the table of members.

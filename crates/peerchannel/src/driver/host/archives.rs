@@ -9,11 +9,11 @@ use peerchannel_wire::{Channels, Epoch, MemberRecord, MemberStatus, NodeId};
 /// Threshold up to which this node reads from all archives, regardless of the channels that they advertise.
 /// Reading from all is useful because an archive may still hold messages of channels that it stored in the
 /// past.
-pub(super) const FEW_ARCHIVES: usize = 16;
+pub(crate) const FEW_ARCHIVES: usize = 16;
 
 /// A snapshot of the archives that are alive, or were until recently.
 #[derive(Debug, Default)]
-pub(super) struct Archives {
+pub(crate) struct Archives {
     live: Vec<Archive>,
     /// Archives that have failed, left or suspended. An archive is omitted if its store has since reappeared
     /// under another node id.
@@ -21,10 +21,10 @@ pub(super) struct Archives {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Archive(MemberRecord);
+pub(crate) struct Archive(MemberRecord);
 
 impl Archives {
-    pub(super) fn of(core: &Node) -> Self {
+    pub(crate) fn of(core: &Node) -> Self {
         let mut archives = Self::default();
         for (node, status) in core.archives() {
             let Some(record) = core.record_of(node) else { continue };
@@ -38,50 +38,50 @@ impl Archives {
         archives
     }
 
-    pub(super) fn without(mut self, stores: &[NonZeroU64]) -> Self {
+    pub(crate) fn without(mut self, stores: &[NonZeroU64]) -> Self {
         for archives in [&mut self.live, &mut self.absent] {
             archives.retain(|archive| archive.store().is_none_or(|store| !stores.contains(&store)));
         }
         self
     }
 
-    pub(super) fn without_absent(mut self, stores: &[NonZeroU64]) -> Self {
+    pub(crate) fn without_absent(mut self, stores: &[NonZeroU64]) -> Self {
         self.absent.retain(|archive| archive.store().is_none_or(|store| !stores.contains(&store)));
         self
     }
 
-    pub(super) fn live(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
+    pub(crate) fn live(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
         self.live.iter().filter(|archive| archive.may_store(channels))
     }
 
-    pub(super) fn absent(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
+    pub(crate) fn absent(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
         self.absent.iter().filter(|archive| archive.may_store(channels))
     }
 
-    pub(super) fn all(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
+    pub(crate) fn all(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
         self.absent(channels).chain(self.live(channels))
     }
 }
 
 impl Archive {
-    pub(super) fn may_store(&self, channels: &Channels) -> bool {
+    pub(crate) fn may_store(&self, channels: &Channels) -> bool {
         self.declared_channels().is_none_or(|kept| kept.iter().any(|kept| kept.may_overlap(channels)))
     }
 
     /// Returns the channels that the archive stores, if its record lists them.
-    pub(super) fn declared_channels(&self) -> Option<&[Channels]> {
+    pub(crate) fn declared_channels(&self) -> Option<&[Channels]> {
         self.0.archive_scope().map(|scope| &scope.channels[..]).filter(|channels| !channels.is_empty())
     }
 
-    pub(super) fn store(&self) -> Option<NonZeroU64> {
+    pub(crate) fn store(&self) -> Option<NonZeroU64> {
         self.0.archive_scope().map(|scope| scope.store)
     }
 
-    pub(super) fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         self.0.facts().node
     }
 
-    pub(super) fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.0.facts().epoch
     }
 }

@@ -30,18 +30,18 @@ struct Nesting {
 
 /// A mutex that detects recursive and cyclic locking, and ignores poisoning. A thread must unlock several of
 /// them in the reverse order of locking.
-pub(super) struct CheckedMutex<T> {
+pub(crate) struct CheckedMutex<T> {
     value: Mutex<T>,
 }
 
 /// The lock on a [`CheckedMutex`].
-pub(super) struct Guard<'a, T> {
+pub(crate) struct Guard<'a, T> {
     value: MutexGuard<'a, T>,
     outer: Option<Id>,
 }
 
 impl<T> CheckedMutex<T> {
-    pub(super) const fn new(value: T) -> Self {
+    pub(crate) const fn new(value: T) -> Self {
         Self { value: Mutex::new(value) }
     }
 
@@ -50,7 +50,7 @@ impl<T> CheckedMutex<T> {
     /// # Panics
     /// Unless the mutex [admits](Self::admit_caller) the caller. In a filter, the panic is contained and
     /// reported like any other.
-    pub(super) fn lock(&self) -> Guard<'_, T> {
+    pub(crate) fn lock(&self) -> Guard<'_, T> {
         assert!(self.admit_caller(), "a filter cannot call into this mesh without a deadlock: use a task");
         let value = self.value.lock().unwrap_or_else(PoisonError::into_inner);
         Guard { value, outer: INNERMOST.replace(Some(self.id())) }
@@ -58,7 +58,7 @@ impl<T> CheckedMutex<T> {
 
     /// Returns whether the calling thread can lock this mutex without a deadlock. If so, that remains true
     /// for as long as the thread keeps the locks that it has now.
-    pub(super) fn admit_caller(&self) -> bool {
+    pub(crate) fn admit_caller(&self) -> bool {
         INNERMOST.get().is_none_or(|outer| Nesting { outer, inner: self.id() }.add())
     }
 

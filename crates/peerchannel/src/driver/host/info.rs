@@ -9,7 +9,7 @@ use peerchannel_wire::{
 };
 use tokio::sync::watch;
 
-use super::MemberSource;
+use super::member::MemberSource;
 use crate::platform::KeyCache;
 use crate::types::LeaveError;
 
@@ -41,7 +41,7 @@ pub(crate) struct MeshInfo {
 
 impl MeshInfo {
     /// Returns the core's position in each stream of `channels` that this member may read.
-    pub(super) fn readable_positions(
+    pub(crate) fn readable_positions(
         &self,
         core: &Node,
         channels: &Channels,

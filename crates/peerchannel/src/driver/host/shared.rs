@@ -16,13 +16,13 @@ use peerchannel_wire::{
 use tokio::sync::{Notify, watch};
 
 use super::checked_mutex::{CheckedMutex, Guard};
-use super::command::{Accepted, Commitment};
-use super::durable::Outbox;
 use super::offers::Offers;
+use crate::driver::command::{Accepted, Commitment};
+use crate::driver::durable::Outbox;
 use crate::platform::Clock;
 
 /// The core and the publishing state that shares its lock.
-pub(super) struct SharedCore {
+pub(crate) struct SharedCore {
     state: CheckedMutex<State>,
     clock: Clock,
     // Notified when a handle has published, so that the driver executes the resulting outputs.
@@ -53,7 +53,7 @@ struct OwnChannel {
 }
 
 impl SharedCore {
-    pub(super) fn new(mut core: Node, clock: Clock, outbox: Option<Arc<Outbox>>, config: &Config) -> Self {
+    pub(crate) fn new(mut core: Node, clock: Clock, outbox: Option<Arc<Outbox>>, config: &Config) -> Self {
         if outbox.is_some() {
             core.hold_signed();
         }
@@ -69,27 +69,27 @@ impl SharedCore {
         Self { state: CheckedMutex::new(state), clock, published: Notify::new() }
     }
 
-    pub(super) const fn clock(&self) -> &Clock {
+    pub(crate) const fn clock(&self) -> &Clock {
         &self.clock
     }
 
     /// Reads the clock, sets the core's current time from it, and returns that time. Later calls into the
     /// core use this time.
-    pub(super) fn wake(&self) -> Time {
+    pub(crate) fn wake(&self) -> Time {
         let mut state = self.lock_now();
         state.is_notified = false;
         state.now
     }
 
     /// Calls the core under its lock, with the core's current time.
-    pub(super) fn with<T>(&self, call: impl FnOnce(&mut Node, Time) -> T) -> T {
+    pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Node, Time) -> T) -> T {
         let state = &mut *self.lock();
         call(&mut state.core, state.now)
     }
 
     /// Passes an input to the core, hands newly signed batches to the outbox, and calls `take` to collect the
     /// core's outputs.
-    pub(super) fn handle(&self, input: Option<Input>, take: impl FnOnce(&mut Node, Time)) {
+    pub(crate) fn handle(&self, input: Option<Input>, take: impl FnOnce(&mut Node, Time)) {
         let state = &mut *self.lock();
         if let Some(input) = input {
             state.core.handle(state.now, input);
@@ -99,17 +99,17 @@ impl SharedCore {
     }
 
     /// Returns a member's name, if it is known.
-    pub(super) fn name_of(&self, node: NodeId) -> Option<MemberName> {
+    pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {
         self.with(|core, _| core.name_of(node).cloned())
     }
 
     /// Returns whether a channel has background priority.
-    pub(super) fn is_background(&self, channel: &ChannelName) -> bool {
+    pub(crate) fn is_background(&self, channel: &ChannelName) -> bool {
         self.with(|core, _| core.priority(channel)) == Priority::Background
     }
 
     /// Returns whether this node tracks all members, rather than a sample.
-    pub(super) fn members_complete(&self) -> bool {
+    pub(crate) fn members_complete(&self) -> bool {
         self.with(|core, _| core.members_complete())
     }
 
@@ -117,7 +117,7 @@ impl SharedCore {
     ///
     /// Only the first message of a burst reads the clock and wakes the driver, which timestamps the batch. A
     /// keyed value and an echo have timestamps of their own.
-    pub(super) fn publish_now(&self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
+    pub(crate) fn publish_now(&self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
         let bytes = message.payload.len();
         let mut state = self.lock();
         if !state.is_notified || !message.key.is_empty() || state.core.has_echo() {
@@ -134,7 +134,7 @@ impl SharedCore {
     }
 
     /// Publishes from the driver's task, at the core's current time. The caller must execute the outputs.
-    pub(super) fn publish(&self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
+    pub(crate) fn publish(&self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
         let bytes = message.payload.len();
         let accepted = self.lock().publish(channel, message)?;
         log_published(&accepted, bytes);
@@ -142,13 +142,13 @@ impl SharedCore {
     }
 
     /// See [`Node::value_stamp`].
-    pub(super) fn value_stamp(&self, channel: &ChannelName, key: &[u8]) -> u64 {
+    pub(crate) fn value_stamp(&self, channel: &ChannelName, key: &[u8]) -> u64 {
         let state = self.lock_now();
         state.core.value_stamp(state.now, channel, key)
     }
 
     /// Publishes an entry of the outbox.
-    pub(super) fn publish_entry(&self, id: u64, stored: &OutboxMessage) -> Result<(), Rejection> {
+    pub(crate) fn publish_entry(&self, id: u64, stored: &OutboxMessage) -> Result<(), Rejection> {
         let entry = &stored.entry;
         let mut message = Unsent::new(entry.key.clone(), entry.payload.clone());
         (message.attributes, message.stamp_ms) = (stored.attributes.clone(), stored.stamp_ms);
@@ -162,7 +162,7 @@ impl SharedCore {
     }
 
     /// See [`Node::send_signed`].
-    pub(super) fn send_signed(&self, stream: &StreamId, first: Sequence) {
+    pub(crate) fn send_signed(&self, stream: &StreamId, first: Sequence) {
         let state = &mut *self.lock_now();
         state.core.send_signed(state.now, stream, first);
         self.published.notify_one();
@@ -170,7 +170,7 @@ impl SharedCore {
 
     /// Makes a batch from the outbox available for archives to fetch, together with its publisher's member
     /// record.
-    pub(super) fn offer(&self, logged: &LoggedBatch, publisher: Option<PublisherRecord>) {
+    pub(crate) fn offer(&self, logged: &LoggedBatch, publisher: Option<PublisherRecord>) {
         let state = &mut *self.lock();
         state.core.retain(logged);
         state.offers.add(logged);
@@ -182,14 +182,14 @@ impl SharedCore {
     }
 
     /// Calls a function with the core and the [offered](Self::offer) batches.
-    pub(super) fn with_offers<T>(&self, call: impl FnOnce(&Node, &mut Offers) -> T) -> T {
+    pub(crate) fn with_offers<T>(&self, call: impl FnOnce(&Node, &mut Offers) -> T) -> T {
         let state = &mut *self.lock();
         call(&state.core, &mut state.offers)
     }
 
     /// Returns the current stream and sequence number of a message that this node published. They differ from
     /// `published` if a rejoin has renumbered the uncommitted message.
-    pub(super) fn locate(&self, published: &Published, position: Sequence) -> Published {
+    pub(crate) fn locate(&self, published: &Published, position: Sequence) -> Published {
         let epoch = self.with(|core, _| core.epoch());
         if epoch == published.stream.epoch {
             return published.clone();
@@ -201,7 +201,7 @@ impl SharedCore {
     }
 
     /// Records that this node's messages in a channel are committed up to `through`.
-    pub(super) fn committed(&self, channel: &ChannelName, through: Sequence) {
+    pub(crate) fn committed(&self, channel: &ChannelName, through: Sequence) {
         let state = self.lock();
         let own = state.channels.get(channel).map(|own| (own.commitment.clone(), own.position(through)));
         if let Some((outbox, (_, through))) = state.outbox.as_ref().zip(own.as_ref()) {
@@ -215,7 +215,7 @@ impl SharedCore {
     }
 
     /// Moves this node to a higher epoch, in which the core renumbers the uncommitted messages.
-    pub(super) fn rejoin(&self, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {
+    pub(crate) fn rejoin(&self, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {
         let state = &mut *self.lock();
         let rejoined = state.core.rejoin(state.now, epoch, certificate);
         if rejoined {
@@ -236,18 +236,18 @@ impl SharedCore {
 
     /// Converts `position`, a message number counted across all epochs, to a sequence number in the current
     /// epoch. Returns zero if the message belongs to an earlier epoch.
-    pub(super) fn sequence_at(&self, channel: &ChannelName, position: Sequence) -> Sequence {
+    pub(crate) fn sequence_at(&self, channel: &ChannelName, position: Sequence) -> Sequence {
         let offset = self.lock().channels.get(channel).map_or(0, |own| own.offset);
         Sequence::new(position.get().saturating_sub(offset)).unwrap_or_default()
     }
 
     /// Waits until a handle has published. Cancel safe.
-    pub(super) async fn published(&self) {
+    pub(crate) async fn published(&self) {
         self.published.notified().await;
     }
 
     /// See [`CheckedMutex::admit_caller`].
-    pub(super) fn admit_caller(&self) -> bool {
+    pub(crate) fn admit_caller(&self) -> bool {
         self.state.admit_caller()
     }
 

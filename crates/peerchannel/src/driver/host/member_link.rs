@@ -8,7 +8,7 @@ use peerchannel_runtime::time::sleep;
 use peerchannel_wire::NodeId;
 use tokio::sync::mpsc::WeakSender;
 
-use super::command::{Command, ask};
+use crate::driver::command::{Command, ask};
 use crate::net::{AdmittedStream, PeerRoute};
 use crate::types::StreamError;
 
