@@ -154,10 +154,10 @@ impl Inviter {
 
     async fn issue(&self, key: [u8; 32]) -> Result<IssuedCertificates, InviteMemberError> {
         let credential = self.mesh.credential().ok_or(InviteMemberError::NoCredential)?;
-        let expelled_through = self.mesh.driver().durable().host().expelled_through(&self.invitee.name);
+        let expelled_through = self.mesh.driver().host().trust().expelled_through(&self.invitee.name);
         let mut issued = credential.enroll(&self.invitee, key, expelled_through, unix_time())?;
         issued.contacts = self.mesh.invite(None).await?;
-        if let Some(sealing) = self.mesh.driver().durable().sealing() {
+        if let Some(sealing) = self.mesh.driver().parts().sealing() {
             issued.keyring.extend(sealing.welcome(&issued.chain).await);
         }
         Ok(issued)

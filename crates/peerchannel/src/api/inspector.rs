@@ -6,7 +6,7 @@ use std::time::Duration;
 use peerchannel_runtime::time::timeout;
 use peerchannel_wire::{Diagnostics, NodeId, Right};
 
-use crate::driver::{Command, DriverHandle, connect_to_member};
+use crate::driver::{Command, DriverHandle};
 use crate::net::diagnostics::Session;
 use crate::types::DiagnosticsError;
 
@@ -45,10 +45,10 @@ impl Inspector {
     /// # Errors
     /// [`DiagnosticsError`]. The inspector stays usable, and the next call connects again.
     pub async fn report(&mut self) -> Result<Diagnostics, DiagnosticsError> {
-        if self.member == self.driver.info().node {
+        if self.member == self.driver.info().node() {
             return Ok(self.driver.ask(Command::Diagnostics).await?);
         }
-        self.driver.info().rights.check(Right::Diagnostics)?;
+        self.driver.info().rights().check(Right::Diagnostics)?;
         let timed_out = |_| DiagnosticsError::Unreachable("timed out".to_owned());
         timeout(TIMEOUT, self.request()).await.map_err(timed_out)?
     }
@@ -61,8 +61,7 @@ impl Inspector {
             self.session = Some(session);
             return Ok(report);
         }
-        let mut session =
-            Session::open(connect_to_member(&self.driver.weak_commands(), self.member).await?).await?;
+        let mut session = Session::open(self.driver.host().connect(self.member).await?).await?;
         let report = session.request().await?;
         self.session = Some(session);
         Ok(report)

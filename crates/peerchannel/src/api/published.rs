@@ -8,7 +8,7 @@ use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_wire::{Epoch, Sequence};
 use tokio::sync::mpsc;
 
-use crate::driver::{Accepted, Command, DriverHandle, Durable, KeyedWrite, ask};
+use crate::driver::{Accepted, Command, DriverHandle, KeyedWrite, Parts, ask};
 use crate::types::{CommitError, DeliveryError, Left, Reached, StoredError};
 
 /// The receipt for a message that this node has published.
@@ -28,7 +28,7 @@ pub struct Published {
     write: Option<KeyedWrite>,
     // Weak, so that a receipt does not keep the mesh joined.
     commands: mpsc::WeakSender<Command>,
-    durable: Weak<Durable>,
+    parts: Weak<Parts>,
 }
 
 /// Default timeout of [`Published::delivered`].
@@ -47,7 +47,7 @@ impl Published {
             accepted,
             write,
             commands: driver.weak_commands(),
-            durable: Arc::downgrade(driver.durable()),
+            parts: Arc::downgrade(driver.parts()),
         }
     }
 
@@ -173,12 +173,14 @@ impl Published {
     /// # Ok(()) }
     /// ```
     pub async fn stored_within(&self, copies: usize, within: Duration) -> Result<(), StoredError> {
-        let durable = self.durable.upgrade().ok_or(Left)?;
+        let parts = self.parts.upgrade().ok_or(Left)?;
         let (began, write) = (Instant::now(), self.write.as_ref().filter(|_| copies > 0));
         write.inspect(|write| write.note_awaited());
-        durable.receipts().stored(durable.host(), &self.accepted, copies, within).await?;
+        parts.receipts().stored(parts.host(), &self.accepted, copies, within).await?;
         let rest = || within.saturating_sub(began.elapsed());
-        if let Some(sealing) = durable.sealing_of(&self.accepted.published.stream.channel) {
+        if let Some(sealing) = parts.sealing()
+            && parts.host().info().sealed().contains(&self.accepted.published.stream.channel)
+        {
             sealing.deposit(copies, rest()).await?;
         }
         let Some(write) = write else { return Ok(()) };
@@ -186,7 +188,7 @@ impl Published {
             let stored = write.archives_checked();
             return Err(StoredError::TimedOut { stored, wanted: copies, archives: copies, failure: None });
         };
-        durable.receipts().stored(durable.host(), &checked?, copies, rest()).await
+        parts.receipts().stored(parts.host(), &checked?, copies, rest()).await
     }
 
     /// Ensures that a keyed write supersedes the key's previous values. `archives` is the number of archives
@@ -195,7 +197,7 @@ impl Published {
     async fn checked(&self, write: &KeyedWrite, archives: usize) -> Result<Accepted, Left> {
         match write.checked(archives) {
             Some(message) => Ok(message),
-            None => self.durable.upgrade().ok_or(Left)?.writes().checked(write, archives).await,
+            None => self.parts.upgrade().ok_or(Left)?.writes().checked(write, archives).await,
         }
     }
 }

@@ -198,7 +198,7 @@ impl Subscribed<Incoming> {
             Err(error) => driver.registry().failed(Incomplete::invalid_channel(error.clone())),
         };
         let unsealer =
-            driver.durable().sealing().map(|it| AssertUnwindSafe(Unsealer::new(it.clone(), largest)));
+            driver.parts().sealing().map(|it| AssertUnwindSafe(Unsealer::new(it.clone(), largest)));
         let unsealer = unsealer.map(|it| (Box::new(it), Self::poll_unsealed as PollUnsealed<_>));
         Self { unsealer, ..Self::new(receiver, driver.clone(), channels) }
     }
@@ -398,7 +398,7 @@ impl Subscribed<Incoming> {
         let resumes_latest = mode == Mode::ResumeLatest;
         let (largest, lossless) = (before.largest(), before.is_lossless());
         let channels = channels?;
-        driver.info().rights.check_read(&channels)?;
+        driver.info().rights().check_read(&channels)?;
         let name = match &channels {
             Channels::All => return Err(HistoryError::AllChannels),
             Channels::Matching(pattern) => pattern.as_name(),

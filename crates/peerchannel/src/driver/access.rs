@@ -61,9 +61,9 @@ impl PasswordChange {
         if cx.entry.admission.replace_password(password.clone()) {
             discovery.replace_secret(password);
             self.start_overlap(overlap);
-            tracing::info!(mesh = %cx.info.mesh_name, ?overlap, "the password changed");
+            tracing::info!(mesh = %cx.info.mesh_name(), ?overlap, "the password changed");
         } else if self.shorten_overlap(overlap) {
-            tracing::info!(mesh = %cx.info.mesh_name, ?overlap, "the overlap of the previous password was shortened");
+            tracing::info!(mesh = %cx.info.mesh_name(), ?overlap, "the overlap of the previous password was shortened");
         } else {
             return;
         }

@@ -38,7 +38,7 @@ impl Anchors {
     /// Spawns a task that persists the core's anchors, if they have changed.
     pub(super) fn store(&mut self, cx: &Context, tasks: &mut Tasks) {
         if let Some(changed) = self.update(cx.core.with(|core, _| core.anchors())) {
-            let (node, mesh) = (cx.node.clone(), cx.info.mesh);
+            let (node, mesh) = (cx.node.clone(), cx.info.mesh());
             tasks.spawn(Purpose::StoreAnchors, async move {
                 node.save_anchors(mesh, changed).await;
                 Done::Nothing
@@ -49,7 +49,7 @@ impl Anchors {
     /// Persists the core's anchors if they have changed, and waits for the write.
     pub(super) async fn flush(&mut self, cx: &Context) {
         if let Some(changed) = self.update(cx.core.with(|core, _| core.anchors())) {
-            cx.node.save_anchors(cx.info.mesh, changed).await;
+            cx.node.save_anchors(cx.info.mesh(), changed).await;
         }
     }
 

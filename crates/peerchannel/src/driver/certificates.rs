@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel_mesh::{Input, JobId};
 use peerchannel_runtime::time::Instant;
-use peerchannel_security::{Applicant, CLOCK_SKEW, CertificateError, CertificateFault};
+use peerchannel_security::{CLOCK_SKEW, CertificateError, CertificateFault};
 use peerchannel_transport::Ticks;
 use peerchannel_wire::{
     Epoch, Expulsion, MemberCertificate, MemberName, MemberRecord, NodeId, PublisherRecord,
@@ -15,8 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::certificate_files::Reloader;
-use super::context::Context;
-use super::permissions::{ExpulsionStore, Expulsions};
+use super::permissions::{Env, ExpulsionStore, Expulsions};
 use crate::platform::{unix_time, wall_ms};
 use crate::types::{CertificateRefusal, ExpelError, MeshEvent};
 
@@ -115,8 +114,8 @@ impl Certificates {
     }
 
     /// Validates the certificate in a correctly signed member record. Returns the result of `job` for the core.
-    pub(super) fn verify_member(&mut self, cx: &Context, job: JobId, record: &MemberRecord) -> Input {
-        let Err(fault) = self.validate(cx, record) else { return Input::Verified { job, valid: true } };
+    pub(super) fn verify_member(&mut self, env: &Env<'_>, job: JobId, record: &MemberRecord) -> Input {
+        let Err(fault) = self.validate(env, record) else { return Input::Verified { job, valid: true } };
         let node = record.facts().node;
         tracing::debug!(node = %node.short(), %fault, "the record of a member is not accepted");
         // The forwarder is at fault only if every node would have detected the problem.
@@ -125,59 +124,59 @@ impl Certificates {
 
     /// Applies reloaded certificate files. Passes this node's certificate to the core if it was renewed, and
     /// queues all members for revalidation.
-    pub(super) fn apply_reload(&mut self, cx: &Context) {
+    pub(super) fn apply_reload(&mut self, env: &Env<'_>) {
         let own = self.reloader.certification().own();
         if !Arc::ptr_eq(&own, &self.own) {
             self.own = own.clone();
-            cx.core.with(|core, now| core.set_certificate(now, own));
+            env.core.with(|core, now| core.set_certificate(now, own));
         }
-        self.queue_all(cx);
+        self.queue_all(env);
     }
 
     /// Queues the members whose certificates have expired, and resets the number of revalidations that
     /// [`next_expelled`](Self::next_expelled) may perform. The driver calls this once per wakeup.
-    pub(super) fn start_rechecks(&mut self, cx: &Context) {
+    pub(super) fn start_rechecks(&mut self, env: &Env<'_>) {
         self.budget = RECHECKS_PER_WAKE;
-        let expelled = self.expulsions.verify_some(cx);
+        let expelled = self.expulsions.verify_some(env);
         if !expelled.is_empty() {
             let departure = self.expulsions.applies_to_self().then(|| Instant::now() + DEPARTURE_DELAY);
             self.departure = self.departure.or(departure);
-            return self.queue_expelled(cx, &expelled);
+            return self.queue_expelled(env, &expelled);
         }
         if self.expiries.len() > self.expiries_max {
-            return self.queue_all(cx);
+            return self.queue_all(env);
         }
         // Only the expired members: each member chooses its expiry, and must not be able to force a full pass.
         let now = unix_time();
         while let Some(node) = self.expiries.take_due(now) {
-            self.rechecks.extend(cx.core.with(|core, _| core.record_of(node).cloned()));
+            self.rechecks.extend(env.core.with(|core, _| core.record_of(node).cloned()));
         }
     }
 
     /// Revalidates the certificates of queued members, up to the limit per wakeup. Returns the first member
     /// whose certificate is no longer accepted, and reports its expulsion to the application.
-    pub(super) fn next_expelled(&mut self, cx: &Context) -> Option<NodeId> {
+    pub(super) fn next_expelled(&mut self, env: &Env<'_>) -> Option<NodeId> {
         loop {
             self.budget = self.budget.checked_sub(1)?;
             let record = self.rechecks.pop_front()?;
-            let Err(fault) = self.validate(cx, &record) else { continue };
+            let Err(fault) = self.validate(env, &record) else { continue };
             let (node, name) = (record.facts().node, record.facts().name.clone());
             // The member may have presented a renewed certificate since it was queued.
-            if !cx.core.with(|core, _| core.record_of(node) == Some(&record)) {
+            if !env.core.with(|core, _| core.record_of(node) == Some(&record)) {
                 continue;
             }
-            if cx.core.with(|core, _| core.is_there(node)) {
+            if env.core.with(|core, _| core.is_there(node)) {
                 tracing::info!(node = %node.short(), %fault, "a member is expelled");
                 let reason = CertificateRefusal::from(&fault);
-                cx.registry.event(MeshEvent::Expelled { node, name, reason });
+                env.host.registry().event(MeshEvent::Expelled { node, name, reason });
             }
             return Some(node);
         }
     }
 
     /// Returns `true` once, when this node must leave because of its own expulsion.
-    pub(super) fn take_departure(&mut self, cx: &Context) -> bool {
-        let is_alone = || cx.core.with(|core, _| core.neighbors().next().is_none());
+    pub(super) fn take_departure(&mut self, env: &Env<'_>) -> bool {
+        let is_alone = || env.core.with(|core, _| core.neighbors().next().is_none());
         self.departure.take_if(|due| *due <= Instant::now() || is_alone()).is_some()
     }
 
@@ -188,12 +187,12 @@ impl Certificates {
     /// Expels a name. [`next_expelled`](Self::next_expelled) then yields its nodes.
     pub(super) fn expel(
         &mut self,
-        cx: &Context,
+        env: &Env<'_>,
         name: &MemberName,
     ) -> Result<(Vec<NodeId>, Arc<ExpulsionStore>), ExpelError> {
-        let nodes = self.expulsions.expel(cx, name)?;
+        let nodes = self.expulsions.expel(env, name)?;
         self.budget = RECHECKS_PER_WAKE;
-        self.queue_expelled(cx, std::slice::from_ref(name));
+        self.queue_expelled(env, std::slice::from_ref(name));
         Ok((nodes, self.expulsion_store().clone()))
     }
 
@@ -202,8 +201,8 @@ impl Certificates {
     }
 
     /// Queues the members with these names first, and then all others, which those may have invited.
-    fn queue_expelled(&mut self, cx: &Context, names: &[MemberName]) {
-        self.queue_all(cx);
+    fn queue_expelled(&mut self, env: &Env<'_>, names: &[MemberName]) {
+        self.queue_all(env);
         let is_named =
             |record: &MemberRecord| names.iter().any(|name| record.facts().name.matches(name.as_str()));
         self.rechecks.make_contiguous().sort_by_cached_key(|record| !is_named(record));
@@ -248,31 +247,30 @@ impl Certificates {
     }
 
     /// Queues all members for revalidation, neighbors first.
-    fn queue_all(&mut self, cx: &Context) {
+    fn queue_all(&mut self, env: &Env<'_>) {
         self.expiries = Expiries::default();
-        self.rechecks = cx.core.with(|core, _| core.records().cloned().collect());
+        self.rechecks = env.core.with(|core, _| core.records().cloned().collect());
         self.expiries_max = 2 * self.rechecks.len() + EXPIRIES_SPARE;
         let neighbors: Vec<NodeId> =
-            cx.core.with(|core, _| core.neighbors().map(|neighbor| neighbor.node).collect());
+            env.core.with(|core, _| core.neighbors().map(|neighbor| neighbor.node).collect());
         self.rechecks.make_contiguous().sort_by_key(|record| !neighbors.contains(&record.facts().node));
     }
 
     /// Checks the certificate in a member record against the trusted CAs and the application's admission
     /// rule. Also schedules a recheck for the time when the certificate expires.
-    fn validate(&mut self, cx: &Context, record: &MemberRecord) -> Result<(), CertificateFault> {
+    fn validate(&mut self, env: &Env<'_>, record: &MemberRecord) -> Result<(), CertificateFault> {
         let certification = self.reloader.certification();
         let (now, node) = (unix_time(), record.facts().node);
-        let certified = certification.check_record(&cx.info.mesh, record, now)?;
+        let certified = certification.check_record(&env.host.info().mesh(), record, now)?;
         if certification.has_restricted() {
-            cx.core.with(|core, _| core.require_publisher_records());
+            env.core.with(|core, _| core.require_publisher_records());
         }
-        cx.durable
-            .host()
-            .former_records
+        env.host
+            .trust()
+            .former_records()
             .insert(PublisherRecord { record: record.clone(), seen_ms: wall_ms() });
         self.expiries.set(node, certified.expires.saturating_add(CLOCK_SKEW).max(now + RECHECK_DELAY));
-        let applicant = Applicant::new(node, Some(certified.name));
-        if cx.entry.admission.rule().is_some_and(|rule| !rule.admits(&applicant)) {
+        if !env.host.trust().admits(node, certified.name) {
             return Err(CertificateFault::Declined);
         }
         Ok(())

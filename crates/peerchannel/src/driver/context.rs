@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use peerchannel_mesh::{DirectError, Node};
 use peerchannel_wire::{MemberName, MemberStatus, NodeId};
+use tokio::sync::Semaphore;
 
-use super::durable::Durable;
-use super::host::{MeshInfo, SharedCore};
+use super::host::{Host, MeshInfo, SharedCore};
+use super::parts::Parts;
+use super::permissions::Env;
 use crate::dispatch::Registry;
 use crate::net::{Listeners, LocalNode, MeshEntry, PeerRoute, Reservation};
 
@@ -20,10 +22,18 @@ pub(super) struct Context {
     pub(super) info: Arc<MeshInfo>,
     pub(super) registry: Arc<Registry>,
     pub(super) listeners: Arc<Listeners>,
-    pub(super) durable: Arc<Durable>,
+    pub(super) host: Arc<Host>,
+    pub(super) parts: Arc<Parts>,
+    /// Limits the number of this node's replays with open sessions.
+    pub(super) replay_turns: Arc<Semaphore>,
 }
 
 impl Context {
+    pub(super) fn env(&self) -> Env<'_> {
+        let sealing = self.parts.sealing().map(Arc::as_ref);
+        Env::new(&self.core, &self.host, &self.listeners, &self.node.state().identity, sealing)
+    }
+
     /// Returns a member's name, or an empty name if it is not known yet.
     pub(super) fn name_of(&self, node: NodeId) -> MemberName {
         self.core.name_of(node).unwrap_or_default()
@@ -32,7 +42,7 @@ impl Context {
     /// Records a member's WebSocket listener, if it has one and this node uses such listeners.
     pub(super) fn note_websocket_listener(&self, node: NodeId) {
         let websockets = &self.entry.relays.websockets;
-        if websockets.are_used() && node != self.info.node {
+        if websockets.are_used() && node != self.info.node() {
             let is_alive = |core: &Node| core.member(node).is_some_and(|it| it.status == MemberStatus::Alive);
             let known = self.core.with(|core, _| Some((core.record_of(node)?.clone(), is_alive(core))));
             known.iter().for_each(|(record, is_alive)| websockets.note_member(record, *is_alive));

@@ -26,11 +26,11 @@ impl Credentials {
     /// Verifies the signature of a member record and, if the mesh requires one, its certificate. Returns the
     /// result of `job` for the core.
     pub(super) fn verify_member(&mut self, cx: &Context, job: JobId, record: &MemberRecord) -> Input {
-        if !verify(&record.facts().node, record.transcript(&cx.info.mesh).as_bytes(), record.signature()) {
+        if !verify(&record.facts().node, record.transcript(&cx.info.mesh()).as_bytes(), record.signature()) {
             return Input::Verified { job, valid: false };
         }
         match &mut self.certificates {
-            Some(certificates) => certificates.verify_member(cx, job, record),
+            Some(certificates) => certificates.verify_member(&cx.env(), job, record),
             None => Input::Verified { job, valid: true },
         }
     }

@@ -4,10 +4,9 @@ use peerchannel_mesh::{Deliveries, Delivery, DeliveryLane};
 use peerchannel_wire::Attributes;
 
 use super::context::Context;
-use super::outputs::LOG_TARGET;
 use super::queues::Queues;
 use crate::dispatch::Messages;
-use crate::types::{Incoming, Message};
+use crate::types::{Incoming, Message, log_target};
 
 /// Delivers `first`, and any messages of the same stream that directly follow it in `queues`. Delivering them
 /// together wakes the subscribers only once.
@@ -31,7 +30,7 @@ pub(super) fn deliver(cx: &Context, first: Delivery, attributes: Attributes, que
 
 /// Delivers the messages of a batch.
 pub(super) fn deliver_batch(cx: &Context, deliveries: Deliveries) {
-    if tracing::enabled!(target: LOG_TARGET, tracing::Level::TRACE) {
+    if tracing::enabled!(target: log_target::OUTPUTS, tracing::Level::TRACE) {
         deliveries.clone().for_each(|delivery| trace(&delivery));
     }
     let name = cx.name_of(deliveries.stream().origin);
@@ -41,7 +40,7 @@ pub(super) fn deliver_batch(cx: &Context, deliveries: Deliveries) {
 
 fn trace(Delivery { stream, sequence, hops, payload, .. }: &Delivery) {
     tracing::trace!(
-        target: LOG_TARGET,
+        target: log_target::OUTPUTS,
         event = "message_delivered", channel = %stream.channel, node = %stream.origin.short(),
         sequence = sequence.get(), hops, bytes = payload.len(), "delivered"
     );

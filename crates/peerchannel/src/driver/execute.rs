@@ -7,7 +7,8 @@ use peerchannel_wire::Rights;
 
 use super::certificates::Certificates;
 use super::command::Command;
-use super::history::Request;
+use super::history::HistoryRequest;
+use super::host::Request;
 use super::{Driver, access};
 use crate::types::{CertificateRefusal, DirectError, ExpelError, MeshEvent};
 
@@ -16,11 +17,10 @@ impl Driver {
     pub(super) fn handle_command(&mut self, command: Command) {
         let cx = &self.cx;
         match command {
-            Command::Publish(request) => {
-                self.publishing.publish(&cx.core, &cx.info, self.links.datagram_limit(), request);
-            }
+            Command::Host(request) => self.handle_request(request),
             Command::History { channels, largest, lossless, history, resumes_latest, echo, grace, reply } => {
-                let request = Request { channels, largest, lossless, history, resumes_latest, echo, grace };
+                let request =
+                    HistoryRequest { channels, largest, lossless, history, resumes_latest, echo, grace };
                 if let Some(begun) = self.subscriptions.histories().subscribe(cx, &mut self.tasks, request) {
                     let _ = reply.send(begun);
                 }
@@ -34,7 +34,7 @@ impl Driver {
             Command::Direct { to, payload, reply } => {
                 let recipient =
                     cx.core.with(|core, _| core.record_of(to).map(|record| record.rights().clone()));
-                match cx.info.rights.check_direct(&recipient.unwrap_or(Rights::ALL)) {
+                match cx.info.rights().check_direct(&recipient.unwrap_or(Rights::ALL)) {
                     Ok(()) => {
                         let token = cx.core.with(|core, now| core.send_direct(now, to, payload));
                         self.replies.await_direct(token, reply);
@@ -43,7 +43,7 @@ impl Driver {
                     Err(_) => _ = reply.send(Err(DirectError::Forbidden)),
                 }
             }
-            Command::Reach { member, silent, reply } => self.replies.find_route(cx, member, silent, reply),
+
             Command::SetFilter { channel, filter, reply } => {
                 let filter = filter.map(|filter| self.notifier.guard_filter(filter));
                 cx.core.with(|core, _| match channel {
@@ -67,7 +67,7 @@ impl Driver {
             }
             Command::Leave(timeout) => self.leave(timeout),
             Command::Size(reply) => _ = reply.send(self.view().size()),
-            Command::Members(reply) => _ = reply.send(self.view().members()),
+
             Command::Status(reply) => {
                 self.links.detect_migrations();
                 self.drain();
@@ -86,18 +86,13 @@ impl Driver {
             }
             Command::Expel { name, reply } => {
                 let certificates = self.credentials.certificates_mut().ok_or(ExpelError::NoCertificates);
-                let result = certificates.and_then(|certificates| certificates.expel(cx, &name));
+                let result = certificates.and_then(|certificates| certificates.expel(&cx.env(), &name));
                 self.expel_rejected();
                 let _ = reply.send(result);
             }
             Command::Expelled(reply) => _ = reply.send(self.view().expelled()),
             Command::Node(reply) => _ = reply.send(cx.node.clone()),
             Command::Stats(reply) => _ = reply.send(self.view().stats()),
-            Command::Positions { channels, reply } => {
-                let positions = self.view().positions(&channels);
-                self.drain();
-                let _ = reply.send(positions);
-            }
             Command::Diagnostics(reply) => _ = reply.send(self.view().diagnostics()),
             Command::Revoke { revocation, reply } => {
                 cx.core.with(|core, now| core.revoke(now, revocation));
@@ -108,11 +103,27 @@ impl Driver {
         self.drain();
     }
 
+    fn handle_request(&mut self, request: Request) {
+        let cx = &self.cx;
+        match request {
+            Request::Publish(request) => {
+                self.publishing.publish(&cx.core, &cx.info, self.links.datagram_limit(), request);
+            }
+            Request::Reach { member, silent, reply } => self.replies.find_route(cx, member, silent, reply),
+            Request::Members(reply) => _ = reply.send(self.view().members()),
+            Request::Positions { channels, reply } => {
+                let positions = self.view().positions(&channels);
+                self.drain();
+                let _ = reply.send(positions);
+            }
+        }
+    }
+
     /// No member accepts anything from this node any more, so its application must not believe otherwise.
     pub(super) fn leave_as_expelled(&mut self) {
         let info = &self.cx.info;
-        if info.checks_own_rights && !self.shutdown.is_leaving() {
-            let (node, name, reason) = (info.node, info.name.clone(), CertificateRefusal::Revoked);
+        if info.checks_own_rights() && !self.shutdown.is_leaving() {
+            let (node, name, reason) = (info.node(), info.name().clone(), CertificateRefusal::Revoked);
             self.cx.registry.event(MeshEvent::Expelled { node, name, reason });
             self.leave(Some(Duration::ZERO));
         }

@@ -11,23 +11,16 @@ use super::tasks::{Done, Purpose};
 /// answer may be unreachable or no custodian (a guess).
 const EARLY_ANSWERS_MAX: usize = 4;
 
-/// The nodes that had answered on the LAN when there were `wanted` of them, or when the lookup ended.
-pub(super) struct EarlyAnswers {
-    found: Vec<Candidate>,
-    wanted: usize,
-}
-
 impl Driver {
     /// Starts to pass on the LAN's answers until there are `wanted` of them, and then further ones.
     pub(super) fn await_early_answers(&mut self, wanted: usize) {
         if let Some(lookup) = self.discovery.resolve_on_lan(wanted) {
-            let task = async move { Done::Answered(EarlyAnswers { found: lookup.await, wanted }) };
+            let task = async move { Done::Answered { found: lookup.await, wanted } };
             self.tasks.spawn(Purpose::Background, task);
         }
     }
 
-    pub(super) fn handle_early_answers(&mut self, answers: EarlyAnswers) {
-        let EarlyAnswers { found, wanted } = answers;
+    pub(super) fn handle_early_answers(&mut self, found: Vec<Candidate>, wanted: usize) {
         if found.len() >= wanted && wanted < EARLY_ANSWERS_MAX {
             self.await_early_answers(wanted + 1);
         }

@@ -18,7 +18,7 @@ use crate::dispatch::{Beginning, Inlet, PreludeSender, Queued as _, prelude};
 use crate::types::{Gap, Incoming, Message};
 
 /// The parameters of a subscription with history.
-pub(super) struct Request {
+pub(super) struct HistoryRequest {
     pub(super) channels: Channels,
     /// Size of the largest message that the subscription accepts, in bytes.
     pub(super) largest: usize,
@@ -62,8 +62,13 @@ pub(super) struct Gathered {
 impl Histories {
     /// Subscribes to live messages and requests the earlier ones in a single step, so that no message falls
     /// between the two. Returns `None` for `Channels::All`, which has no history.
-    pub(super) fn subscribe(&mut self, cx: &Context, tasks: &mut Tasks, request: Request) -> Option<Started> {
-        let Request { channels, largest, lossless, history, resumes_latest, echo, grace } = request;
+    pub(super) fn subscribe(
+        &mut self,
+        cx: &Context,
+        tasks: &mut Tasks,
+        request: HistoryRequest,
+    ) -> Option<Started> {
+        let HistoryRequest { channels, largest, lossless, history, resumes_latest, echo, grace } = request;
         let name = match &channels {
             Channels::One(name) => name.clone(),
             Channels::Matching(pattern) => pattern.as_name().clone(),
@@ -130,7 +135,7 @@ impl Histories {
 
     /// Handles a history that the core has gathered: delivers it, defers it, or replaces it with a replay.
     pub(super) fn gathered(&mut self, cx: &Context, tasks: &mut Tasks, token: u64, gathered: Gathered) {
-        if cx.durable.host().knows_archive(&Channels::All) {
+        if cx.host.knows_archive(&Channels::All) {
             self.switch_to_replay(cx, tasks);
         }
         let Some(mut pending) = self.0.remove(&token) else { return };
@@ -139,7 +144,7 @@ impl Histories {
         let is_nameless = |item: &PastItem| matches!(item, PastItem::Message(delivery) if cx.core.name_of(delivery.stream.origin).is_none());
         let wants_messages = pending.began.history != History::Last(0);
         let may_replay = wants_messages && !cx.core.with(|core, _| core.has_legacy_neighbor());
-        if !cx.durable.host().knows_members() && (may_replay || gathered.past.items.iter().any(is_nameless)) {
+        if !cx.host.knows_members() && (may_replay || gathered.past.items.iter().any(is_nameless)) {
             self.0.insert(token, Pending { past: Some(gathered), ..pending });
             return;
         }
@@ -171,7 +176,7 @@ impl Histories {
 
 impl Pending {
     fn replay(self, cx: &Context, tasks: &mut Tasks) {
-        let (host, turns) = (cx.durable.host().clone(), cx.durable.replay_turns().clone());
+        let (host, turns) = (cx.host.clone(), cx.replay_turns.clone());
         tasks.spawn_background(Replay::new(host, turns, self.began, self.output, self.beginning).run());
     }
 
@@ -190,7 +195,7 @@ impl Pending {
         let has_cursor = !is_narrow && began.history != History::Latest && !began.resumes_latest;
         if let Some(inlet) = inlet.upgrade().filter(|inlet| has_cursor && cx.registry.claim(inlet)) {
             items.iter().for_each(|item| _ = item.read(&mut reader));
-            let (host, turns) = (cx.durable.host().clone(), cx.durable.replay_turns().clone());
+            let (host, turns) = (cx.host.clone(), cx.replay_turns.clone());
             tasks.spawn_background(
                 Follower::after_gathered(host, turns, inlet, reader.cursor().clone()).run(),
             );
@@ -202,7 +207,7 @@ impl Pending {
 /// Starts a follower for every subscription that has none, if the mesh has an archive. A follower reads from
 /// the archives what live delivery has missed.
 pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
-    let (host, turns) = (cx.durable.host(), cx.durable.replay_turns());
+    let (host, turns) = (&cx.host, &cx.replay_turns);
     if host.knows_archive(&Channels::All) {
         for inlet in cx.registry.take_unfollowed() {
             tasks.spawn_background(Follower::from_now(host.clone(), turns.clone(), inlet).run());
@@ -214,12 +219,12 @@ pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
 /// neighbors. Unlike a replay, gathering works with members of release 0.1.0, and needs no request for a
 /// history of zero messages.
 fn can_replay(cx: &Context, ReplayStart { channels, history, echo, .. }: &ReplayStart) -> bool {
-    let host = cx.durable.host();
+    let host = &cx.host;
     let needs_replay = matches!(history, History::From(cursor)
         if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
     let needs_replay = needs_replay || *echo || host.is_standalone();
     // Only a replay brings the certificates of publishers that have left.
-    let needs_replay = needs_replay || (host.has_restricted() && *history != History::Last(0));
+    let needs_replay = needs_replay || (host.trust().has_restricted() && *history != History::Last(0));
     if needs_replay || channels.name().is_none() || host.knows_archive(&Channels::All) {
         return true;
     }

@@ -57,16 +57,16 @@ pub(crate) fn ticket(
         Invitation::Enroll { lifetime, .. } => (Some(ends(lifetime)), None, &[][..]),
         Invitation::Join { lifetime, uses } => {
             let (id, expires_ms) = (GrantId::from_bytes(rand::random()), ends(lifetime));
-            let terms = GrantTerms { id, inviter: info.node, expires_ms, uses };
+            let terms = GrantTerms { id, inviter: info.node(), expires_ms, uses };
             let grant = admission.make_grant(&terms, now_ms)?;
             (Some(expires_ms), Some(grant), if uses.is_some() { &[] } else { members })
         }
     };
-    let (mesh, nodes) = (info.mesh_name.clone(), nodes(info, status, others));
+    let (mesh, nodes) = (info.mesh_name().clone(), nodes(info, status, others));
     // Only the inviter accepts a limited-use ticket, so members found through a directory would refuse it.
     let is_counted = matches!(invitation, Invitation::Join { uses: Some(_), .. } | Invitation::Enroll { .. });
     let directories = directories.into_iter().filter(|_| !is_counted);
-    let facts = TicketFacts { mesh, nodes, inviter: info.node, expires_ms, grant };
+    let facts = TicketFacts { mesh, nodes, inviter: info.node(), expires_ms, grant };
     let alive = others.iter().filter(|member| member.status == MemberStatus::Alive);
     let urls = alive.filter_map(|member| member.websocket_url.clone());
     let urls = status.websocket_url.iter().cloned().chain(urls);
@@ -81,7 +81,7 @@ pub(crate) fn ticket(
 }
 
 fn nodes(info: &MeshInfo, status: &Status, members: &[MemberInfo]) -> Vec<NodeAddress> {
-    let own = address(info.node, &status.advertised, status.relays.iter().map(|relay| relay.address));
+    let own = address(info.node(), &status.advertised, status.relays.iter().map(|relay| relay.address));
     let is_neighbor = |member: &MemberInfo| status.neighbors.iter().any(|n| n.node == member.node);
     // A browser tab is soon gone, and can be reached only through another member.
     let is_lasting = |m: &&MemberInfo| !m.own && m.status == MemberStatus::Alive && !m.intermittent;

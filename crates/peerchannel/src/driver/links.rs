@@ -97,8 +97,8 @@ impl Links {
     pub(super) fn allows_direct(&self, cx: &Context, from: NodeId) -> bool {
         let mut links =
             self.entries.values().filter(|entry| entry.link.connection().peer() == from).peekable();
-        (links.peek().is_some() || cx.durable.host().certification.is_none())
-            && cx.listeners.permits(links.try_for_each(|entry| entry.rights.check_direct(&cx.info.rights)))
+        (links.peek().is_some() || !cx.host.trust().requires_certificates())
+            && cx.listeners.permits(links.try_for_each(|entry| entry.rights.check_direct(cx.info.rights())))
     }
 
     /// Removes a link whose reader has ended.

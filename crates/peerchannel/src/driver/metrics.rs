@@ -210,7 +210,7 @@ pub(crate) struct Recording {
 impl Recording {
     /// Registers the metrics with the installed recorder.
     pub(crate) fn new(info: &MeshInfo) -> Self {
-        let labels = [("mesh", info.mesh_name.to_string()), ("node", info.node.short())];
+        let labels = [("mesh", info.mesh_name().to_string()), ("node", info.node().short())];
         let handle =
             |metric: &'static Metric| (metric, (!metric.is_optional()).then(|| metric.register(&labels)), 0);
         Self { handles: METRICS.iter().map(handle).collect(), labels, due: None }

@@ -51,6 +51,7 @@ mod metrics;
 mod network;
 mod notifier;
 mod outputs;
+mod parts;
 mod permissions;
 mod publish;
 mod queues;
@@ -73,6 +74,7 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use peerchannel_mesh::{Input, LinkId};
+use peerchannel_runtime::HAS_FILES;
 use peerchannel_runtime::time::{Instant, Sleep, sleep_until};
 use peerchannel_wire::NodeId;
 use tokio::sync::watch;
@@ -103,16 +105,13 @@ use crate::types::MeshEvent;
 
 pub use self::certificate_files::CertificateFiles;
 pub(crate) use self::certificate_source::CertificateSource;
-
-pub(crate) use self::command::{Accepted, Command, PublishLane, Started, WhenBusy, ask};
+pub(crate) use self::command::{Command, Started, ask};
 pub(crate) use self::discovery::{CheckedChoice, ResolverChoice};
-pub(crate) use self::durable::Durable;
+pub(crate) use self::durable::LocalStore;
 pub(crate) use self::handle::DriverHandle;
-pub(crate) use self::host::MemberSource;
-pub(crate) use self::host::MeshInfo;
-pub(crate) use self::host::connect_to_member;
-pub(crate) use self::host::cooperate;
+pub(crate) use self::host::{Accepted, MemberSource, PublishLane, WhenBusy, cooperate};
 pub(crate) use self::invite::Invitation;
+pub(crate) use self::parts::Parts;
 pub(crate) use self::replay::{purged, report};
 pub(crate) use self::requester::Workers;
 pub(crate) use self::sealing::{Sealers, Unsealer};
@@ -158,10 +157,11 @@ impl Driver {
             self.credentials.certificates().map(Certificates::changes),
             self.cx.registry.clone(),
         );
-        Box::new(signals).spawn(&mut self.tasks);
+        self.tasks.spawn_signals(Box::new(signals));
         // The store's writer is not a helper task, because it must finish its last commit instead of being aborted.
-        let writer = self.cx.durable.writer_task().map(|task| tokio::spawn(task.in_current_span()));
-        self.cx.durable.tasks().into_iter().for_each(|task| self.tasks.spawn_background(task));
+        let store = if HAS_FILES { self.cx.parts.store() } else { None };
+        let writer =
+            store.map(|store| tokio::spawn(store.commit_task(self.cx.registry.clone()).in_current_span()));
         self.handle_reachability_change();
         self.drain();
         self.execute_jobs().await;
@@ -258,8 +258,8 @@ impl Driver {
             self.drain();
         }
         if let Some(certificates) = self.credentials.certificates_mut() {
-            certificates.start_rechecks(&self.cx);
-            if certificates.take_departure(&self.cx) {
+            certificates.start_rechecks(&self.cx.env());
+            if certificates.take_departure(&self.cx.env()) {
                 self.leave_as_expelled();
             }
             self.expel_rejected();
@@ -360,7 +360,7 @@ impl Driver {
                 self.cx.core.with(|core, _| core.allow_referrals(allowed));
                 self.feed(Input::Resolved(candidates));
             }
-            Done::Answered(answers) => self.handle_early_answers(answers),
+            Done::Answered { found, wanted } => self.handle_early_answers(found, wanted),
             Done::PasswordOutdated(node) => self.reject(node, access::password_outdated(node)),
             Done::EpochStored(epoch) => {
                 if rejoin::rejoin(&self.cx, &mut self.credentials, epoch) {
@@ -368,7 +368,7 @@ impl Driver {
                 }
             }
             Done::Signaled(signal, signals) => {
-                signals.spawn(&mut self.tasks);
+                self.tasks.spawn_signals(signals);
                 self.handle_signal(signal);
             }
             Done::Nothing => {}
@@ -383,7 +383,7 @@ impl Driver {
             Signal::InterestChanged => self.subscriptions.sync_interest(&self.cx, &mut self.tasks),
             Signal::CertificatesChanged => {
                 let Some(certificates) = self.credentials.certificates_mut() else { return };
-                certificates.apply_reload(&self.cx);
+                certificates.apply_reload(&self.cx.env());
             }
         }
         self.drain();
@@ -434,7 +434,8 @@ impl Driver {
 
     /// Expels the members whose certificates turn out to be invalid, as far as this wakeup may check them.
     fn expel_rejected(&mut self) {
-        while let Some(node) = self.credentials.certificates_mut().and_then(|all| all.next_expelled(&self.cx))
+        while let Some(node) =
+            self.credentials.certificates_mut().and_then(|all| all.next_expelled(&self.cx.env()))
         {
             self.reject(node, Input::Expelled { node });
         }
@@ -464,14 +465,14 @@ impl Driver {
             // A failure was reported when the expulsion arrived.
             let _ = certificates.expulsion_store().flush().await;
         }
-        if let Some(sealing) = self.cx.durable.sealing() {
+        if let Some(sealing) = self.cx.parts.sealing() {
             let _ = sealing.keys().save().await;
         }
         self.tasks.await_writes().await;
         self.recording.end(&self.view().stats());
         self.inbox.stop_reading();
         self.tasks.shut_down().await;
-        self.cx.durable.close();
+        self.cx.parts.close();
         self.discovery.shut_down().await;
         self.network.shut_down().await;
         drop((self.links, self.cx.entry));
@@ -484,7 +485,7 @@ impl Driver {
         self.cx.registry.close();
         drop(self.cx.reservation);
         self.notifier.set_offline();
-        self.shutdown.release_node(self.cx.node, self.cx.info.local_address).await;
+        self.shutdown.release_node(self.cx.node, self.cx.info.local_address()).await;
         if let Some(writer) = writer {
             // The writer fails only if the runtime shuts down.
             let _ = writer.await;

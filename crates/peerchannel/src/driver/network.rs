@@ -84,12 +84,12 @@ impl Network {
 
 /// Logs that the process did not run for the duration `paused`.
 pub(super) fn log_resume(cx: &Context, paused: Duration) {
-    tracing::info!(target: LOG_TARGET, ?paused, mesh = %cx.info.mesh_name, "resumed after a pause");
+    tracing::info!(target: LOG_TARGET, ?paused, mesh = %cx.info.mesh_name(), "resumed after a pause");
 }
 
 /// Discards what NAT traversal has learned about the previous network.
 pub(super) fn reset_nat(cx: &Context) {
-    tracing::info!(target: LOG_TARGET, mesh = %cx.info.mesh_name, "the network changed");
+    tracing::info!(target: LOG_TARGET, mesh = %cx.info.mesh_name(), "the network changed");
     if let Some(nat) = &cx.node.state().nat {
         nat.reset_exposure();
     }
@@ -102,7 +102,7 @@ pub(super) fn report_change(cx: &Context, advertised: &[SocketAddr]) {
     let state = cx.node.state();
     let address = state.local_address;
     if state.owns_port && addresses::is_lost(address, &addresses::of_machine()) {
-        let mesh = &cx.info.mesh_name;
+        let mesh = &cx.info.mesh_name();
         tracing::warn!(target: LOG_TARGET, %address, %mesh, "the listen address is no longer available");
         cx.registry.event(MeshEvent::ListenAddressLost { address });
     }

@@ -9,10 +9,11 @@ use tokio::sync::watch;
 
 use super::context::Context;
 use super::filter::FilterPanics;
-use super::host::{Disruptions, Readiness};
-use super::outputs;
+use super::host::{Disruptions, Readiness, Watches};
 use super::unanswered::UnreachableFilter;
-use crate::types::{Direct, Gap, Incoming, IncomingDirect, Incomplete, MeshEvent, MeshSize, Refusal};
+use crate::types::{
+    Direct, Gap, Incoming, IncomingDirect, Incomplete, MeshEvent, MeshSize, Refusal, log_target,
+};
 
 /// The sending ends of a driver's watch channels, and the state that suppresses repeated events.
 #[derive(Default)]
@@ -43,18 +44,19 @@ impl Notifier {
                 return true;
             }
             Event::NeighborUp { .. } => self.peers.send_replace(()),
-            Event::Online => {
-                self.disruptions.send_modify(|count| count.connects += 1);
-                cx.durable.note_missed();
-            }
-            Event::Incomplete { .. } => {
-                self.disruptions.send_modify(|count| count.others += 1);
-                cx.durable.note_missed();
-            }
-            Event::Gap { .. } => cx.durable.note_missed(),
-            Event::PublishReady => cx.durable.note_publish_ready(),
-            Event::GrantRevoked(revocation) => cx.durable.store_revocation(*revocation),
+            Event::Online => self.disruptions.send_modify(|count| count.connects += 1),
+            Event::Incomplete { .. } => self.disruptions.send_modify(|count| count.others += 1),
             _ => {}
+        }
+        if let (Some(store), Some(outbox)) = (cx.parts.store(), cx.parts.outbox()) {
+            match event {
+                Event::Online | Event::Incomplete { .. } | Event::Gap { .. } => store.note_missed(),
+                Event::PublishReady => outbox.note_publish_ready(),
+                Event::GrantRevoked(revocation) => {
+                    _ = store.writer().submit(|changes| changes.revoke(*revocation))
+                }
+                _ => {}
+            }
         }
         self.update_readiness(event);
         false
@@ -63,7 +65,7 @@ impl Notifier {
     /// Passes an event of the core to the application's event stream or subscriptions.
     pub(super) fn emit(&mut self, cx: &Context, event: Event) {
         match event {
-            Event::Gap { stream, .. } if !cx.info.rights.may_read(&stream.channel) => {}
+            Event::Gap { stream, .. } if !cx.info.rights().may_read(&stream.channel) => {}
             Event::Gap { stream, first, last, reason } => {
                 let (name, channel) = (cx.name_of(stream.origin), stream.channel.clone());
                 let gap = Gap::new(stream, name, first, last, reason);
@@ -112,16 +114,8 @@ impl Notifier {
         self.filter_panics.count()
     }
 
-    pub(super) fn watch_readiness(&self) -> watch::Receiver<Readiness> {
-        self.readiness.subscribe()
-    }
-
-    pub(super) fn watch_peers(&self) -> watch::Receiver<()> {
-        self.peers.subscribe()
-    }
-
-    pub(super) fn watch_disruptions(&self) -> watch::Receiver<Disruptions> {
-        self.disruptions.subscribe()
+    pub(super) fn watches(&self) -> Watches {
+        Watches::new(self.readiness.subscribe(), self.peers.subscribe(), self.disruptions.subscribe())
     }
 
     fn update_readiness(&self, event: &Event) {
@@ -181,7 +175,7 @@ fn to_mesh_event(cx: &Context, event: Event) -> Option<MeshEvent> {
         }
         Event::Overloaded(what) => MeshEvent::Overloaded(what),
         other => {
-            tracing::debug!(target: outputs::LOG_TARGET, ?other, "an event this release does not tell");
+            tracing::debug!(target: log_target::OUTPUTS, ?other, "an event this release does not tell");
             return None;
         }
     })
@@ -194,7 +188,7 @@ mod tests {
     #[test]
     fn members_known_flag_stays_set_after_going_offline() {
         let notifier = Notifier::default();
-        let readiness = notifier.watch_readiness();
+        let readiness = notifier.watches().readiness();
         let after = |event: Event| {
             notifier.update_readiness(&event);
             (notifier.is_online(), readiness.borrow().members_known)

@@ -13,9 +13,6 @@ use super::{Driver, access, delivery, links, rejoin};
 use crate::net::{self, DialError};
 use crate::types::Reached;
 
-/// The `tracing` target for the execution of outputs, including deliveries.
-pub(super) const LOG_TARGET: &str = module_path!();
-
 impl Driver {
     /// Passes an input to the core and executes the resulting outputs.
     pub(super) fn feed(&mut self, input: Input) {

@@ -10,13 +10,8 @@ use peerchannel_wire::{
     encode_datagram,
 };
 
-use super::command::{Accepted, PublishLane, PublishRequest, WhenBusy};
-use super::host::{MeshInfo, SharedCore};
+use super::host::{Accepted, MeshInfo, PUBLISHERS_MAX, PublishLane, PublishRequest, SharedCore, WhenBusy};
 use crate::types::PublishError;
-
-/// Maximum number of blocked publishes that the driver queues (a guess). Further callers wait for a semaphore
-/// permit. Each queued publish holds one payload, which its caller has already allocated.
-pub(super) const PUBLISHERS_MAX: usize = 1024;
 
 /// Generous upper bound on the encoding overhead of a volatile message, in bytes. If the key, the payload and
 /// this overhead fit into a datagram, the exact size need not be calculated.
@@ -178,7 +173,7 @@ fn check_datagram(
     if content > limit {
         return Err(PublishError::DatagramTooLarge { size: content, limit });
     }
-    let stream = StreamId { origin: info.node, epoch: *info.epoch.borrow(), channel: channel.clone() };
+    let stream = StreamId { origin: info.node(), epoch: info.epoch(), channel: channel.clone() };
     let number = Sequence::new(SEQUENCE_MAX).unwrap_or(Sequence::ZERO);
     let (key, payload) = (key.clone(), payload.clone());
     let content = AsideContent { stream, number, published_ms: u64::MAX, key, payload };

@@ -23,7 +23,9 @@ impl Queues {
     pub(super) fn refill(&mut self, cx: &Context, input: Option<Input>) {
         cx.core.handle(input, |core, now| {
             core.take_attributed(&mut self.outputs);
-            cx.durable.archive_retained(core, now);
+            if let Some(store) = cx.parts.store() {
+                store.archive_retained(core, now, &cx.registry);
+            }
         });
     }
 

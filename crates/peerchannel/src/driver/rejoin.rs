@@ -11,7 +11,7 @@ use crate::types::MeshEvent;
 pub(super) fn raise_epoch(cx: &Context, tasks: &mut Tasks, known: Epoch) {
     let is_storing = tasks.contains(Purpose::StoreEpoch);
     let Some(epoch_min) = Epoch::new(known.get() + 1).filter(|_| !is_storing) else { return };
-    let (node, mesh) = (cx.node.clone(), cx.info.mesh);
+    let (node, mesh) = (cx.node.clone(), cx.info.mesh());
     tasks.spawn(Purpose::StoreEpoch, async move {
         Done::EpochStored(node.next_epoch(mesh, epoch_min.get()).await.unwrap_or_else(|error| {
             // The next run will learn from the mesh that its epoch is stale, as this run did.
@@ -33,7 +33,7 @@ pub(super) fn rejoin(cx: &Context, credentials: &mut Credentials, epoch: Epoch) 
     };
     let rejoined = cx.core.rejoin(epoch, certificate);
     if rejoined {
-        let previous = cx.info.epoch.send_replace(epoch);
+        let previous = cx.info.set_epoch(epoch);
         cx.registry.event(MeshEvent::Rejoined { previous, epoch });
     }
     rejoined

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::reachability::Changes;
-use super::tasks::{Done, Purpose, Tasks};
 use crate::dispatch::Registry;
 
 /// An infrequent change that the driver must handle.
@@ -45,12 +44,8 @@ impl Signals {
         Self { network, reachability, certificates, registry }
     }
 
-    /// Spawns a task that waits for the next signal, and returns it together with `self`.
-    pub(super) fn spawn(mut self: Box<Self>, tasks: &mut Tasks) {
-        tasks.spawn(Purpose::Signals, async move { Done::Signaled(self.next().await, self) });
-    }
-
-    async fn next(&mut self) -> Signal {
+    /// Waits for the next signal. Cancel safe.
+    pub(super) async fn next(&mut self) -> Signal {
         let certificates = async {
             match &mut self.certificates {
                 Some(changes) => changes.changed().await,

@@ -10,7 +10,7 @@ use peerchannel_security::{
     mesh_id,
 };
 use peerchannel_wire::{ArchiveScope, CredentialKind, GrantTerms, MemberName, MeshName, Right, Rights};
-use tokio::sync::watch;
+use tokio::sync::Semaphore;
 use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
@@ -22,15 +22,17 @@ use super::command::{Command, ask};
 use super::context::Context;
 use super::credentials::Credentials;
 use super::discovery::{CheckedChoice, Discovery, Local};
-use super::durable::{self, Durable};
-use super::handle::{DriverHandle, Shared};
-use super::host::{FormerRecords, Host, MeshInfo, SharedCore};
+use super::durable::LocalStore;
+use super::durable::outbox::Outbox;
+use super::handle::DriverHandle;
+use super::host::{Host, Journal, Mailbox, MeshInfo, SharedCore, Trust};
 use super::inbox::Inbox;
 use super::leave::Shutdown;
 use super::links::Links;
 use super::metrics::Recording;
 use super::network::Network;
 use super::notifier::Notifier;
+use super::parts::Parts;
 use super::publish::Publishing;
 use super::queues::Queues;
 use super::reachability::Reachability;
@@ -38,11 +40,15 @@ use super::replies::PendingReplies;
 use super::sealing::{self, Keys};
 use super::subscriptions::Subscriptions;
 use super::tasks::Tasks;
-use super::{Driver, permissions, replay};
+use super::{Driver, permissions};
 use crate::dispatch::{QueueLimits, Registry};
 use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, diagnostics};
 use crate::platform::{Clock, KeyCache, addresses, blocking, unix_time, wall_ms};
 use crate::types::{Config, JoinError, StartError, StoreOptions, log_target};
+
+/// Maximum number of replays (reads of past messages) that this node runs against other members at once. Each
+/// replay opens at most two sessions per member.
+const REPLAYS_MAX: usize = 4;
 
 /// The validated options of a join.
 pub(crate) struct Plan {
@@ -150,20 +156,22 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         member.as_ref().and_then(|member| Some(member.path()?.with_added_extension("keys"))),
         plan.store.as_ref().and_then(|store| Some(store.folder()?.join("keys"))),
     ];
-    let (store, revocations) = match plan.store {
-        Some(options) if plan.role == Role::Transient => {
-            Some(durable::Local::open(options.outbox_only(), mesh).await?)
-        }
-        Some(options) => Some(durable::Local::open(options, mesh).await?),
-        None => None,
+    let mut store = None;
+    let mut outbox = None;
+    let mut revocations = Vec::new();
+    if let Some(options) = plan.store {
+        let options = if plan.role == Role::Transient { options.outbox_only() } else { options };
+        let (opened, revoked) = LocalStore::open(&options, mesh).await?;
+        outbox = Some(Arc::new(Outbox::load(opened.writer().clone(), options).await?));
+        store = Some(opened);
+        revocations = revoked;
     }
-    .unzip();
-    let archive = store.as_ref().and_then(durable::Local::archive);
+    let archive = store.as_ref().and_then(LocalStore::archive);
     if archive.is_some() {
         rights.check(Right::Archive)?;
         plan.role = Role::Custodian;
     }
-    let epoch = node.next_epoch(mesh, store.as_ref().map_or(0, durable::Local::epoch_min)).await?;
+    let epoch = node.next_epoch(mesh, outbox.as_deref().map_or(0, Outbox::epoch_min)).await?;
     let delegate = Delegate { mesh, node: node.state().id, epoch, name: plan.name.clone() };
     let history_trust = loaded.as_mut().map(|loaded| std::mem::take(&mut loaded.history)).unwrap_or_default();
     let reloader = loaded.map(|loaded| loaded.delegate(delegate, registry.clone())).transpose()?;
@@ -222,6 +230,11 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         addresses: addresses.clone(),
         wall_ms: state.clock.now_ms(),
     };
+    let info = MeshInfo::new(plan.mesh.clone(), kind, &me, state.local_address, max_message)
+        .with_password(key_cache, plan.weak_password)
+        .with_rights(rights.clone(), plan.checks_own_rights)
+        .with_member(member, sealed);
+    let info = Arc::new(info);
     let clock = Clock::new();
     let now = clock.now();
     let leave_timeout = plan.config.mesh.leave_timeout;
@@ -255,7 +268,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         let scope = ArchiveScope::new(store.id(), store.rules().channels().cloned().collect());
         core.set_archive_with(now, Some(scope));
     }
-    for revocation in revocations.into_iter().flatten() {
+    for revocation in revocations {
         // Stored revocations must apply before any peer can be admitted.
         admission.revoke_grant(&revocation, wall_ms());
         core.revoke(now, revocation);
@@ -275,22 +288,6 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     // The span has the highest level, so that every log line names its mesh under any filter.
     let span = tracing::error_span!("mesh", mesh = %plan.mesh, node = %state.id.short());
 
-    let info = Arc::new(MeshInfo {
-        mesh_name: plan.mesh,
-        mesh,
-        kind,
-        weak_password: plan.weak_password,
-        key_cache,
-        node: state.id,
-        name: plan.name,
-        epoch: watch::Sender::new(epoch),
-        local_address: state.local_address,
-        rights,
-        checks_own_rights: plan.checks_own_rights,
-        member,
-        sealed,
-        max_message,
-    });
     let (inbox, commands, arrivals) = Inbox::new();
     let (relays, suggested) =
         Relays::new(rendezvous.mesh, !rendezvous.services.is_empty(), rendezvous.websockets.clone());
@@ -301,8 +298,6 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         listeners: listeners.clone(),
         relays,
     });
-    let sessions = listeners.accept_builtin(Builtin::Replay);
-    let key_sessions = keys.as_ref().map(|_| listeners.accept_builtin(Builtin::Keys));
     let report = plan.config.diagnostics.then(|| commands.downgrade()).map(|driver| {
         move || {
             let driver = driver.clone();
@@ -310,43 +305,38 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         }
     });
     let diagnostics = diagnostics::serve(listeners.accept_builtin(Builtin::Diagnostics), report);
+    let reachability = Reachability::start((&state, &entry), rendezvous, suggested, &span);
+    let journal = outbox.clone().map(|outbox| outbox as Arc<dyn Journal>);
+    let core = Arc::new(SharedCore::new(core, clock, journal, &plan.config.mesh));
+    let mailbox = Mailbox::new(commands.downgrade(), Command::Host);
+    let host =
+        Host::new(info.clone(), &core, mailbox, registry.clone(), notifier.watches(), plan.config.mesh)
+            .with_trust(Trust::new(certification, history_trust, plan.rule))
+            .with_archive(archive);
+    let host = Arc::new(host);
+    let parts = Arc::new(Parts::new(host.clone(), store, outbox, keys));
+    // The built-in listeners must exist before the first peer is admitted.
+    let background = parts.tasks(&listeners);
     if !plan.dials_only {
         discovery.register(state.id, &addresses, plan.role, &span);
         reservation.open(entry.clone());
     }
-    let reachability = Reachability::start((&state, &entry), rendezvous, suggested, &span);
-    let outbox = store.as_ref().map(|store| store.outbox().clone());
-    let core = Arc::new(SharedCore::new(core, clock, outbox, &plan.config.mesh));
-    let host = Host {
-        info: info.clone(),
-        core: Arc::downgrade(&core),
-        commands: commands.downgrade(),
-        registry: registry.clone(),
-        readiness: notifier.watch_readiness(),
-        peers: notifier.watch_peers(),
-        disruptions: notifier.watch_disruptions(),
-        config: plan.config.mesh,
-        certification,
-        history_trust,
-        former_records: FormerRecords::default(),
-        rule: plan.rule,
-        archive,
-        copied: watch::Sender::default(),
-    };
-    let durable = Arc::new(Durable::new(host, store, keys));
-    let handle = DriverHandle::new(Shared {
-        info: info.clone(),
-        commands,
-        core: Arc::downgrade(&core),
-        registry: registry.clone(),
-        listeners: listeners.clone(),
-        readiness: notifier.watch_readiness(),
-        durable: durable.clone(),
-    });
+    let handle = DriverHandle::new(commands, listeners.clone(), parts.clone());
     let network_changes = state.network.subscribe();
     let mut driver = Driver {
         recording: Recording::new(&info),
-        cx: Context { core, node, reservation, entry, info, registry, listeners, durable: durable.clone() },
+        cx: Context {
+            core,
+            node,
+            reservation,
+            entry,
+            info,
+            registry,
+            listeners,
+            host,
+            parts,
+            replay_turns: Arc::new(Semaphore::new(REPLAYS_MAX)),
+        },
         inbox,
         tasks: Tasks::default(),
         links: Links::default(),
@@ -365,19 +355,19 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         let Context { info, listeners, registry, .. } = &driver.cx;
         if let Some(reloader) = reloader {
             driver.tasks.spawn_background(expulsion_store.run(registry.clone()));
-            if let Some(member) = &info.member {
+            if let Some(member) = info.member() {
                 let requests = listeners.accept_builtin(Builtin::Renewal);
                 driver.tasks.spawn_background(permissions::serve_renewals(member.clone(), requests));
                 driver.tasks.spawn_background(permissions::renew(
-                    durable.host().clone(),
+                    driver.cx.host.clone(),
                     member.clone(),
                     reloader,
                 ));
             }
         }
-        let sealing = durable.sealing().zip(key_sessions).map(|(sealing, sessions)| sealing.tasks(sessions));
-        sealing.into_iter().flatten().for_each(|task| driver.tasks.spawn_background(task));
-        driver.tasks.spawn_background(replay::serve(durable, sessions));
+        for task in background {
+            driver.tasks.spawn_background(task);
+        }
         driver.tasks.spawn_background(diagnostics);
         // A custodian is in no hurry, and picks its neighbors from all answers.
         if plan.role != Role::Custodian {

@@ -30,7 +30,7 @@ impl Subscriptions {
         }
         history::follow_archives(cx, tasks);
         let (mut interest, mut patterns) = (cx.registry.interest(), cx.registry.patterns());
-        for archived in cx.durable.archived() {
+        for archived in cx.host.archived() {
             match archived {
                 Channels::Matching(pattern) => patterns.push(pattern.clone()),
                 _ => interest = Interest::Everything,
@@ -46,7 +46,10 @@ impl Subscriptions {
 
     /// Refills lagging lossless subscriptions from retention, and reports their positions to the core.
     pub(super) fn catch_up(&mut self, cx: &Context) {
-        cx.core.with(|core, now| self.consumers.catch_up(&cx.registry, cx.durable.behind(), core, now));
+        cx.core.with(|core, now| {
+            let unwritten = cx.parts.store().map(|store| store.writer().behind()).unwrap_or_default();
+            self.consumers.catch_up(&cx.registry, unwritten, core, now);
+        });
     }
 
     /// Returns whether a lagging subscription waits for this node's own messages that are not signed yet.

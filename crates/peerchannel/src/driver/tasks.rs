@@ -15,7 +15,6 @@ use tokio::task::{Id, JoinError, JoinSet};
 use tracing::Instrument as _;
 
 use super::LOG_TARGET;
-use super::first_peers::EarlyAnswers;
 use super::signals::{Signal, Signals};
 use crate::net::Opened;
 
@@ -44,7 +43,11 @@ pub(super) enum Done {
         failure: DialFailure,
     },
     Resolved(Vec<Candidate>),
-    Answered(EarlyAnswers),
+    /// The first peers that answered on the LAN, and how many the lookup waited for.
+    Answered {
+        found: Vec<Candidate>,
+        wanted: usize,
+    },
     Signaled(Signal, Box<Signals>),
     EpochStored(Epoch),
     /// A neighbor did not prove the new password.
@@ -78,6 +81,11 @@ impl Tasks {
     /// Spawns a task that has no result.
     pub(super) fn spawn_background(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn(Purpose::Background, task.map(|()| Done::Nothing));
+    }
+
+    /// Spawns a task that waits for the next signal, and returns it together with `signals`.
+    pub(super) fn spawn_signals(&mut self, mut signals: Box<Signals>) {
+        self.spawn(Purpose::Signals, async move { Done::Signaled(signals.next().await, signals) });
     }
 
     /// Waits until a task ends. Returns `None` at once if there is none. Cancel safe.

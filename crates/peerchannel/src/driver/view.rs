@@ -10,6 +10,7 @@ use super::certificates::Certificates;
 use super::context::Context;
 use super::credentials::Credentials;
 use super::discovery::Discovery;
+use super::durable::LocalStore;
 use super::invite::{self, Invitation};
 use super::links::Links;
 use super::network::Network;
@@ -32,21 +33,17 @@ impl View<'_> {
     pub(super) fn members(&self) -> Vec<MemberInfo> {
         let archives: Vec<_> = self.cx.core.with(|core, _| core.archives().map(|(node, _)| node).collect());
         let info = |core: &Node, member: MemberView| {
-            let own = member.node == self.cx.info.node;
+            let own = member.node == self.cx.info.node();
             let (addresses, relays) = RelayAddress::split(&member.addresses);
             let record = if own { core.own_record() } else { core.record_of(member.node) };
             MemberInfo {
                 own,
-                archive: if own {
-                    self.cx.durable.host().archive.is_some()
-                } else {
-                    archives.contains(&member.node)
-                },
+                archive: if own { self.cx.host.archive().is_some() } else { archives.contains(&member.node) },
                 store: record.and_then(|record| record.archive_scope()).map(|scope| StoreId(scope.store)),
                 websocket_url: record.and_then(MemberRecord::websocket_url).cloned(),
                 intermittent: record.is_some_and(MemberRecord::is_intermittent),
                 rights: if own {
-                    self.cx.info.rights.clone()
+                    self.cx.info.rights().clone()
                 } else {
                     record.map_or(Rights::ALL, |record| record.rights().clone())
                 },
@@ -97,14 +94,14 @@ impl View<'_> {
             duplicates: neighbor.duplicates,
         };
         Status {
-            mesh: self.cx.info.mesh_name.clone(),
-            node: self.cx.info.node,
-            name: self.cx.info.name.clone(),
-            epoch: *self.cx.info.epoch.borrow(),
+            mesh: self.cx.info.mesh_name().clone(),
+            node: self.cx.info.node(),
+            name: self.cx.info.name().clone(),
+            epoch: self.cx.info.epoch(),
             online: self.notifier.is_online(),
             suspended: self.cx.core.with(|core, _| core.is_suspended()),
             size: self.size(),
-            local_address: self.cx.info.local_address,
+            local_address: self.cx.info.local_address(),
             advertised: RelayAddress::split(self.network.advertised()).0,
             neighbors: self.cx.core.with(|core, _| core.neighbors().map(info).collect()),
             resolvers: self.discovery.status(),
@@ -113,7 +110,7 @@ impl View<'_> {
                 .found()
                 .iter()
                 .filter_map(|found| found.node)
-                .filter(|node| *node != self.cx.info.node)
+                .filter(|node| *node != self.cx.info.node())
                 .collect(),
             relays: self.network.reachability().relays(),
             mapped: self.network.reachability().mapped(),
@@ -138,13 +135,20 @@ impl View<'_> {
         report.bytes_out = stats.bytes_out;
         report.links =
             neighbors.iter().map(|neighbor| self.links.diagnostics(neighbor.node, neighbor.rtt)).collect();
-        report.archive = self.cx.durable.status().as_ref().and_then(store_report::diagnostics).map(Box::new);
+        report.archive = self
+            .cx
+            .parts
+            .store()
+            .map(LocalStore::status)
+            .as_ref()
+            .and_then(store_report::diagnostics)
+            .map(Box::new);
         report
     }
 
     pub(super) fn stats(&self) -> MeshStats {
         let (bytes_in, bytes_out) = self.links.traffic();
-        let store = self.cx.durable.status().zip(self.cx.durable.outbox());
+        let store = self.cx.parts.store().map(LocalStore::status).zip(self.cx.parts.outbox());
         MeshStats {
             mesh: self.cx.core.with(|core, _| core.stats()),
             bytes_in,
@@ -164,7 +168,7 @@ impl View<'_> {
             admissions_refused: self.cx.registry.admissions_refused(),
             certificate_expiry: self.credentials.certificates().and_then(Certificates::expiry),
             store: store.map(|(status, outbox)| store_report::stats(&status, outbox.limit())),
-            sealing: self.cx.durable.sealing().map(|sealing| sealing.stats()),
+            sealing: self.cx.parts.sealing().map(|sealing| sealing.stats()),
         }
     }
 

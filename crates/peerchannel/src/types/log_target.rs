@@ -12,6 +12,7 @@ pub(crate) const DIAL: &str = "peerchannel::driver::dial";
 pub(crate) const EVENTS: &str = "peerchannel::log";
 pub(crate) const METRICS: &str = "peerchannel::metrics";
 pub(crate) const NETWORK: &str = "peerchannel::network";
+pub(crate) const OUTPUTS: &str = "peerchannel::driver::outputs";
 pub(crate) const REQUEST: &str = "peerchannel::request";
 pub(crate) const REQUEST_EXCHANGE: &str = "peerchannel::request::exchange";
 pub(crate) const RESOLVERS: &str = "peerchannel::resolvers";

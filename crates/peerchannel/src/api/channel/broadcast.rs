@@ -43,10 +43,12 @@ impl Channel {
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let payload = payload.into();
         let channel = self.check_publish(&payload)?;
-        if self.driver.durable().publish_outbox().is_none() {
+        if !self.driver.parts().path().has_outbox() {
             cooperate().await;
             let message = self.seal_now(channel, Unsent::new(Bytes::new(), payload.clone()))?;
-            if let Some(result) = message.and_then(|message| self.driver.publish_now(channel, message)) {
+            if let Some(result) =
+                message.and_then(|message| self.driver.host().sender().publish_now(channel, message))
+            {
                 return Ok(Published::new((result?, None), &self.driver));
             }
         }
@@ -169,7 +171,7 @@ impl Channel {
         let message = Unsent::new(key, payload).with_attributes(attributes);
         let Unsent { key, payload, attributes, .. } = self.seal(channel, message, WhenBusy::Wait).await?;
         let key = (channel.clone(), key);
-        let written = self.driver.durable().writes().publish(&self.driver, key, attributes, payload).await?;
+        let written = self.driver.parts().writes().publish(key, attributes, payload).await?;
         Ok(Published::new(written, &self.driver))
     }
 
@@ -194,14 +196,19 @@ impl Channel {
 
     pub(super) fn publish_unsent_now(&self, message: Unsent) -> Result<Option<Published>, PublishError> {
         let channel = self.check_publish(&message.payload)?;
-        if self.driver.durable().publish_outbox().is_some() {
+        if self.driver.parts().path().has_outbox() {
             return Ok(None);
         }
         let Some(message) = self.seal_now(channel, message)? else { return Ok(None) };
         let written = if message.key.is_empty() {
-            self.driver.publish_now(channel, message).transpose()?.map(|accepted| (accepted, None))
+            self.driver
+                .host()
+                .sender()
+                .publish_now(channel, message)
+                .transpose()?
+                .map(|accepted| (accepted, None))
         } else {
-            self.driver.durable().writes().publish_now(&self.driver, channel, message)?
+            self.driver.parts().writes().publish_now(channel, message)?
         };
         Ok(written.map(|written| Published::new(written, &self.driver)))
     }
@@ -318,7 +325,7 @@ impl Channel {
             }
             message = self.seal(channel, message, when_busy).await?;
         }
-        self.driver.publish(channel.clone(), message.payload, lane, when_busy).await
+        self.driver.parts().path().publish(channel.clone(), message.payload, lane, when_busy).await
     }
 
     /// Encrypts a message if the channel is sealed. Cancel safe.
@@ -334,7 +341,7 @@ impl Channel {
             (None, WhenBusy::Fail) => return Err(Rejection::Busy.into()),
             (None, WhenBusy::Wait) => sealers.seal(channel, &message).await?,
         };
-        if self.driver.durable().publish_outbox().is_some() {
+        if self.driver.parts().path().has_outbox() {
             sealers.persist().await?;
         }
         Ok(sealed)
@@ -353,11 +360,12 @@ impl Channel {
     fn check_publish(&self, payload: &Bytes) -> Result<&ChannelName, PublishError> {
         let channel = self.name.as_ref().map_err(Clone::clone)?;
         if !self.may_publish {
-            self.driver.info().rights.check_publish(channel)?;
+            self.driver.info().rights().check_publish(channel)?;
         }
         // In a mesh with sealed channels, the core's limit leaves room for the overhead.
         let info = self.driver.info();
-        let limit = if info.sealed.is_empty() { self.largest } else { self.largest.min(info.max_message) };
+        let limit =
+            if info.sealed().is_empty() { self.largest } else { self.largest.min(info.max_message()) };
         if payload.len() > limit {
             return Err(Rejection::TooLarge { size: payload.len(), limit }.into());
         }

@@ -38,8 +38,8 @@ pub struct Channel {
 
 impl Channel {
     pub(crate) fn new(driver: DriverHandle, name: Result<ChannelName, NameError>) -> Self {
-        let may_publish = name.as_ref().is_ok_and(|name| driver.info().rights.may_publish(name));
-        let is_sealed = name.as_ref().is_ok_and(|name| driver.info().sealed.contains(name));
+        let may_publish = name.as_ref().is_ok_and(|name| driver.info().rights().may_publish(name));
+        let is_sealed = name.as_ref().is_ok_and(|name| driver.info().sealed().contains(name));
         Self { driver, name, largest: usize::MAX, may_publish, is_sealed }
     }
 
@@ -51,13 +51,13 @@ impl Channel {
     }
 
     fn sealers(&self) -> Option<&Sealers> {
-        self.is_sealed.then(|| self.driver.durable().sealing()).flatten().map(|sealing| sealing.sealers())
+        self.is_sealed.then(|| self.driver.parts().sealing()).flatten().map(|sealing| sealing.sealers())
     }
 
     /// Returns this member's rights, like [`Mesh::rights`](crate::Mesh::rights).
     #[must_use]
     pub fn rights(&self) -> &Rights {
-        &self.driver.info().rights
+        self.driver.info().rights()
     }
 
     pub(crate) const fn driver(&self) -> &DriverHandle {

@@ -5,9 +5,8 @@ use peerchannel_wire::{ChannelName, NodeId};
 use tokio::sync::mpsc;
 
 use super::Channel;
-use crate::api::request::RequestSpec;
-use crate::api::{Request, RequestAll, RequestAny, Requests, Streams};
-use crate::driver::connect_to_member;
+use crate::api::Streams;
+use crate::api::request::{Request, RequestAll, RequestAny, RequestSpec, Requests};
 use crate::net::exchange::RequestQueue;
 use crate::net::{MemberStream, stream};
 use crate::types::StreamError;
@@ -153,8 +152,8 @@ impl Channel {
     /// ```
     pub async fn open_stream(&self, member: NodeId) -> Result<MemberStream, StreamError> {
         let channel = self.name.clone()?;
-        self.driver.info().rights.check_exchange(&channel)?;
-        stream::open(connect_to_member(&self.driver.weak_commands(), member).await?, &channel).await
+        self.driver.info().rights().check_exchange(&channel)?;
+        stream::open(self.driver.host().connect(member).await?, &channel).await
     }
 
     /// Accepts the streams that other members open to this node in this channel. Until this method is called,
@@ -171,7 +170,7 @@ impl Channel {
     /// Returns the channel's name, if it is valid and this member may accept requests and streams in it.
     fn name_to_listen(&self) -> Option<&ChannelName> {
         let name = self.name.as_ref().ok()?;
-        let checked = self.driver.info().rights.check_exchange(name);
+        let checked = self.driver.info().rights().check_exchange(name);
         checked
             .inspect_err(|missing| tracing::warn!("cannot listen for requests or streams: {missing}"))
             .ok()?;

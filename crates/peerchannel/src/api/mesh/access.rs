@@ -7,7 +7,7 @@ use peerchannel_security::Password;
 use peerchannel_wire::{CredentialKind, NodeId, Revocation, Ticket};
 
 use super::Mesh;
-use crate::driver::{self, Command, Invitation, MeshInfo};
+use crate::driver::{self, Command, Invitation};
 use crate::platform::blocking;
 use crate::types::{Ban, BanError, ChangePasswordError, InviteError, Left, ReloadError, RevokeError};
 
@@ -189,19 +189,19 @@ impl Mesh {
         password: impl AsRef<str> + Send,
         overlap: Duration,
     ) -> Result<(), ChangePasswordError> {
-        let MeshInfo { kind, weak_password, mesh_name, mesh, key_cache, .. } = self.driver.info();
-        if !matches!(kind, CredentialKind::Password | CredentialKind::PasswordAndCertificate) {
+        let info = self.driver.info();
+        if !matches!(info.kind(), CredentialKind::Password | CredentialKind::PasswordAndCertificate) {
             return Err(ChangePasswordError::NoPassword);
         }
         let password = Password::new(password.as_ref())?;
-        if !weak_password {
+        if !info.weak_password() {
             password.check_strength()?;
         }
-        if let Some(cache) = key_cache.clone() {
-            let mesh = *mesh;
+        if let Some(cache) = info.key_cache().cloned() {
+            let mesh = info.mesh();
             blocking(move || cache.remove(&mesh)).await?;
         }
-        let password = driver::stretch(password, mesh_name.clone(), *kind, None).await??;
+        let password = driver::stretch(password, info.mesh_name().clone(), info.kind(), None).await??;
         Ok(self.driver.ask(|reply| Command::ChangePassword { password, overlap, reply }).await?)
     }
 

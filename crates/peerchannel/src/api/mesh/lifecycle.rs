@@ -58,7 +58,7 @@ impl Mesh {
     /// Returns whether this node has a neighbor.
     #[must_use]
     pub fn is_online(&self) -> bool {
-        self.driver.readiness().online
+        self.driver.host().watches().current().online
     }
 
     /// Waits until this node has a neighbor. Cancel safe.
@@ -79,7 +79,7 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn wait_online(&self) -> Result<(), Left> {
-        self.driver.wait_for(|readiness| readiness.online).await
+        self.driver.host().watches().wait_for(|readiness| readiness.online).await
     }
 
     /// Leaves the mesh gracefully, within 2 s.
@@ -110,10 +110,9 @@ impl Mesh {
     /// A member that only ever joins briefly would otherwise never renew its certificate, or pass on its keys.
     fn leave_after_renewal(&self, limit: Option<Duration>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let member = self.driver.info().member.as_ref().filter(|_| self.is_online());
+            let member = self.driver.info().member().filter(|_| self.is_online());
             let renewal = member.and_then(MemberSource::overdue_renewal);
-            let (driver, sealing) =
-                (self.driver.clone(), member.and(self.driver.durable().sealing()).cloned());
+            let (driver, sealing) = (self.driver.clone(), member.and(self.driver.parts().sealing()).cloned());
             let is_immediate = renewal.is_none() && sealing.is_none();
             let leave = async move {
                 if let Some(renewal) = renewal {
@@ -152,7 +151,7 @@ impl Mesh {
     /// ```
     pub async fn leave_within(&self, timeout: Duration) -> Result<(), LeaveError> {
         self.leave_after_renewal(Some(timeout.min(peerchannel_mesh::TIME_MAX))).await;
-        self.driver.readiness().left_behind.into_result()
+        self.driver.host().watches().current().left_behind.into_result()
     }
 
     /// Suspends this node without leaving the mesh: it disconnects from every neighbor and looks for none
@@ -222,7 +221,7 @@ impl Mesh {
     /// cannot rejoin, so give it a timeout. For the MQTT listener.
     #[doc(hidden)]
     pub async fn renew_epoch(&self) -> Result<peerchannel_wire::Epoch, Left> {
-        let mut epochs = self.driver.info().epoch.subscribe();
+        let mut epochs = self.driver.info().epochs();
         self.driver.command(Command::RenewEpoch).await?;
         epochs.changed().await.map_err(|_| Left)?;
         Ok(self.epoch())

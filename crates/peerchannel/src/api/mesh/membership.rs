@@ -29,7 +29,7 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn members(&self) -> Result<Vec<MemberInfo>, Left> {
-        self.driver.ask(Command::Members).await
+        self.driver.host().list_members().await
     }
 
     /// Waits until a neighbor has sent its member list, and returns the [`members`](Self::members) at that
@@ -48,7 +48,7 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn wait_members(&self) -> Result<Vec<MemberInfo>, Left> {
-        self.driver.wait_for(|readiness| readiness.members_known).await?;
+        self.driver.host().watches().wait_for(|readiness| readiness.members_known).await?;
         self.members().await
     }
 
@@ -127,37 +127,37 @@ impl Mesh {
     /// Returns the mesh's name.
     #[must_use]
     pub fn mesh_name(&self) -> &MeshName {
-        &self.driver.info().mesh_name
+        self.driver.info().mesh_name()
     }
 
     /// Returns the mesh id, which is derived from the mesh's name and kind of credential.
     #[must_use]
     pub fn mesh_id(&self) -> MeshId {
-        self.driver.info().mesh
+        self.driver.info().mesh()
     }
 
     /// Returns this node's id.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
-        self.driver.info().node
+        self.driver.info().node()
     }
 
     /// Returns this node's display name.
     #[must_use]
     pub fn name(&self) -> &MemberName {
-        &self.driver.info().name
+        self.driver.info().name()
     }
 
     /// Returns the epoch of this node's join. It increases with
     /// [`MeshEvent::Rejoined`](crate::MeshEvent::Rejoined).
     #[must_use]
     pub fn epoch(&self) -> Epoch {
-        *self.driver.info().epoch.borrow()
+        self.driver.info().epoch()
     }
 
     /// Returns the UDP address that this node listens on.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
-        self.driver.info().local_address
+        self.driver.info().local_address()
     }
 }

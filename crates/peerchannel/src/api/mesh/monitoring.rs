@@ -1,11 +1,11 @@
 //! The methods of [`Mesh`] that report on its message store, links and counters.
 
-use peerchannel_store::{StoreError, Usage};
+use peerchannel_store::{Store, StoreError, Usage};
 use peerchannel_wire::{Channels, NodeId};
 
 use super::Mesh;
 use crate::api::Inspector;
-use crate::driver::{Command, purged};
+use crate::driver::{Command, LocalStore, purged};
 use crate::types::{Gap, Left, MeshStats, NetworkReport, Status};
 
 /// The message store and diagnostics.
@@ -35,9 +35,9 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn flush_outbox(&self) -> Result<(), Left> {
-        let durable = self.driver.durable();
-        match durable.outbox() {
-            Some(outbox) => outbox.flushed(durable.host()).await,
+        let parts = self.driver.parts();
+        match parts.outbox() {
+            Some(outbox) => outbox.flushed(parts.host()).await,
             None => Ok(()),
         }
     }
@@ -47,14 +47,14 @@ impl Mesh {
     /// [`StoreOptions::forget_archive`](crate::StoreOptions::forget_archive) in the next run.
     #[must_use]
     pub fn awaited_archives(&self) -> Vec<crate::types::StoreId> {
-        self.driver.durable().awaited_archives()
+        self.driver.parts().awaited_archives()
     }
 
     /// Returns whether an archive keeps any of `channels`: this node, another member, or one that has recently
     /// stopped and may return. An archive of release 0.2.0 counts for every channel.
     #[must_use]
     pub fn has_archive_for(&self, channels: &Channels) -> bool {
-        self.driver.durable().host().knows_archive(channels)
+        self.driver.host().knows_archive(channels)
     }
 
     /// Returns the time by the [clock](crate::Join::wall_clock) with which this node dates its messages.
@@ -67,20 +67,20 @@ impl Mesh {
     /// `since_ms`, each with that time. `None` means no such purge, or a missing answer. For consumer groups.
     #[doc(hidden)]
     pub async fn purged(&self, channels: &Channels, since_ms: u64) -> Option<Vec<(Gap, u64)>> {
-        purged(self.driver.durable().host(), channels, since_ms).await
+        purged(self.driver.host(), channels, since_ms).await
     }
 
     /// Returns whether this node is [standalone](crate::Join::standalone).
     #[must_use]
     pub fn is_standalone(&self) -> bool {
-        self.driver.durable().host().is_standalone()
+        self.driver.host().is_standalone()
     }
 
     /// Returns the size of the largest message that this node can publish, in bytes; see
     /// [`max_message`](crate::MeshConfig::max_message).
     #[must_use]
     pub fn max_message(&self) -> usize {
-        self.driver.info().max_message
+        self.driver.info().max_message()
     }
 
     /// Returns how much this node's [store](crate::Join::store) holds, or `None` without a store.
@@ -89,19 +89,22 @@ impl Mesh {
     /// # Errors
     /// [`StoreError`] if the store cannot be read, or the mesh was left.
     pub async fn store_usage(&self) -> Result<Option<Usage>, StoreError> {
-        self.driver.durable().usage().await
+        let Some(store) = self.driver.parts().store() else { return Ok(None) };
+        store.writer().read(Store::usage).await.map(Some)
     }
 
     /// Returns the size and health of this node's [store](crate::Join::store), or `None` without a store.
     #[must_use]
     pub fn store_status(&self) -> Option<crate::types::StoreStatus> {
-        self.driver.durable().status()
+        self.driver.parts().store().map(LocalStore::status)
     }
 
     /// Sets or renews the holds of this node's store, if it has one. For the MQTT listener.
     #[doc(hidden)]
     pub fn hold(&self, holds: std::sync::Arc<dyn peerchannel_store::Holds>, known_until_ms: u64) {
-        self.driver.durable().hold(holds, known_until_ms);
+        if let Some(store) = self.driver.parts().store() {
+            store.writer().submit(|changes| changes.hold(holds, known_until_ms));
+        }
     }
 
     /// Returns this node's links, addresses and resolvers. Cancel safe.

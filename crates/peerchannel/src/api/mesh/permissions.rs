@@ -13,7 +13,7 @@ impl Mesh {
     /// Returns this member's rights. They do not change while it is joined. Without certificates it has all.
     #[must_use]
     pub fn rights(&self) -> &Rights {
-        &self.driver.info().rights
+        self.driver.info().rights()
     }
 
     /// Returns the rights of a member, or of the publisher of a message that this node has recently received, even if
@@ -22,13 +22,13 @@ impl Mesh {
     /// Returns `None` for any other node of a mesh with rights, and inside a [`Filter`](crate::Filter).
     #[must_use]
     pub fn rights_of(&self, node: NodeId) -> Option<Rights> {
-        (!self.driver.is_reentered()).then(|| self.driver.durable().host().rights_of(node)).flatten()
+        (!self.driver.is_reentered()).then(|| self.driver.host().rights_of(node)).flatten()
     }
 
     /// Returns the patterns of the channels that the mesh [seals](crate::security::create_sealed_mesh).
     #[must_use]
     pub fn sealed_channels(&self) -> &[ChannelPattern] {
-        self.driver.info().sealed.patterns()
+        self.driver.info().sealed().patterns()
     }
 
     /// Returns this member's credential with its latest certificate, if it joined with one or with a ticket that
@@ -36,7 +36,7 @@ impl Mesh {
     /// each [`CertificateRenewed`](crate::MeshEvent::CertificateRenewed).
     #[must_use]
     pub fn credential(&self) -> Option<MemberCredential> {
-        self.driver.info().member.as_ref().map(MemberSource::credential)
+        self.driver.info().member().map(MemberSource::credential)
     }
 
     /// Creates a single-use ticket for which this node certifies a newcomer's key, with a name and rights.
@@ -82,7 +82,7 @@ impl Mesh {
             return Err(ExpelError::Nameless);
         }
         let (nodes, store) = self.driver.ask(|reply| Command::Expel { name, reply }).await??;
-        if let Some(sealing) = self.driver.durable().sealing() {
+        if let Some(sealing) = self.driver.parts().sealing() {
             sealing.update_keys().await;
         }
         store.flush().await.map_err(|(path, error)| ExpelError::NotStored { path, error })?;

@@ -9,8 +9,9 @@ use peerchannel_wire::{MemberStatus, NodeId};
 use rand::seq::SliceRandom as _;
 use tokio::task::JoinSet;
 
-use super::{Reply, Request, RequestFuture, RequestSpec};
-use crate::driver::{Command, DriverHandle};
+use super::one::Request;
+use super::{Reply, RequestFuture, RequestSpec};
+use crate::driver::DriverHandle;
 use crate::types::{Left, MemberInfo, RequestError, log_target};
 
 /// Maximum number of members queried concurrently: each may need its own connection (a guess).
@@ -144,7 +145,7 @@ async fn gather<T: Send + 'static>(
 
 /// Returns the other known members that are alive and not suspended, in random order.
 async fn candidates(driver: &DriverHandle) -> Result<Vec<NodeId>, Left> {
-    let members = driver.ask(Command::Members).await?;
+    let members = driver.host().list_members().await?;
     let is_active =
         |member: &&MemberInfo| member.status == MemberStatus::Alive && !member.suspended && !member.own;
     let mut candidates: Vec<NodeId> = members.iter().filter(is_active).map(|member| member.node).collect();

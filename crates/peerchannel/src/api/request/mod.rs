@@ -68,7 +68,7 @@ impl<T> RequestSpec<T> {
     /// Returns the channel's name if the request is valid.
     fn check(&self) -> Result<&ChannelName, RequestError> {
         let channel = self.channel.name().map_err(Clone::clone)?;
-        self.channel.driver().info().rights.check_publish(channel)?;
+        self.channel.driver().info().rights().check_publish(channel)?;
         if self.payload.len() > REQUEST_MAX {
             return Err(RequestError::TooLarge { size: self.payload.len(), limit: REQUEST_MAX });
         }

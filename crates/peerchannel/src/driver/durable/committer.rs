@@ -8,8 +8,8 @@ use peerchannel_runtime::time::StdInstant;
 use peerchannel_runtime::time::{Instant, sleep, timeout_at};
 use peerchannel_store::{ClockReading, Store, StoreError};
 
+use super::demands::Demands;
 use super::monitor::Monitor;
-use super::pull::Demands;
 use super::writer::{Commit, Group, Writer};
 use crate::dispatch::Registry;
 use crate::platform::{SleepClock, millis};

@@ -1,68 +1,28 @@
 //! The task that fills this node's archive with messages that members still hold in memory. It fetches after
 //! the archive was down, and when a publisher asks it to.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use peerchannel_runtime::time::{Instant, sleep};
 use peerchannel_wire::{NodeId, ReplayQuery, Tier};
-use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
+use super::demands::Demands;
 use super::pull_plan::{Pull, PullPlan};
 use super::sync::{Fetch, RETRY, ROUND_INTERVAL_MIN};
 use super::writer::Writer;
 use crate::driver::host::Host;
 use crate::driver::replay::Source;
 
-/// Maximum number of queued fetch requests from publishers. Further requests are dropped, and their
-/// publishers retry.
-const PULLS_MAX: usize = 1024;
-
-/// Wakes the tasks that fetch messages for this node's archive. They are woken when the archive has missed
-/// messages, and when a publisher asks it to fetch.
-#[derive(Default)]
-pub(super) struct Demands {
-    missed: watch::Sender<()>,
-    pulls: Mutex<VecDeque<(NodeId, Vec<NodeId>)>>,
-    pulled: Notify,
-}
-
-impl Demands {
-    /// Signals that the store has missed messages.
-    pub(super) fn note_missed(&self) {
-        self.missed.send_replace(());
-    }
-
-    pub(super) fn missed(&self) -> watch::Receiver<()> {
-        self.missed.subscribe()
-    }
-
-    /// Queues a fetch from the memory of `member`, which is waiting for this archive to confirm its messages.
-    /// The fetch covers the messages published by `member` and by the node ids in `offered`.
-    pub(super) fn pull_from(&self, member: NodeId, offered: Vec<NodeId>) {
-        let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, waiting)) = pulls.iter_mut().find(|(other, _)| *other == member) {
-            *waiting = offered;
-        } else if pulls.len() < PULLS_MAX {
-            pulls.push_back((member, offered));
-        }
-        self.pulled.notify_one();
-    }
-
-    fn take_pull(&self) -> Option<(NodeId, Vec<NodeId>)> {
-        self.pulls.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
-    }
-}
-
 /// Fetches messages from members' memory after downtime or a store failure, and at a publisher's request.
 pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
-    let (mut peers, mut missed) = (host.peers.clone(), demands.missed());
+    let (mut peers, mut missed) = (host.watches().peers(), demands.missed());
     let (mut plan, mut tasks) = (PullPlan::default(), JoinSet::new());
     while host.can_replay().await.is_ok() {
         let waiting: Vec<_> = std::iter::from_fn(|| demands.take_pull()).take(plan.room()).collect();
-        let sweep = plan.start_sweep(Instant::now(), &host.neighbors()).map(|pull| (pull, Vec::new()));
+        let sweep =
+            plan.start_sweep(Instant::now(), &host.members().neighbors()).map(|pull| (pull, Vec::new()));
         let start = |(publisher, offered)| Some((plan.start_publisher(publisher)?, offered));
         for (pull, offered) in waiting.into_iter().filter_map(start).chain(sweep) {
             let (host, writer) = (host.clone(), writer.clone());
@@ -78,7 +38,7 @@ pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: A
                 if is_complete { plan.on_completed(pull) } else { plan.on_failed(pull) }
             }
             _ = peers.changed() => {}
-            () = demands.pulled.notified() => {}
+            () = demands.pulled() => {}
             _ = missed.changed() => plan.on_missed(),
         }
     }

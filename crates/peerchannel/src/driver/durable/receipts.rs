@@ -24,8 +24,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tracing::Instrument as _;
 
 use super::writer::Writer;
-use crate::driver::command::Accepted;
-use crate::driver::host::{Archive, Archives, Host};
+use crate::driver::host::{Accepted, Archive, Archives, Host};
 use crate::driver::replay::{FrameReader, SessionError, connect, write_frames};
 use crate::types::{Left, PublishError, StoredError};
 
@@ -176,14 +175,14 @@ impl Receipts {
             return Ok(());
         }
         // The outbox entry stays until the local archive has the message, so the two count as one copy.
-        let own = host.archive.as_ref().filter(|_| *stored == 1).map(|store| store.id());
+        let own = host.archive().filter(|_| *stored == 1).map(|store| store.id());
         let sent = accepted.sent().await?;
         if sent.position == Sequence::ZERO {
             return Err(StoredError::Filtered);
         }
         let (mut reported, mut readiness) = (self.reported.subscribe(), None);
         loop {
-            let Published { stream, sequence } = host.core()?.locate(&sent.published, sent.position);
+            let Published { stream, sequence } = host.sender().locate(&sent)?;
             let synced = |watched: &Watched| {
                 watched
                     .stores
@@ -197,7 +196,7 @@ impl Receipts {
             }
             tokio::select! {
                 _ = reported.changed() => {}
-                changed = readiness.get_or_insert_with(|| host.readiness.clone()).changed() => changed.map_err(|_| Left)?,
+                changed = readiness.get_or_insert_with(|| host.watches().readiness()).changed() => changed.map_err(|_| Left)?,
                 () = sleep(REFRESH) => {}
             }
         }
@@ -207,7 +206,7 @@ impl Receipts {
     /// counts.
     pub(super) fn custody(&self, host: &Host, archives: &Archives, range: &StreamRange) -> Custody {
         let (stream, first, last) = (range.stream(), range.first(), range.last());
-        let own = host.archive.as_ref().filter(|_| keeps(host, stream)).map(|store| store.id());
+        let own = host.archive().filter(|_| keeps(host, stream)).map(|store| store.id());
         let channels = Channels::One(stream.channel.clone());
         if own.is_none()
             && archives.live(&channels).next().is_none()
@@ -245,7 +244,7 @@ impl Receipts {
     /// Returns the node id and epoch of each live archive that may store a stream for which receipts were
     /// requested.
     fn relevant(&self, host: &Host) -> Vec<(NodeId, Epoch)> {
-        let (archives, state) = (host.archives(), self.lock());
+        let (archives, state) = (host.members().archives(), self.lock());
         let is_relevant = |archive: &&Archive| {
             state.order.iter().any(|stream| archive.may_store(&Channels::One(stream.channel.clone())))
         };
@@ -287,8 +286,8 @@ impl Receipts {
     }
 
     /// Maintains a session with each archive while any caller waits for a receipt.
-    pub(super) async fn collect(self: Arc<Self>, host: Arc<Host>, own: Option<Arc<Writer>>) {
-        let (mut wanted, mut peers) = (self.wanted.subscribe(), host.peers.clone());
+    pub(crate) async fn collect(self: Arc<Self>, host: Arc<Host>, own: Option<Arc<Writer>>) {
+        let (mut wanted, mut peers) = (self.wanted.subscribe(), host.watches().peers());
         loop {
             // Not `wait_for`, which would lock the state while holding the watch channel's lock.
             while self.lock().order.is_empty() {
@@ -296,7 +295,7 @@ impl Receipts {
             }
             let (mut tasks, mut sessions) = (JoinSet::new(), HashMap::<_, AbortHandle>::new());
             if let Some(writer) = own.clone() {
-                tasks.spawn(self.clone().follow_own(host.info.node, writer));
+                tasks.spawn(self.clone().follow_own(host.info().node(), writer));
             }
             // A full table is reset, and the remaining waiters add their streams again.
             let began = Instant::now();
@@ -383,12 +382,12 @@ impl Receipts {
         let greeting = if let ReplayReply::End(end) = greeting { end } else { ReplayEnd::default() };
         let store = greeting.store.ok_or(SessionError::Violation("an archive without a store"))?;
         // A clone of this node's store does not count as a second copy.
-        if host.archive.as_ref().is_some_and(|own| own.id() == store) {
+        if host.archive().is_some_and(|own| own.id() == store) {
             return Err(SessionError::Failed("its store is a copy of this node's".to_owned()));
         }
         tokio::select! {
             error = self.listen(frames, archive, store) => Err(error),
-            error = self.request(writer, Session { own: host.info.node, archive, store, takes_offers: greeting.archived }) => Err(error),
+            error = self.request(writer, Session { own: host.info().node(), archive, store, takes_offers: greeting.archived }) => Err(error),
         }
     }
 
@@ -501,5 +500,5 @@ impl Receipts {
 
 /// Returns whether this node archives the channel of a stream.
 fn keeps(host: &Host, stream: &StreamId) -> bool {
-    host.archive.as_ref().is_some_and(|store| store.rules().keeps(&stream.channel))
+    host.archive().is_some_and(|store| store.rules().keeps(&stream.channel))
 }

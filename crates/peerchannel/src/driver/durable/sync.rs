@@ -16,11 +16,11 @@ use peerchannel_wire::{
     StreamRange, Tier,
 };
 
+use super::demands::Demands;
 use super::monitor::Monitor;
-use super::pull::Demands;
 use super::sync_plan::{DOUBTS_MAX, Doubt, Filtering, Peer, Share, Step, SyncPlan, is_missed, lacking};
-use super::writer::{Receipt, Writer};
-use crate::driver::host::{Archive, FEW_ARCHIVES, Host};
+use super::writer::Writer;
+use crate::driver::host::{Archive, FEW_ARCHIVES, Host, Receipt};
 use crate::driver::replay::{Checked, Reading, SessionError, Source, Verifier};
 use crate::types::{Left, PublishError};
 
@@ -72,11 +72,11 @@ pub(super) async fn from_archives(
     demands: Arc<Demands>,
     monitor: Arc<Monitor>,
 ) {
-    let (mut peers, mut missed) = (host.peers.clone(), demands.missed());
+    let (mut peers, mut missed) = (host.watches().peers(), demands.missed());
     let peer = |archive: &Archive| archive.store().map_or(Peer::Node(archive.node()), Peer::Store);
     let mut plan = SyncPlan::new(writer.store().health().messages);
     while host.settled().await.is_ok() {
-        let (archives, mut failed) = (host.archives(), false);
+        let (archives, mut failed) = (host.members().archives(), false);
         plan.on_damage_count(writer.store().health().damage_count);
         monitor.note_copying();
         let live: Vec<_> = archives.live(&Channels::All).map(peer).collect();
@@ -97,7 +97,7 @@ pub(super) async fn from_archives(
             monitor.note_caught_up();
             plan.on_round();
         }
-        host.copied.send_replace(plan.watermarks().collect());
+        host.copied().send_replace(plan.watermarks().collect());
         sleep(ROUND_INTERVAL_MIN).await;
         tokio::select! {
             _ = peers.changed() => {}
@@ -242,7 +242,7 @@ impl Fetch<'_> {
                         if query.contains(&listed.stream) =>
                     {
                         newest_ms = listed.last_ms.max(newest_ms);
-                        let is_filtered = self.host.with(|core, _| core.is_filtered(&listed.stream))?;
+                        let is_filtered = self.host.memory()?.is_filtered(&listed.stream);
                         offered.push((
                             listed,
                             if is_filtered { Filtering::MayWithhold } else { Filtering::PassesAll },
@@ -314,7 +314,7 @@ impl Fetch<'_> {
                 ReplayReply::DamagedValue(damaged)
                     if is_archive
                         && query.contains(&damaged.stream)
-                        && !self.host.with(|core, _| core.is_filtered(&damaged.stream))? =>
+                        && !self.host.memory()?.is_filtered(&damaged.stream) =>
                 {
                     unsynced += REPORT_BYTES;
                     receipts.push(self.writer.submit(|changes| changes.append_damaged_value(damaged)));

@@ -11,10 +11,10 @@ use peerchannel_store::{Changes, Store, StoreError};
 use peerchannel_wire::{Listed, LoggedBatch, PublisherRecord, Sequence, StreamId};
 use tokio::sync::{Notify, broadcast, watch};
 
-use super::pull::Demands;
+use super::demands::Demands;
 use crate::dispatch::Registry;
+use crate::driver::host::{Promise, Receipt};
 use crate::platform::blocking_if;
-use crate::types::{Left, PublishError};
 
 /// Number of buffered bytes above which a commit starts immediately. At this size a sync costs little
 /// compared with writing the data, so waiting would gain nothing.
@@ -32,33 +32,6 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// behind reads the current state from the store instead.
 const COMMITS_MAX: usize = 64;
 
-/// A handle for awaiting the outcome of one commit to the store.
-#[derive(Debug, Clone)]
-pub(crate) struct Receipt(watch::Receiver<Option<Result<(), StoreError>>>);
-
-/// The sending half of a [`Receipt`]. The writer resolves it with the outcome of the commit that contains its
-/// changes.
-pub(super) struct Promise(watch::Sender<Option<Result<(), StoreError>>>);
-
-impl Receipt {
-    /// Creates a receipt for changes that will be submitted later.
-    pub(super) fn promised() -> (Promise, Self) {
-        let (sender, receiver) = watch::channel(None);
-        (Promise(sender), Self(receiver))
-    }
-
-    /// Returns whether the commit succeeded, or `None` while it is pending.
-    pub(super) fn is_synced(&self) -> Option<bool> {
-        self.0.borrow().as_ref().map(Result::is_ok)
-    }
-
-    /// Waits until the changes are on disk. Cancel safe.
-    pub(crate) async fn synced(&self) -> Result<(), PublishError> {
-        let outcome = self.0.clone().wait_for(Option::is_some).await.map_err(|_| Left)?.clone();
-        Ok(outcome.ok_or(Left)??)
-    }
-}
-
 /// Distinguishes batches that arrived soon after they were published from those that arrived much later.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Recency {
@@ -68,7 +41,7 @@ pub(super) enum Recency {
 }
 
 /// The write queue of a store.
-pub(super) struct Writer {
+pub(crate) struct Writer {
     store: Arc<Store>,
     state: Mutex<State>,
     wake: Notify,
@@ -83,7 +56,7 @@ pub(super) type Commit = Result<Arc<[Listed]>, StoreError>;
 #[derive(Default)]
 struct State {
     changes: Changes,
-    outcome: watch::Sender<Option<Result<(), StoreError>>>,
+    outcome: Promise,
     promises: Vec<Promise>,
     /// `waiting` holds the total size and the stream positions of the core's batches that are queued for the
     /// next commit. `writing` holds the same for the commit in progress.
@@ -163,20 +136,20 @@ impl Writer {
     }
 
     /// Adds changes to the next commit. The caller must bound how much it submits before awaiting a receipt.
-    pub(super) fn submit(&self, change: impl FnOnce(&mut Changes)) -> Receipt {
+    pub(crate) fn submit(&self, change: impl FnOnce(&mut Changes)) -> Receipt {
         self.submit_promised(|changes, _| change(changes))
     }
 
     /// Adds changes to the next commit, and returns a receipt for it. The closure `change` may also add
-    /// promises created earlier with `Receipt::promised`. The same commit then resolves those promises.
+    /// promises created earlier. The same commit then resolves those promises.
     pub(super) fn submit_promised(&self, change: impl FnOnce(&mut Changes, &mut Vec<Promise>)) -> Receipt {
         let state = &mut *self.lock();
         if state.closed {
-            return Receipt(watch::channel(None).1);
+            return Promise::default().receipt();
         }
         change(&mut state.changes, &mut state.promises);
         self.wake.notify_one();
-        Receipt(state.outcome.subscribe())
+        state.outcome.receipt()
     }
 
     /// Queues a batch that the core has received or published for writing to the archive. If the queue is
@@ -212,7 +185,11 @@ impl Writer {
         publisher.into_iter().for_each(|publisher| state.changes.describe(publisher));
     }
 
-    pub(super) fn behind(&self) -> HashMap<StreamId, Sequence> {
+    /// Returns the streams that have batches waiting to be written to the store. Each value is the sequence
+    /// number just before the stream's first unwritten message.
+    ///
+    /// The map is empty unless the write queue is so long that publishers must be slowed down.
+    pub(crate) fn behind(&self) -> HashMap<StreamId, Sequence> {
         let state = self.lock();
         // Positions in `writing` are earlier, so they come last and overwrite those in `waiting`.
         let positions = state.waiting.positions.iter().chain(&state.writing.positions);
@@ -220,7 +197,7 @@ impl Writer {
     }
 
     /// Runs a store operation without blocking the async executor.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
@@ -244,7 +221,7 @@ impl Writer {
         &self.store
     }
 
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.lock().closed = true;
         self.wake.notify_one();
     }
@@ -270,7 +247,7 @@ impl Writer {
         let mut state = self.lock();
         state.writing = std::mem::take(&mut state.waiting);
         let mut promises = std::mem::take(&mut state.promises);
-        promises.push(Promise(std::mem::take(&mut state.outcome)));
+        promises.push(std::mem::take(&mut state.outcome));
         Group { changes: Arc::new(std::mem::take(&mut state.changes)), is_last: state.closed, promises }
     }
 
@@ -290,7 +267,9 @@ impl Writer {
         if !commit.as_ref().is_ok_and(|streams| streams.is_empty()) {
             let _ = self.commits.send(commit);
         }
-        group.promises.into_iter().for_each(|promise| _ = promise.0.send_replace(Some(outcome.clone())));
+        for promise in group.promises {
+            promise.resolve(outcome.clone());
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

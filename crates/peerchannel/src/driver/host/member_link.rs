@@ -6,9 +6,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use peerchannel_runtime::time::sleep;
 use peerchannel_wire::NodeId;
-use tokio::sync::mpsc::WeakSender;
 
-use crate::driver::command::{Command, ask};
+use super::mailbox::{Mailbox, Request};
 use crate::net::{AdmittedStream, PeerRoute};
 use crate::types::StreamError;
 
@@ -16,13 +15,12 @@ use crate::types::StreamError;
 /// answered by then may be behind a NAT. Direct messages use the same delay.
 const HEAD_START: Duration = Duration::from_secs(1);
 
-/// Opens a control stream to a member, over an existing connection or a new one.
-pub(crate) fn connect_to_member(
-    driver: &WeakSender<Command>,
+pub(super) fn connect_to_member(
+    driver: &Mailbox,
     member: NodeId,
 ) -> BoxFuture<'_, Result<AdmittedStream, StreamError>> {
     Box::pin(async move {
-        let route = async |silent| ask(driver, |reply| Command::Reach { member, silent, reply }).await;
+        let route = async |silent| driver.ask(|reply| Request::Reach { member, silent, reply }).await;
         let known: PeerRoute = route(false).await??;
         let mut dialed = pin!(known.connect());
         let mut introduced = pin!(async {

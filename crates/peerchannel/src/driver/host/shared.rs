@@ -10,16 +10,43 @@ use std::sync::Arc;
 use peerchannel_mesh::{Config, Input, Node, Priority, PublishError as Rejection, Published, Time, Unsent};
 use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{
-    ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, PublisherRecord, Sequence,
-    StreamId,
+    ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, Position, Sequence, StreamId,
 };
 use tokio::sync::{Notify, watch};
 
 use super::checked_mutex::{CheckedMutex, Guard};
 use super::offers::Offers;
-use crate::driver::command::{Accepted, Commitment};
-use crate::driver::durable::Outbox;
+use super::publish::{Accepted, Commitment};
+use super::receipt::Receipt;
 use crate::platform::Clock;
+
+/// The calls to the outbox that are made under the core's lock, so that it sees the core's events in order.
+pub(crate) trait Journal: Send + Sync {
+    /// Adds a message to the outbox that was sent to the core directly, without queuing. The message stays in
+    /// memory until its batch is signed, and is then written to disk.
+    ///
+    /// Returns a receipt for that disk write. Returns `None` if the propagation filter blocked the message,
+    /// or if the outbox is full or closed.
+    fn stage(&self, accepted: &Accepted, message: OutboxMessage) -> Option<Receipt>;
+
+    /// Records that the core has accepted a stored entry for sending, and notifies the publisher if it is
+    /// waiting.
+    fn note_accepted(&self, id: u64, message: &OutboxMessage, accepted: &Accepted);
+
+    /// Stores the signature of a batch whose first message is at `position`. Returns `true` if the batch may
+    /// be sent immediately, and `false` if it must wait until the signature is on disk.
+    fn seal(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool;
+
+    /// Records that a custodian has acknowledged a channel's messages up to a position.
+    fn note_committed(&self, channel: &ChannelName, through: Sequence);
+
+    /// Removes the stored signatures of the messages that no custodian has acknowledged. After a rejoin, the
+    /// core gives those messages new sequence numbers and signs them again.
+    fn note_rejoined(&self);
+
+    /// Returns the last message that an earlier run sent in a channel, which this run's first one follows.
+    fn take_tail(&self, channel: &ChannelName) -> Option<Position>;
+}
 
 /// The core and the publishing state that shares its lock.
 pub(crate) struct SharedCore {
@@ -38,7 +65,7 @@ struct State {
     // One entry per channel that this node has published in. The core limits their number.
     channels: BTreeMap<ChannelName, OwnChannel>,
     // Notified of each message under the core's lock, so that it sees messages in order.
-    outbox: Option<Arc<Outbox>>,
+    outbox: Option<Arc<dyn Journal>>,
     // Whether new messages bypass the outbox, which then only sends what earlier runs left.
     is_standalone: bool,
     offers: Offers,
@@ -53,7 +80,12 @@ struct OwnChannel {
 }
 
 impl SharedCore {
-    pub(crate) fn new(mut core: Node, clock: Clock, outbox: Option<Arc<Outbox>>, config: &Config) -> Self {
+    pub(crate) fn new(
+        mut core: Node,
+        clock: Clock,
+        outbox: Option<Arc<dyn Journal>>,
+        config: &Config,
+    ) -> Self {
         if outbox.is_some() {
             core.hold_signed();
         }
@@ -104,20 +136,15 @@ impl SharedCore {
     }
 
     /// Returns whether a channel has background priority.
-    pub(crate) fn is_background(&self, channel: &ChannelName) -> bool {
+    pub(super) fn is_background(&self, channel: &ChannelName) -> bool {
         self.with(|core, _| core.priority(channel)) == Priority::Background
-    }
-
-    /// Returns whether this node tracks all members, rather than a sample.
-    pub(crate) fn members_complete(&self) -> bool {
-        self.with(|core, _| core.members_complete())
     }
 
     /// Publishes from a handle's task without waiting for the driver, and wakes the driver.
     ///
     /// Only the first message of a burst reads the clock and wakes the driver, which timestamps the batch. A
     /// keyed value and an echo have timestamps of their own.
-    pub(crate) fn publish_now(&self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
+    pub(super) fn publish_now(&self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
         let bytes = message.payload.len();
         let mut state = self.lock();
         if !state.is_notified || !message.key.is_empty() || state.core.has_echo() {
@@ -142,13 +169,13 @@ impl SharedCore {
     }
 
     /// See [`Node::value_stamp`].
-    pub(crate) fn value_stamp(&self, channel: &ChannelName, key: &[u8]) -> u64 {
+    pub(super) fn value_stamp(&self, channel: &ChannelName, key: &[u8]) -> u64 {
         let state = self.lock_now();
         state.core.value_stamp(state.now, channel, key)
     }
 
     /// Publishes an entry of the outbox.
-    pub(crate) fn publish_entry(&self, id: u64, stored: &OutboxMessage) -> Result<(), Rejection> {
+    pub(super) fn publish_entry(&self, id: u64, stored: &OutboxMessage) -> Result<(), Rejection> {
         let entry = &stored.entry;
         let mut message = Unsent::new(entry.key.clone(), entry.payload.clone());
         (message.attributes, message.stamp_ms) = (stored.attributes.clone(), stored.stamp_ms);
@@ -162,34 +189,21 @@ impl SharedCore {
     }
 
     /// See [`Node::send_signed`].
-    pub(crate) fn send_signed(&self, stream: &StreamId, first: Sequence) {
+    pub(super) fn send_signed(&self, stream: &StreamId, first: Sequence) {
         let state = &mut *self.lock_now();
         state.core.send_signed(state.now, stream, first);
         self.published.notify_one();
     }
 
-    /// Makes a batch from the outbox available for archives to fetch, together with its publisher's member
-    /// record.
-    pub(crate) fn offer(&self, logged: &LoggedBatch, publisher: Option<PublisherRecord>) {
+    /// Calls a function with the core and the batches that the outbox offers to archives.
+    pub(super) fn with_offers<T>(&self, call: impl FnOnce(&mut Node, &mut Offers) -> T) -> T {
         let state = &mut *self.lock();
-        state.core.retain(logged);
-        state.offers.add(logged);
-        let origin = logged.stream.origin;
-        // This node's current record also covers its earlier epochs.
-        if state.core.own_record().is_none_or(|own| own.facts().node != origin) {
-            state.offers.set_record(origin, publisher);
-        }
-    }
-
-    /// Calls a function with the core and the [offered](Self::offer) batches.
-    pub(crate) fn with_offers<T>(&self, call: impl FnOnce(&Node, &mut Offers) -> T) -> T {
-        let state = &mut *self.lock();
-        call(&state.core, &mut state.offers)
+        call(&mut state.core, &mut state.offers)
     }
 
     /// Returns the current stream and sequence number of a message that this node published. They differ from
     /// `published` if a rejoin has renumbered the uncommitted message.
-    pub(crate) fn locate(&self, published: &Published, position: Sequence) -> Published {
+    pub(super) fn locate(&self, published: &Published, position: Sequence) -> Published {
         let epoch = self.with(|core, _| core.epoch());
         if epoch == published.stream.epoch {
             return published.clone();
@@ -247,7 +261,7 @@ impl SharedCore {
     }
 
     /// See [`CheckedMutex::admit_caller`].
-    pub(crate) fn admit_caller(&self) -> bool {
+    pub(super) fn admit_caller(&self) -> bool {
         self.state.admit_caller()
     }
 
@@ -303,7 +317,7 @@ impl State {
     fn accept(&mut self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
         let published = self.core.enqueue_message(self.now, channel, message)?;
         if published.sequence.get() == 1
-            && let Some(tail) = self.outbox.as_ref().and_then(|outbox| outbox.lineage().take_tail(channel))
+            && let Some(tail) = self.outbox.as_ref().and_then(|outbox| outbox.take_tail(channel))
         {
             self.core.follow(tail);
         }

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use peerchannel_runtime::HAS_FILES;
 use peerchannel_runtime::time::sleep;
 use peerchannel_security::{CLOCK_SKEW, CertificateFault, Certification, ExpulsionFault, ExpulsionFolder};
-use peerchannel_wire::{Expulsion, MemberName, MemberRecord, NodeId, Right, Signature};
+use peerchannel_wire::{Expulsion, MemberName, MemberRecord, NodeId, Right};
 use tokio::sync::Notify;
 
+use super::env::Env;
 use crate::dispatch::Registry;
-use crate::driver::context::Context;
 use crate::platform::{blocking, unix_time};
 use crate::types::{CertificateFileError, ExpelError, MeshEvent, log_target};
 
@@ -74,17 +74,17 @@ impl Expulsions {
     }
 
     /// Verifies and applies some received expulsions, and returns the names of the new ones.
-    pub(in crate::driver) fn verify_some(&mut self, cx: &Context) -> Vec<MemberName> {
+    pub(crate) fn verify_some(&mut self, env: &Env<'_>) -> Vec<MemberName> {
         let batch: Vec<_> = self.pending.drain(..self.pending.len().min(CHECKS_PER_WAKE)).collect();
         let mut names = Vec::new();
         for expulsion in batch {
-            match self.apply(cx, &expulsion) {
+            match self.apply(env, &expulsion) {
                 Ok(is_new) => names.extend(is_new.then_some(expulsion.name)),
                 Err(error) => self.report_refusal(expulsion, &error),
             }
         }
         if self.pending.is_empty() {
-            self.repeat_some(cx);
+            self.repeat_some(env);
         }
         names
     }
@@ -110,13 +110,9 @@ impl Expulsions {
     }
 
     /// Expels a name, and returns the nodes that have it.
-    pub(in crate::driver) fn expel(
-        &mut self,
-        cx: &Context,
-        name: &MemberName,
-    ) -> Result<Vec<NodeId>, ExpelError> {
+    pub(crate) fn expel(&mut self, env: &Env<'_>, name: &MemberName) -> Result<Vec<NodeId>, ExpelError> {
         let is_named = |record: &&MemberRecord| record.facts().name.matches(name.as_str());
-        let records: Vec<_> = cx.core.with(|core, _| core.records().filter(is_named).cloned().collect());
+        let records: Vec<_> = env.core.with(|core, _| core.records().filter(is_named).cloned().collect());
         let (owners, named): (Vec<_>, Vec<_>) = records.into_iter().partition(Certification::is_owner);
         let own = self.certification.own();
         own.rights().check(Right::Expel).map_err(ExpulsionFault::from)?;
@@ -126,11 +122,14 @@ impl Expulsions {
         if own.rights().is_restricted() && named.iter().any(|record| !record.rights().is_restricted()) {
             return Err(ExpelError::Unrestricted);
         }
-        let (now, mesh) = (unix_time(), &cx.info.mesh);
+        let (now, mesh) = (unix_time(), &env.host.info().mesh());
         let expel_through = |this: &mut Self, through: u64| {
-            let signer =
-                (cx.info.node, own.clone(), now.as_secs().max(through.saturating_sub(CLOCK_SKEW.as_secs())));
-            this.apply(cx, &Expulsion::new(mesh, (name, through), signer, |bytes| sign(cx, bytes)))
+            let signer = (
+                env.host.info().node(),
+                own.clone(),
+                now.as_secs().max(through.saturating_sub(CLOCK_SKEW.as_secs())),
+            );
+            this.apply(env, &Expulsion::new(mesh, (name, through), signer, |bytes| env.identity.sign(bytes)))
         };
         // A name that was invited again has a certificate from just after its earlier expulsion.
         let reinvited = self.certification.expelled_through(name).map_or(0, |through| through + 1);
@@ -139,18 +138,18 @@ impl Expulsions {
         if named.iter().any(|record| self.certification.check_record(mesh, record, now).is_ok()) {
             expel_through(self, (now + CLOCK_SKEW).as_secs())?;
         }
-        self.repeat_some(cx);
+        self.repeat_some(env);
         Ok(named.iter().map(|record| record.facts().node).collect())
     }
 
     /// Signs some of the expulsions again that a node that lacks them might refuse. Later calls continue the search.
-    fn repeat_some(&mut self, cx: &Context) {
+    fn repeat_some(&mut self, env: &Env<'_>) {
         if !self.has_new && self.unvisited.is_empty() {
             return;
         }
-        let (own, now, mesh) = (self.certification.own(), unix_time(), &cx.info.mesh);
+        let (own, now, mesh) = (self.certification.own(), unix_time(), &env.host.info().mesh());
         if std::mem::take(&mut self.has_new) && own.rights().holds(&Right::Expel) && !self.applies_to_self() {
-            self.unvisited = cx.core.with(|core, _| core.expulsions().cloned().collect());
+            self.unvisited = env.core.with(|core, _| core.expulsions().cloned().collect());
             self.signers.clear();
         }
         let mut checks = 0;
@@ -166,17 +165,19 @@ impl Expulsions {
                 continue;
             }
             checks += 1;
-            let signer = (cx.info.node, own.clone(), now.as_secs());
-            if let Err(error) = self.add(cx, &expulsion.repeated(mesh, signer, |bytes| sign(cx, bytes))) {
+            let signer = (env.host.info().node(), own.clone(), now.as_secs());
+            if let Err(error) =
+                self.add(env, &expulsion.repeated(mesh, signer, |bytes| env.identity.sign(bytes)))
+            {
                 tracing::warn!(name = expulsion.name.as_str(), %error, "an earlier expulsion cannot be repeated");
             }
         }
     }
 
     /// Verifies an expulsion, and returns whether it was added to the table.
-    fn add(&self, cx: &Context, expulsion: &Expulsion) -> Result<bool, ExpelError> {
-        self.certification.check_expulsion(&cx.info.mesh, expulsion, unix_time())?;
-        let is_new = cx.core.with(|core, now| core.add_expulsion(now, expulsion))?;
+    fn add(&self, env: &Env<'_>, expulsion: &Expulsion) -> Result<bool, ExpelError> {
+        self.certification.check_expulsion(&env.host.info().mesh(), expulsion, unix_time())?;
+        let is_new = env.core.with(|core, now| core.add_expulsion(now, expulsion))?;
         if is_new {
             self.store.add(expulsion.clone());
         }
@@ -184,24 +185,22 @@ impl Expulsions {
     }
 
     /// Adds and enforces an expulsion. Returns `false` if it is known, or only repeats a known one.
-    fn apply(&mut self, cx: &Context, expulsion: &Expulsion) -> Result<bool, ExpelError> {
-        let is_added = self.add(cx, expulsion)?;
+    fn apply(&mut self, env: &Env<'_>, expulsion: &Expulsion) -> Result<bool, ExpelError> {
+        let is_added = self.add(env, expulsion)?;
         self.has_new |= is_added;
         let is_new = is_added && !self.certification.has_applied(expulsion);
         if is_new {
             tracing::info!(event = "expulsion", name = expulsion.name.as_str(), "a name is expelled");
             self.certification.expel(expulsion);
-            cx.durable.sealing().inspect(|sealing| sealing.keys().note_revision());
-            cx.core.with(|core, _| core.require_publisher_records());
+            if let Some(sealing) = env.sealing {
+                sealing.keys().note_revision();
+            }
+            env.core.with(|core, _| core.require_publisher_records());
             // The request sessions of members that are not in the table must pass admission again.
-            cx.listeners.expire_sessions();
+            env.listeners.expire_sessions();
         }
         Ok(is_new)
     }
-}
-
-fn sign(cx: &Context, bytes: &[u8]) -> Signature {
-    cx.node.state().identity.sign(bytes)
 }
 
 /// The accepted expulsions that have yet to be written to this node's folder.
@@ -215,7 +214,7 @@ pub(crate) struct ExpulsionStore {
 
 impl ExpulsionStore {
     /// Opens a folder, and returns the expulsions in it.
-    pub(in crate::driver) async fn open(
+    pub(crate) async fn open(
         folder: Option<ExpulsionFolder>,
     ) -> Result<(Arc<Self>, Vec<Expulsion>), CertificateFileError> {
         let mut stored = Vec::new();
@@ -255,7 +254,7 @@ impl ExpulsionStore {
     }
 
     /// Writes expulsions as they are added. Never completes.
-    pub(in crate::driver) async fn run(self: Arc<Self>, registry: Arc<Registry>) {
+    pub(crate) async fn run(self: Arc<Self>, registry: Arc<Registry>) {
         loop {
             self.added.notified().await;
             let mut is_reported = false;

@@ -7,14 +7,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use peerchannel_runtime::time::{sleep, timeout};
 use peerchannel_security::MemberCredential;
-use peerchannel_wire::{ChannelName, IssuedCertificates, MemberRecord, MemberStatus, NodeId, Right};
+use peerchannel_wire::{ChannelName, IssuedCertificates, NodeId, Right};
 use rand::seq::SliceRandom as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::driver::certificate_files::Reloader;
-use crate::driver::host::{Host, MemberSource, connect_to_member};
+use crate::driver::host::{Host, MemberSource};
 use crate::net::{Builtin, MemberStream, stream};
 use crate::platform::unix_time;
 use crate::types::{MeshEvent, log_target};
@@ -34,7 +34,7 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Renews this member's certificate from half its lifetime on, until the node leaves.
 pub(in crate::driver) async fn renew(host: Arc<Host>, source: MemberSource, reloader: Arc<Reloader>) {
     let Some(lifetime) = source.credential().lifetime() else { return };
-    let (interval, mut peers) = ((lifetime / 20).clamp(RETRY_MIN, RETRY_MAX), host.peers.clone());
+    let (interval, mut peers) = ((lifetime / 20).clamp(RETRY_MIN, RETRY_MAX), host.watches().peers());
     let (mut due, mut is_saved, mut has_warned) =
         (source.credential().expires().saturating_sub(lifetime / 2), true, false);
     source.set_overdue(unix_time() >= due);
@@ -51,7 +51,7 @@ pub(in crate::driver) async fn renew(host: Arc<Host>, source: MemberSource, relo
                 let expires = UNIX_EPOCH + renewed.expires();
                 source.replace(renewed);
                 (is_saved, has_warned) = (save(&host, &source, true).await, false);
-                host.registry.event(MeshEvent::CertificateRenewed { expires });
+                host.registry().event(MeshEvent::CertificateRenewed { expires });
             } else if is_urgent && !std::mem::replace(&mut has_warned, true) {
                 let left = credential.expires().saturating_sub(now);
                 tracing::warn!(target: log_target::CERTIFICATES, ?left, "no inviter renews this member's certificate: start one");
@@ -70,7 +70,7 @@ async fn save(host: &Host, source: &MemberSource, reports: bool) -> bool {
     if let Some(error) = result.as_ref().err().filter(|_| reports) {
         let error = format!("the renewed certificate cannot be stored in {error}");
         tracing::warn!(target: log_target::CERTIFICATES, "{error}");
-        host.registry.event(MeshEvent::CredentialNotSaved { error });
+        host.registry().event(MeshEvent::CredentialNotSaved { error });
     }
     result.is_ok()
 }
@@ -82,22 +82,14 @@ async fn ask_inviters(
     credential: &MemberCredential,
     is_urgent: bool,
 ) -> Option<MemberCredential> {
-    let is_inviter = |record: &&MemberRecord| {
-        record.rights().holds(&Right::Invite) && record.rights().covers(credential.rights())
-    };
-    let is_preferred = |record: &MemberRecord| credential.trusts_to_renew(record);
-    let inviters = host.with(|core, _| {
-        let is_alive = |record: &&MemberRecord| {
-            core.member(record.facts().node).is_some_and(|member| member.status == MemberStatus::Alive)
-        };
-        core.records().filter(is_inviter).filter(is_alive).cloned().collect::<Vec<_>>()
+    let mut inviters = host.members().select_alive(|record| {
+        let is_inviter = record.rights().holds(&Right::Invite) && record.rights().covers(credential.rights());
+        is_inviter.then(|| record.clone())
     });
-    let mut inviters: Vec<_> =
-        inviters.ok()?.iter().map(|record| (!is_preferred(record), record.facts().node)).collect();
-    inviters.retain(|(is_other, _)| is_urgent || !is_other);
+    inviters.retain(|record| is_urgent || credential.trusts_to_renew(record));
     inviters.shuffle(&mut rand::rng());
-    inviters.sort_by_key(|(is_other, _)| *is_other);
-    for (_, inviter) in inviters.into_iter().take(INVITERS_MAX) {
+    inviters.sort_by_cached_key(|record| !credential.trusts_to_renew(record));
+    for inviter in inviters.iter().take(INVITERS_MAX).map(|record| record.facts().node) {
         let issued = timeout(EXCHANGE_TIMEOUT, ask(host, inviter)).await.ok().flatten();
         if let Some(renewed) = issued.and_then(|issued| credential.renewed(issued, unix_time())) {
             return Some(renewed);
@@ -108,7 +100,7 @@ async fn ask_inviters(
 
 async fn ask(host: &Host, inviter: NodeId) -> Option<IssuedCertificates> {
     let channel = ChannelName::new(Builtin::Renewal.channel()).ok()?;
-    let stream = stream::open(connect_to_member(&host.commands, inviter).await.ok()?, &channel).await.ok()?;
+    let stream = stream::open(host.connect(inviter).await.ok()?, &channel).await.ok()?;
     let mut reply = Vec::new();
     stream.take(IssuedCertificates::ENCODED_MAX as u64).read_to_end(&mut reply).await.ok()?;
     IssuedCertificates::decode(&reply).ok()

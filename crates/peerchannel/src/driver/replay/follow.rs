@@ -14,9 +14,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_mesh::{History, IncompleteReason, Node};
+use peerchannel_mesh::{History, IncompleteReason};
 use peerchannel_runtime::time::{Instant, sleep};
-use peerchannel_wire::{Cursor, MemberStatus, Sequence, StreamId};
+use peerchannel_wire::{Cursor, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
 use super::draft::{Draft, Live};
@@ -63,9 +63,11 @@ impl Follower {
     pub(crate) fn from_now(host: Arc<Host>, turns: Arc<Semaphore>, inlet: Arc<Inlet>) -> Self {
         inlet.set_parks(host.knows_archive(inlet.channels()));
         // A new subscription has missed nothing yet.
-        let covered = Some(*host.disruptions.borrow()).filter(|_| inlet.age() < SETTLE);
-        let cut = |core: &mut Node, _| host.info.readable_positions(core, inlet.channels()).collect();
-        let start = covered.and_then(|_| host.with(cut).ok()).unwrap_or_default();
+        let covered = Some(*host.watches().disruptions().borrow()).filter(|_| inlet.age() < SETTLE);
+        let start = covered
+            .and(host.memory().ok())
+            .map(|memory| memory.positions(inlet.channels()))
+            .unwrap_or_default();
         Self {
             progress: Progress::live(inlet.began_ms(), start),
             output: Output::new(
@@ -92,7 +94,7 @@ impl Follower {
         let progress = Progress::new(cursor.channel.clone(), History::From(cursor), inlet.began_ms(), None);
         let output =
             Output::new(host.clone(), turns, Target::Live { inlet: inlet.clone(), has_history: true });
-        let covered = Some(*host.disruptions.borrow());
+        let covered = Some(*host.watches().disruptions().borrow());
         Self::after_history(host, inlet, (progress, output), None, covered)
     }
 
@@ -120,7 +122,7 @@ impl Follower {
     }
 
     async fn follow(&mut self) -> Result<Infallible, Left> {
-        let (mut disruptions, mut pause) = (self.host.disruptions.clone(), Some(POLL));
+        let (mut disruptions, mut pause) = (self.host.watches().disruptions().clone(), Some(POLL));
         loop {
             let disrupted =
                 async { disruptions.wait_for(|count| Some(*count) != self.covered).await.map(drop) };
@@ -206,7 +208,7 @@ impl Follower {
             latest.refresh(&self.host, &mut self.output, &survey, &comes_later).await?;
         }
         if let Some((checkpoint, dropped)) =
-            self.progress.checkpoint(self.host.now_ms(), |node| self.host.is_alive(node))
+            self.progress.checkpoint(self.host.now_ms(), |node| self.host.members().is_alive(node))
         {
             self.inlet.take_over(dropped, self.progress.horizon_ms());
             self.checkpoint(checkpoint);
@@ -247,7 +249,7 @@ impl Follower {
             (cut, _) = self.follow_live().await?;
         }
         self.progress.fill_window(&survey);
-        let silent = (!self.host.config.echo && !self.inlet.echoes()).then_some(self.host.info.node);
+        let silent = (!self.host.config().echo && !self.inlet.echoes()).then_some(self.host.info().node());
         let live = Live { cut: &cut, standing: &standing, silent, age_ms: millis(self.inlet.age()) };
         let draft = self.progress.missed(&mut survey, &live);
         Ok((survey, draft))
@@ -255,7 +257,8 @@ impl Follower {
 
     async fn follow_live(&mut self) -> Result<(Cut, Standing), Left> {
         let cut = self.host.delivered(self.inlet.channels()).await?;
-        self.host.with(|core, _| self.progress.note_history(&cut, |stream| core.last_before_join(stream)))?;
+        let memory = self.host.memory()?;
+        self.progress.note_history(&cut, |stream| memory.last_before_join(stream));
         let standing = self.inlet.standing(&cut);
         self.progress.follow(&standing);
         Ok((cut, standing))
@@ -306,8 +309,7 @@ impl Follower {
     /// Returns whether another archive may have stored messages while this node was offline. Archives that
     /// left the mesh do not count.
     fn may_have_missed_archive(&self) -> Result<bool, Left> {
-        let has_stayed =
-            self.host.with(|core, _| core.archives().any(|(_, status)| status != MemberStatus::Left))?;
+        let has_stayed = self.host.members().has_remaining_archive();
         Ok((has_stayed || self.progress.relies_on_archive()) && !self.host.keeps(self.inlet.channels()))
     }
 

@@ -18,7 +18,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_mesh::{History, IncompleteReason, Node};
+use peerchannel_mesh::{History, IncompleteReason};
 use peerchannel_runtime::time::{Instant, sleep, timeout};
 use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
 use tokio::sync::Semaphore;
@@ -129,7 +129,8 @@ impl Replay {
             began;
         former.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         former.abandon();
-        let (silent, sender) = ((!echo && !host.config.echo).then_some(host.info.node), Arc::new(sender));
+        let (silent, sender) =
+            ((!echo && !host.config().echo).then_some(host.info().node()), Arc::new(sender));
         Self {
             latest: Latest::of(&channels, &mut history, resumes_latest),
             progress: Progress::new(name, history, wall_ms, silent),
@@ -169,11 +170,11 @@ impl Replay {
     }
 
     async fn replay(&mut self) -> Result<Arc<Inlet>, Left> {
-        if self.host.archive.is_some() && timeout(ALONE_AFTER, self.host.can_replay()).await.is_err() {
+        if self.host.archive().is_some() && timeout(ALONE_AFTER, self.host.can_replay()).await.is_err() {
             self.replay_alone().await?;
         }
         self.host.can_replay().await?;
-        let (registry, mut idle_passes, mut is_stalled) = (self.host.registry.clone(), 0, false);
+        let (registry, mut idle_passes, mut is_stalled) = (self.host.registry().clone(), 0, false);
         let (mut lookups, mut value_passes) = (0..LOOKUP_PASSES_MAX, 0..VALUE_PASSES_MAX);
         loop {
             let (inlet, receiver) = registry.inlet(&self.channels, self.sender.largest());
@@ -224,7 +225,7 @@ impl Replay {
             }
             if is_done && !receiver.has_lagged() && self.park_unfinished(&inlet) {
                 if let Some((checkpoint, dropped)) =
-                    self.progress.checkpoint(self.host.now_ms(), |node| self.host.is_alive(node))
+                    self.progress.checkpoint(self.host.now_ms(), |node| self.host.members().is_alive(node))
                 {
                     inlet.take_over(dropped, self.progress.horizon_ms());
                     inlet.checkpoint(checkpoint);
@@ -238,27 +239,19 @@ impl Replay {
 
     /// Starts live delivery into `inlet`, and returns the core's stream positions at that moment.
     fn attach(&self, inlet: &Arc<Inlet>) -> Result<Cut, Left> {
-        let cut = |core: &Node| -> Cut { self.host.info.readable_positions(core, &self.channels).collect() };
+        let memory = self.host.memory()?;
         // For these streams, the live queue receives what follows the cut, and the pass reads up to the cut.
-        let known = self.host.with(|core, _| cut(core))?.into_keys();
+        let known = memory.positions(&self.channels).into_keys();
         inlet.follow_history(
             known.filter(|stream| self.progress.can_place(stream)).collect(),
             self.progress.horizon_ms(),
         );
-        self.host.registry.attach(inlet);
+        self.host.registry().attach(inlet);
         let is_archived = self.progress.relies_on_archive()
-            || self.host.is_covered(self.host.archives().all(&self.channels), &self.channels);
-        self.host.with(|core, now| {
-            // If archives supply old streams, the core must not request them: its neighbors would mistake
-            // them for new.
-            if !self.progress.is_open() && !is_archived {
-                core.want_since(now, self.channels.clone(), self.progress.live_since_ms());
-            }
-            let cut = cut(core);
-            // Under the core's lock, so that the core cannot advance first.
-            inlet.end_history_at(&cut);
-            cut
-        })
+            || self.host.is_covered(self.host.members().archives().all(&self.channels), &self.channels);
+        // If archives supply old streams, the core must not request them: its neighbors would mistake them for new.
+        let wants_old = !self.progress.is_open() && !is_archived;
+        Ok(memory.cut(inlet, wants_old.then(|| self.progress.live_since_ms())))
     }
 
     /// Makes `inlet` buffer the live messages of each stream that still has earlier messages to fetch.
@@ -366,7 +359,7 @@ impl Replay {
         let needs_lookup = pass.needs_lookup();
         self.forget_read_values();
         if let Some((checkpoint, _)) =
-            self.progress.checkpoint(self.host.now_ms(), |node| self.host.is_alive(node))
+            self.progress.checkpoint(self.host.now_ms(), |node| self.host.members().is_alive(node))
         {
             self.sender.send(Step::Checkpoint(checkpoint)).await;
         }
@@ -381,7 +374,8 @@ impl Replay {
     async fn plan(&mut self, cut: &Cut) -> Result<Option<Plan>, Left> {
         let (mut delays, mut recall) = (RETRY_DELAYS.into_iter(), None);
         let (survey, is_unanswered, value_sources, draft) = loop {
-            let (disruptions, arrivals) = (*self.host.disruptions.borrow(), self.arrivals.beginnings());
+            let (disruptions, arrivals) =
+                (*self.host.watches().disruptions().borrow(), self.arrivals.beginnings());
             let mut survey = self
                 .survey(recall.clone().unwrap_or_else(|| self.progress.recent()), &[cut, &arrivals])
                 .await;

@@ -112,7 +112,7 @@ pub(super) async fn survey(
         let mut survey = inquiry
             .run(host, |listed| progress.is_relevant(listed), |survey| progress.wanted(survey, known))
             .await;
-        survey.streams.retain(|stream, _| host.info.rights.may_read(&stream.channel));
+        survey.streams.retain(|stream, _| host.info().rights().may_read(&stream.channel));
         progress.review(&survey, host.now_ms());
         // The first reading of an archive's clock may move the cursor's start time. If so, survey again.
         if progress.window() == inquiry.query.window {
@@ -132,16 +132,16 @@ impl Inquiry {
         is_relevant: impl Fn(&Listed) -> bool,
         wanted: impl FnOnce(&Survey) -> Vec<StreamId>,
     ) -> Survey {
-        let (archives, channels) = (host.archives(), &self.query.channels);
+        let (archives, channels) = (host.members().archives(), &self.query.channels);
         let (sources, began) = (self.sources(host, &archives), Instant::now());
         let is_custodian = |source: &Source| {
             let neighbor = source.member.filter(|_| source.tier == Tier::Memory);
-            neighbor.is_some_and(|node| host.with(|core, _| core.is_custodian_neighbor(node)) == Ok(true))
+            neighbor.is_some_and(|node| host.members().is_custodian_neighbor(node))
         };
         let requests = sources.iter().map(|source| vec![self.request(host, &archives, *source)]).collect();
         let mut survey = Survey::new(sources, is_custodian);
         if !host.knows_archive(channels) {
-            let _ = host.with(|core, _| survey.await_seniors(core));
+            survey.await_seniors(&host.members());
         }
         self.gather(host, &mut survey, (requests, began), &is_relevant).await;
 
@@ -157,7 +157,7 @@ impl Inquiry {
         for archive in archives.all(channels) {
             survey.note_archive(Source::of(archive), archive.store(), archive.declared_channels(), channels);
         }
-        if let Some(store) = &host.archive {
+        if let Some(store) = host.archive() {
             let kept: Vec<_> = store.rules().channels().cloned().collect();
             survey.note_archive(
                 Source { member: None, tier: Tier::Archive },
@@ -175,7 +175,8 @@ impl Inquiry {
             Recall::Nothing => sources.retain(|source| source.tier == Tier::Archive),
             Recall::Recent(_) => {}
             Recall::All(publishers) => {
-                let is_alive = |node: &&NodeId| **node != host.info.node && host.is_alive(**node);
+                let is_alive =
+                    |node: &&NodeId| **node != host.info().node() && host.members().is_alive(**node);
                 let others = publishers
                     .iter()
                     .filter(is_alive)
@@ -309,7 +310,7 @@ impl Inquiry {
 pub(super) fn store_of(host: &Host, archives: &Archives, member: Option<NodeId>) -> Option<NonZeroU64> {
     match member {
         Some(node) => archives.live(&Channels::All).find(|archive| archive.node() == node)?.store(),
-        None => host.archive.as_ref().map(|store| store.id()),
+        None => host.archive().map(|store| store.id()),
     }
 }
 

@@ -146,7 +146,7 @@ impl Output {
             let Some(item) = self.pending.pop_front() else { return };
             let is_message = matches!(item, Incoming::Message(_));
             if inlet.recover(item) && is_message {
-                self.host.registry.note_recovered();
+                self.host.registry().note_recovered();
             }
         }
     }
@@ -185,7 +185,7 @@ impl Output {
         if checked.uncertified {
             return vec![Incoming::Gap(Gap { untrusted: true, ..filtered(first, last) })];
         }
-        let own = stream.origin == self.host.info.node;
+        let own = stream.origin == self.host.info().node();
         let delivers =
             |index: &usize| checked.verdicts.as_ref().is_none_or(|verdicts| verdicts[*index].delivers());
         let wanted = batch.messages().map(|(sequence, _)| sequence).enumerate();

@@ -18,7 +18,7 @@ const STREAMS_MAX: usize = 1 << 18;
 /// Returns the messages that have expired in every archive, in those of `channels` that were purged up to a later time
 /// than `since_ms`, each with that time. Returns `None` if there was no such purge, or an archive does not answer.
 pub(crate) async fn purged(host: &Arc<Host>, channels: &Channels, since_ms: u64) -> Option<Vec<(Gap, u64)>> {
-    let archives = host.archives();
+    let archives = host.members().archives();
     if archives.all(channels).count() > archives.live(channels).count() {
         return None;
     }
@@ -64,8 +64,8 @@ async fn purged_ms(host: &Arc<Host>, sources: &[Source], channels: &Channels) ->
     let mut scan = Scan::new(ReplayQuery::new(channels.clone()), None);
     // The lookup of a stream that does not exist keeps the answer short.
     let channel = ChannelName::new("$none").ok()?;
-    let epoch = *host.info.epoch.borrow();
-    scan.streams = vec![StreamId { origin: host.info.node, epoch, channel }];
+    let epoch = host.info().epoch();
+    scan.streams = vec![StreamId { origin: host.info().node(), epoch, channel }];
     let mut latest_ms = 0;
     for source in sources {
         let mut reading =

@@ -160,7 +160,7 @@ impl<'a> Pass<'a> {
                 part.end = part.read;
                 continue;
             }
-            let name = self.host.core()?.name_of(part.stream.origin).unwrap_or_default();
+            let name = self.host.members().name_of(part.stream.origin).unwrap_or_default();
             let reason = if is_awaited { GapReason::TimedOut } else { GapReason::Gone };
             let gap = Gap::new(part.stream.clone(), name, part.read.next(), last, reason);
             let damaged = !is_awaited && part.damage.last() > part.read;
@@ -283,7 +283,7 @@ impl<'a> Pass<'a> {
             }
             let through = logged.batch.last().min(*last);
             if source.is_neighbor() && checked.propagates() {
-                self.host.with(|core, _| core.retain(&logged))?;
+                self.host.memory()?.retain(&logged);
             }
             let mut items = if part.skips(&logged, self.host.now_ms()) {
                 Vec::new()

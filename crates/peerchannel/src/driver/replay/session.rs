@@ -11,7 +11,7 @@ use peerchannel_wire::{ChannelName, DecodeError, FrameDecoder, NodeId, ReplayRep
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::driver::host::{Host, connect_to_member};
+use crate::driver::host::Host;
 use crate::net::{Builtin, MemberStream, stream};
 use crate::types::{Left, Printable, StreamError};
 
@@ -66,7 +66,7 @@ pub(super) async fn connect_with<T: AsRef<[u8]>>(
     request: impl FnOnce(Duration) -> T,
 ) -> Result<MemberStream, SessionError> {
     let channel = ChannelName::new(Builtin::Replay.channel()).map_err(StreamError::from)?;
-    let (admitted, began) = (connect_to_member(&host.commands, member).await?, Instant::now());
+    let (admitted, began) = (host.connect(member).await?, Instant::now());
     let mut stream = stream::open(admitted, &channel).await?;
     write_frames(&mut stream, request(began.elapsed()).as_ref()).await?;
     Ok(stream)

@@ -3,28 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_mesh::{MemberView, Node};
 use peerchannel_runtime::time::timeout;
 use peerchannel_store::Answer;
-use peerchannel_wire::{Channels, MemberStatus, NodeId, ReplayReply, ReplayRequest, Rights, Tier};
+use peerchannel_wire::{Channels, NodeId, ReplayReply, ReplayRequest, Rights, Tier};
 
 use super::ledger::ARCHIVES_MAX;
-use super::memory::Memory;
 use super::session::{FrameReader, SessionError, connect_with};
 use super::unexpired::Unexpired;
 use crate::driver::host::{Archive, Archives, FEW_ARCHIVES, Host};
 use crate::net::MemberStream;
 use crate::platform::blocking_if;
+use crate::types::Left;
 
 /// Timeout for opening a replay session, and for inactivity within one. It allows for NAT hole punching,
 /// which takes some seconds.
-pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time that a source may take to find its next stream or value for a listing (a guess).
 pub(super) const SEARCH_MAX: Duration = Duration::from_secs(120);
-
-/// Maximum number of older members that a node with few neighbors asks too. One of them may be asleep.
-const OLDER_MEMBERS_MAX: usize = 2;
 
 /// The memory or the archive of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -42,9 +38,9 @@ impl Source {
         let others = archives.live(&Channels::All).filter(|archive| !archive.may_store(channels));
         sources
             .extend(others.map(Self::of).take(FEW_ARCHIVES.saturating_sub(archives.live(channels).count())));
-        let mut members = host.neighbors();
-        if members.len() < host.config.neighbors_low && !host.knows_archive(channels) {
-            members.extend(host.with(|core, _| older_than_neighbors(core)).unwrap_or_default());
+        let mut members = host.members().neighbors();
+        if members.len() < host.config().neighbors_low && !host.knows_archive(channels) {
+            members.extend(host.members().older_than_neighbors());
         }
         sources.extend(members.into_iter().map(|node| Self { member: Some(node), tier: Tier::Memory }));
         sources
@@ -52,7 +48,7 @@ impl Source {
 
     /// Returns this node's archive and every live archive that may store `channels`.
     pub(in crate::driver) fn archives(host: &Host, archives: &Archives, channels: &Channels) -> Vec<Self> {
-        let own = host.archive.as_ref().map(|_| Self { member: None, tier: Tier::Archive });
+        let own = host.archive().map(|_| Self { member: None, tier: Tier::Archive });
         own.into_iter().chain(archives.live(channels).map(Self::of)).collect()
     }
 
@@ -81,7 +77,7 @@ impl Source {
         request: impl FnOnce(Duration) -> ReplayRequest,
     ) -> Result<Reading, SessionError> {
         let Some(member) = self.member else {
-            let answer = LocalAnswer::new(host.clone(), request(Duration::ZERO), &host.info.rights)?;
+            let answer = LocalAnswer::new(host.clone(), request(Duration::ZERO), host.info().rights())?;
             return Ok(Reading(Inner::Local(Box::new(answer), Vec::new().into_iter())));
         };
         let mut limit = SEARCH_MAX;
@@ -95,38 +91,6 @@ impl Source {
         let stream = timeout(SESSION_TIMEOUT, connect_with(host, member, encode)).await??;
         Ok(Reading(Inner::Remote(Box::new(FrameReader::of_replies(stream)), limit)))
     }
-}
-
-/// Returns the oldest live members, if they joined before this node and all its neighbors. A member retains
-/// nothing from before its join, and a new node's only neighbor may have just restarted.
-fn older_than_neighbors(core: &Node) -> Vec<NodeId> {
-    let epochs = core.neighbors().filter_map(|neighbor| Some(core.member(neighbor.node)?.epoch));
-    let Some(earliest) = epochs.min().map(|epoch| epoch.min(core.epoch())) else { return Vec::new() };
-    let mut older: Vec<_> = core
-        .members()
-        .filter(|member| may_answer(member) && member.epoch < earliest)
-        .map(|member| (member.epoch, member.node))
-        .collect();
-    older.sort_unstable();
-    older.into_iter().take(OLDER_MEMBERS_MAX).map(|(_, node)| node).collect()
-}
-
-/// Returns whether a member is neither asleep nor known to be gone.
-fn may_answer(member: &MemberView) -> bool {
-    member.status == MemberStatus::Alive && !member.suspended
-}
-
-/// Returns the indices of the sources that joined before this node and all `custodians`. Only they can have
-/// the oldest messages.
-pub(super) fn seniors(core: &Node, sources: &[Source], custodians: &[usize]) -> Vec<usize> {
-    let member = |index: usize| core.member(sources[index].member?);
-    let epochs = custodians.iter().filter_map(|index| Some(member(*index)?.epoch));
-    let earliest = epochs.fold(core.epoch(), Ord::min);
-    let is_senior = |index: &usize| {
-        sources[*index].is_neighbor()
-            && member(*index).is_some_and(|member| may_answer(&member) && member.epoch < earliest)
-    };
-    (0..sources.len()).filter(is_senior).collect()
 }
 
 /// The reply stream of one request.
@@ -156,7 +120,7 @@ impl Reading {
 }
 
 /// This node's answer to a local or remote request.
-pub(super) struct LocalAnswer {
+pub(crate) struct LocalAnswer {
     host: Arc<Host>,
     tier: Tier,
     /// Frames to send at the start of the reply, before any results.
@@ -166,7 +130,7 @@ pub(super) struct LocalAnswer {
 }
 
 impl LocalAnswer {
-    pub(super) fn new(
+    pub(crate) fn new(
         host: Arc<Host>,
         request: ReplayRequest,
         reader: &Rights,
@@ -175,7 +139,7 @@ impl LocalAnswer {
         if let ReplayRequest::Scan(Tier::Archive, scan) = &request
             && scan.streams.is_empty()
         {
-            let copied = host.copied.borrow();
+            let copied = host.copied().borrow();
             let copied = copied.iter().filter(|(channels, _)| channels.covers(&scan.query.channels));
             preamble.extend(copied.take(ARCHIVES_MAX).map(|(_, watermark)| ReplayReply::Copied(*watermark)));
         }
@@ -190,9 +154,9 @@ impl LocalAnswer {
         Ok(Self { host, tier, preamble, answer: Some(answer.for_reader(reader)) })
     }
 
-    pub(super) async fn page(&mut self) -> Result<Vec<ReplayReply>, SessionError> {
+    pub(crate) async fn page(&mut self) -> Result<Vec<ReplayReply>, SessionError> {
         let mut answer = self.answer.take().ok_or(SessionError::Violation("a read after a failure"))?;
-        let (answer, page) = match (self.tier, self.host.archive.clone()) {
+        let (answer, page) = match (self.tier, self.host.archive().cloned()) {
             (Tier::Archive, None) => {
                 return Err(SessionError::Failed("this member is no archive".to_owned()));
             }
@@ -205,16 +169,16 @@ impl LocalAnswer {
             }
             (Tier::Memory, Some(store)) => {
                 tokio::task::yield_now().await;
-                let (core, host) = (self.host.core()?, self.host.clone());
+                let host = self.host.clone();
                 blocking_if(store.may_block(), move || {
-                    let page = answer.page(&Unexpired { memory: Memory(&core, &host), store: &store });
-                    (answer, page)
+                    let page = answer.page(&Unexpired { memory: host.memory()?, store: &store });
+                    Ok::<_, Left>((answer, page))
                 })
-                .await?
+                .await??
             }
             (Tier::Memory, None) => {
                 tokio::task::yield_now().await;
-                let page = answer.page(&Memory(&*self.host.core()?, &self.host));
+                let page = answer.page(&self.host.memory()?);
                 (answer, page)
             }
         };

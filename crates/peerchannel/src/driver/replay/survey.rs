@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroU64;
 
-use peerchannel_mesh::Node;
 use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
 use peerchannel_wire::{
     ChannelName, Channels, Growth, Listed, ReplayEnd, ScanEnd, Sequence, SequenceSet, StreamId, Tier,
@@ -12,7 +11,8 @@ use peerchannel_wire::{
 
 use super::awaited::Awaited;
 use super::ledger::ARCHIVES_MAX;
-use super::source::{Source, seniors};
+use super::source::Source;
+use crate::driver::host::Members;
 
 /// Maximum number of sequence ranges in one survey. At this limit they take 32 MiB.
 const RANGES_MAX: usize = 1 << 21;
@@ -83,11 +83,13 @@ impl Survey {
     }
 
     /// Requires an answer from one of the members that joined before all custodians, if there are any.
-    pub(super) fn await_seniors(&mut self, core: &Node) {
-        let sources: Vec<_> = self.sources.iter().map(|(source, _)| *source).collect();
-        if !self.custodians.is_empty() {
-            self.seniors = seniors(core, &sources, &self.custodians);
-        }
+    pub(super) fn await_seniors(&mut self, members: &Members<'_>) {
+        let custodians: Vec<_> =
+            self.custodians.iter().filter_map(|index| self.sources[*index].0.member).collect();
+        let older = members.older_than(&custodians);
+        let is_senior =
+            |source: Source| source.is_neighbor() && older.iter().any(|node| source.member == Some(*node));
+        self.seniors = (0..self.sources.len()).filter(|index| is_senior(self.sources[*index].0)).collect();
     }
 
     /// Records the final frame of an archive's scan reply. Only the first such frame is kept, because later

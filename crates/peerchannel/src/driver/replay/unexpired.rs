@@ -9,7 +9,7 @@ use peerchannel_wire::{
     Channels, Listed, LoggedBatch, PublisherRecord, ReplayEnd, ReplayQuery, Sequence, StreamId,
 };
 
-use super::memory::Memory;
+use crate::driver::host::Memory;
 
 pub(super) struct Unexpired<'a> {
     pub(super) memory: Memory<'a>,

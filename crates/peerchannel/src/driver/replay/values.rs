@@ -23,7 +23,7 @@ use super::staleness::Staleness;
 use super::survey::Survey;
 use super::verify::{Checked, Verifier};
 use crate::dispatch::Yielded;
-use crate::driver::host::Host;
+use crate::driver::host::{Host, key_of};
 use crate::types::{Baseline, Incoming, Left, Message};
 
 /// Maximum number of neighbors that are asked for latest values in addition to the archives. Each may send 8
@@ -77,7 +77,7 @@ impl Resumed {
         published_ms: u64,
     ) -> bool {
         self.yielded.may_supersede(channel, key, published_ms) && {
-            let archives = host.archives();
+            let archives = host.members().archives();
             let listing = sources.iter().filter(|source| source.tier == Tier::Archive);
             let listing: Vec<_> =
                 listing.filter_map(|source| store_of(host, &archives, source.member)).collect();
@@ -96,7 +96,7 @@ impl Resumed {
         // Fall back to the arrival time, because a value may outlive every record of its stream.
         let arrived_ms = if logged.stored_ms > 0 { logged.stored_ms } else { published_ms };
         // An earlier run may have skipped the message, and stopped before an archive listed its value.
-        let was_missed = logged.stream.origin != host.info.node
+        let was_missed = logged.stream.origin != host.info().node()
             && self.yielded.lacks(&logged.stream.channel, key, published_ms);
         if !was_missed && !comes_later.unwrap_or(arrived_ms >= self.since_ms) {
             return Baseline::Read;
@@ -256,7 +256,7 @@ impl Latest {
             tracing::debug!(?source, %error, "a source of latest values failed");
             let failures = failures.entry(source).or_default();
             *failures += u32::from(self.query.after == before);
-            if *failures >= 2 || source.member.is_some_and(|member| !host.is_alive(member)) {
+            if *failures >= 2 || source.member.is_some_and(|member| !host.members().is_alive(member)) {
                 sources.retain(|other| *other != source);
                 if is_main(&source) && !sources.iter().any(is_main) {
                     output.report(&self.query.channels, IncompleteReason::HistoryUnanswered).await;
@@ -277,7 +277,7 @@ impl Latest {
         let _turn = output.turn().await;
         let (began, mut values) = (Instant::now(), Values::ask(host, sources, self.query.clone()).await?);
         while let Some((Value { key, sequence, logged, .. }, checked)) = values.next().await? {
-            if !host.info.rights.may_read(&logged.stream.channel) {
+            if !host.info().rights().may_read(&logged.stream.channel) {
                 self.query.after = Some(key);
                 continue;
             }
@@ -354,32 +354,18 @@ pub(crate) async fn learn(
 
 /// Returns whether a neighbor may have signed a value with a key of its own, to supersede one that it may not write.
 fn may_be_forged(host: &Host, source: Source, checked: &Checked) -> bool {
-    checked.uncertified && source.is_neighbor() && host.has_restricted()
+    checked.uncertified && source.is_neighbor() && host.trust().has_restricted()
 }
 
 /// Passes a verified value to the core. If the propagation filter or a missing certificate forbids retaining
-/// the value, passes only its timestamp. This node's later writes of the key can then still supersede the
-/// value.
-fn keep(
-    host: &Host,
-    Value { key: (channel, key), logged, .. }: &Value,
-    checked: &Checked,
-) -> Result<(), Left> {
-    host.with(|core, _| {
-        if checked.propagates() {
-            core.retain_values(logged);
-        } else {
-            core.note_value_date(channel, key, logged.batch.published_ms());
-        }
-    })
-}
-
-/// Returns the key and sequence number of the value in a batch. A batch that represents a value has exactly
-/// one message with a payload.
-pub(super) fn key_of(value: &LoggedBatch) -> Option<(ValueKey, Sequence)> {
-    let (sequence, key) =
-        value.batch.keys().find(|(sequence, _)| value.batch.payload_of(*sequence).is_some())?;
-    Some(((value.stream.channel.clone(), key.clone()), sequence))
+/// the value, passes only its timestamp.
+fn keep(host: &Host, value: &Value, checked: &Checked) -> Result<(), Left> {
+    if checked.propagates() {
+        host.memory()?.retain_values(&value.logged);
+    } else {
+        host.memory()?.note_value_date(&value.key, value.logged.batch.published_ms());
+    }
+    Ok(())
 }
 
 /// One source's value of a key.

@@ -2,17 +2,14 @@
 //! certificate, filters and bans.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use peerchannel_mesh::Verdict;
-use peerchannel_security::{Applicant, CertificateFault, verify};
+use peerchannel_security::verify;
 use peerchannel_wire::{Channels, LoggedBatch, MemberName, NodeId, PublisherRecord};
 
-use super::memory::record_of;
 use super::session::SessionError;
 use super::source::Source;
-use crate::driver::host::Host;
-use crate::platform::wall_ms;
+use crate::driver::host::{Host, Trustworthiness};
 
 /// Maximum number of publisher records in the `Verifier`'s `current` map. When that map is full, it replaces
 /// the `previous` map, whose records are evicted.
@@ -24,19 +21,10 @@ const GENERATION_MAX: usize = 4096;
 /// Verifies the batches of one replay, and caches their publishers' records.
 #[derive(Default)]
 pub(crate) struct Verifier {
-    current: HashMap<NodeId, (PublisherRecord, Standing)>,
-    previous: HashMap<NodeId, (PublisherRecord, Standing)>,
+    current: HashMap<NodeId, (PublisherRecord, Trustworthiness)>,
+    previous: HashMap<NodeId, (PublisherRecord, Trustworthiness)>,
     /// Whether a batch without a publisher record is accepted on its signature alone.
     accepts_departed: bool,
-}
-
-/// Whether the mesh accepts a publisher's past messages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
-    Admitted,
-    /// Only from this node and from archives, which accepted them before they learned of the expulsion.
-    Expelled,
-    Untrusted,
 }
 
 /// The result of checking a batch that proved authentic.
@@ -78,13 +66,13 @@ impl Verifier {
         let (record, node) = (&publisher.record, publisher.record.facts().node);
         let known = self
             .get(node)
-            .filter(|(known, standing)| *standing != Standing::Untrusted && known.record == *record)
+            .filter(|(known, trust)| *trust != Trustworthiness::Untrusted && known.record == *record)
             .cloned();
         let entry = match known {
             Some(known) => known,
-            None if verify(&node, record.transcript(&host.info.mesh).as_bytes(), record.signature()) => {
-                let standing = standing(host, &publisher);
-                (publisher, standing)
+            None if verify(&node, record.transcript(&host.info().mesh()).as_bytes(), record.signature()) => {
+                let trust = host.trust().check(&host.info().mesh(), &publisher);
+                (publisher, trust)
             }
             None => return Err(SessionError::Violation("a member record with a bad signature")),
         };
@@ -103,19 +91,17 @@ impl Verifier {
     ) -> Result<Checked, SessionError> {
         let LoggedBatch { stream, batch, .. } = logged;
         let signed = |signature| {
-            verify(&stream.origin, batch.transcript(&host.info.mesh, stream).as_bytes(), signature)
+            verify(&stream.origin, batch.transcript(&host.info().mesh(), stream).as_bytes(), signature)
         };
-        if host.config.origin_auth && !batch.signature().is_some_and(signed) {
+        if host.config().origin_auth && !batch.signature().is_some_and(signed) {
             return Err(SessionError::Violation("a batch with a bad signature"));
         }
         let supplied = self.get(stream.origin);
-        let is_expelled = supplied.is_some_and(|(_, standing)| *standing == Standing::Expelled);
+        let is_expelled = supplied.is_some_and(|(_, trust)| *trust == Trustworthiness::Expelled);
         let needs_archive = is_expelled && source.is_neighbor();
-        let replayed = supplied.filter(|(_, standing)| *standing != Standing::Untrusted && !needs_archive);
-        let (known, is_complete) =
-            host.with(|core, _| (record_of(core, stream.origin), core.members_complete()))?;
-        let publisher =
-            replayed.map(|(publisher, _)| publisher.clone()).or(known.filter(|_| supplied.is_none()));
+        let replayed = supplied.filter(|(_, trust)| *trust != Trustworthiness::Untrusted && !needs_archive);
+        let known = if supplied.is_none() { host.members().record_of(stream.origin) } else { None };
+        let publisher = replayed.map(|(publisher, _)| publisher.clone()).or(known);
         let is_forbidden =
             publisher.as_ref().is_some_and(|it| !it.record.rights().may_publish(&stream.channel));
         if is_forbidden && source.is_neighbor() {
@@ -123,40 +109,20 @@ impl Verifier {
         }
         let publisher = publisher.filter(|_| !is_forbidden);
         // With partial member tables, no record is required, as for live messages in the core.
-        let needs_record = host.certification.is_some()
-            && ((is_complete && !self.accepts_departed) || supplied.is_some() || host.has_restricted());
+        let needs_record = host.trust().requires_certificates()
+            && ((!self.accepts_departed && host.members().are_complete())
+                || supplied.is_some()
+                || host.trust().has_restricted());
         let uncertified = needs_record && publisher.is_none();
-        let verdicts = host.with(|core, _| {
-            if is_expelled { core.judge_stored(stream, batch) } else { core.judge_replayed(stream, batch) }
-        })?;
-        if let Some(publisher) = publisher.as_ref().filter(|_| host.has_restricted()) {
+        let verdicts = host.memory()?.verdicts(logged, supplied.map(|(_, trust)| *trust));
+        if let Some(publisher) = publisher.as_ref().filter(|_| host.trust().has_restricted()) {
             // This node may retain the batch, and must then be able to serve the record. Its reader may ask for the rights.
-            host.former_records.insert(publisher.clone());
+            host.trust().former_records().insert(publisher.clone());
         }
         Ok(Checked { publisher, verdicts, uncertified, needs_archive })
     }
 
-    fn get(&self, node: NodeId) -> Option<&(PublisherRecord, Standing)> {
+    fn get(&self, node: NodeId) -> Option<&(PublisherRecord, Trustworthiness)> {
         self.current.get(&node).or_else(|| self.previous.get(&node))
     }
-}
-
-/// Returns whether the mesh accepts a publisher's messages. The publisher's certificate must have been valid
-/// when its record was seen. This node must also still trust the certificate, at least for past messages.
-fn standing(host: &Host, publisher: &PublisherRecord) -> Standing {
-    let Some(certification) = &host.certification else { return Standing::Admitted };
-    let seen = Duration::from_millis(publisher.seen_ms.min(wall_ms()));
-    let (mesh, record) = (&host.info.mesh, &publisher.record);
-    let standing = match certification.check_record(mesh, record, seen) {
-        Ok(_) => Standing::Admitted,
-        Err(CertificateFault::Expelled) => Standing::Expelled,
-        Err(_)
-            if host.history_trust.check_record(&certification.authorities(), mesh, record, seen).is_ok() =>
-        {
-            Standing::Admitted
-        }
-        Err(_) => return Standing::Untrusted,
-    };
-    let applicant = Applicant::new(record.facts().node, Some(record.facts().name.clone()));
-    if host.rule.as_ref().is_none_or(|rule| rule.admits(&applicant)) { standing } else { Standing::Untrusted }
 }

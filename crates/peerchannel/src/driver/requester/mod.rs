@@ -9,14 +9,12 @@ mod sessions;
 mod workers;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerchannel_wire::ChannelName;
-use tokio::sync::mpsc::WeakSender;
 
 use self::sessions::Sessions;
-use super::command::Command;
-use super::host::SharedCore;
+use super::host::Host;
 use crate::net::Listeners;
 
 pub(crate) use self::workers::Workers;
@@ -32,12 +30,8 @@ pub(crate) struct Requester {
 }
 
 impl Requester {
-    pub(super) fn new(
-        commands: WeakSender<Command>,
-        core: Weak<SharedCore>,
-        listeners: Arc<Listeners>,
-    ) -> Self {
-        Self { sessions: Arc::new(Sessions::new(commands, core, listeners)), workers: Mutex::default() }
+    pub(super) fn new(host: Arc<Host>, listeners: Arc<Listeners>) -> Self {
+        Self { sessions: Arc::new(Sessions::new(host, listeners)), workers: Mutex::default() }
     }
 
     pub(crate) const fn sessions(&self) -> &Arc<Sessions> {

@@ -7,13 +7,11 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use peerchannel_runtime::time::{Instant, timeout};
-use peerchannel_wire::{MemberStatus, NodeId};
-use tokio::sync::mpsc::WeakSender;
+use peerchannel_wire::NodeId;
 use tokio::task::JoinSet;
 
 use super::lock;
-use crate::driver::command::{Command, ask};
-use crate::driver::host::{SharedCore, connect_to_member};
+use crate::driver::host::Host;
 use crate::net::Listeners;
 use crate::net::exchange::{Lane, Session, Turn, Turns};
 use crate::types::{Left, MemberInfo, RequestError};
@@ -26,8 +24,7 @@ const TURN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The sessions of one mesh.
 pub(crate) struct Sessions {
-    commands: WeakSender<Command>,
-    core: Weak<SharedCore>,
+    host: Arc<Host>,
     // Decides when sessions expire, which does not depend on the member's cooperation.
     listeners: Arc<Listeners>,
     turns: Turns,
@@ -58,12 +55,8 @@ pub(crate) struct Lease {
 }
 
 impl Sessions {
-    pub(super) fn new(
-        commands: WeakSender<Command>,
-        core: Weak<SharedCore>,
-        listeners: Arc<Listeners>,
-    ) -> Self {
-        Self { commands, core, listeners, turns: Turns::default(), pool: Mutex::default() }
+    pub(super) fn new(host: Arc<Host>, listeners: Arc<Listeners>) -> Self {
+        Self { host, listeners, turns: Turns::default(), pool: Mutex::default() }
     }
 
     /// Waits for a turn with a member. Cancel safe.
@@ -97,14 +90,14 @@ impl Sessions {
     }
 
     pub(super) async fn members(&self) -> Result<Vec<MemberInfo>, Left> {
-        ask(&self.commands, Command::Members).await
+        self.host.list_members().await
     }
 
     /// Opens a session, and repeats that once if the session has expired during its admission.
     async fn open(&self, member: NodeId) -> Result<Admitted, RequestError> {
         for _ in 0..2 {
             let began = Instant::now();
-            let session = Session::open(connect_to_member(&self.commands, member).await?).await?;
+            let session = Session::open(self.host.connect(member).await?).await?;
             if self.listeners.is_session_valid(began) {
                 return Ok(Admitted { session, began });
             }
@@ -113,7 +106,7 @@ impl Sessions {
     }
 
     fn take_idle(&self, member: NodeId) -> Option<Admitted> {
-        if !self.may_reach(member) {
+        if !self.host.members().may_reach(member) {
             self.close_idle(member);
             return None;
         }
@@ -122,18 +115,6 @@ impl Sessions {
         std::iter::from_fn(|| idle.pop()).find_map(|(mut admitted, _)| {
             (self.listeners.is_session_valid(admitted.began) && admitted.session.is_reusable())
                 .then_some(admitted)
-        })
-    }
-
-    /// Returns whether the core knows no reason against a request to the member.
-    fn may_reach(&self, member: NodeId) -> bool {
-        let Some(core) = self.core.upgrade() else { return false };
-        core.with(|core, now| {
-            !core.is_suspended()
-                && core.bans(now).all(|(banned, _)| banned != member)
-                && core
-                    .member(member)
-                    .is_none_or(|known| known.status == MemberStatus::Alive && !known.suspended)
         })
     }
 

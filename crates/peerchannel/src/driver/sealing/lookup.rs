@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_runtime::time::{sleep, timeout};
-use peerchannel_wire::{ChannelName, Envelope, MemberRecord, MemberStatus, NodeId};
+use peerchannel_wire::{ChannelName, Envelope, NodeId};
 use rand::seq::SliceRandom as _;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -182,7 +182,7 @@ impl Lookups {
             sleep(GENERATION_WAIT).await;
         }
         let (mut peers, mut interval, mut first) =
-            (self.host.peers.clone(), INTERVAL_MIN, *lock(&self.holder));
+            (self.host.watches().peers(), INTERVAL_MIN, *lock(&self.holder));
         loop {
             peers.mark_unchanged();
             let mut is_authoritative = self.is_authority(&search.wanted);
@@ -209,7 +209,7 @@ impl Lookups {
     /// Returns whether this node has all rights, and would have the key if any other member did.
     fn is_authority(&self, Wanted { channel, envelope, .. }: &Wanted) -> bool {
         let has_all_grants = |it: Envelope| !self.keys.with(|keyring, _| keyring.awaits_grant(&it));
-        !self.host.info.rights.is_restricted()
+        !self.host.info().rights().is_restricted()
             && self.host.is_online()
             && self.replicas.has_reconciled()
             && Envelope::decode(envelope, channel).is_some_and(has_all_grants)
@@ -218,16 +218,13 @@ impl Lookups {
     /// Returns some live members that may have the key, and whether each has all rights. `first` and one with all
     /// rights lead.
     fn holders(&self, search: &Search, first: Option<NodeId>) -> Vec<(NodeId, bool)> {
-        let holders = self.host.with(|core, _| {
-            let may_have = |record: &&MemberRecord| {
-                let node = record.facts().node;
-                (node == search.wanted.publisher || record.rights().may_read(&search.wanted.channel))
-                    && core.member(node).is_some_and(|it| it.status == MemberStatus::Alive && !it.suspended)
-            };
-            let holders = core.records().filter(may_have).filter(|it| it.facts().node != self.host.info.node);
-            holders.map(|it| (it.facts().node, !it.rights().is_restricted())).collect::<Vec<_>>()
+        let mut holders = self.host.members().select_alive(|record| {
+            let node = record.facts().node;
+            let may_have =
+                node == search.wanted.publisher || record.rights().may_read(&search.wanted.channel);
+            let may_answer = node != self.host.info().node() && !record.facts().suspended;
+            (may_have && may_answer).then(|| (node, !record.rights().is_restricted()))
         });
-        let mut holders = holders.unwrap_or_default();
         holders.shuffle(&mut rand::rng());
         let authority = holders.iter().find(|(_, is_unrestricted)| *is_unrestricted).map(|(node, _)| *node);
         holders.sort_by_key(|(node, _)| (Some(*node) != first, Some(*node) != authority));

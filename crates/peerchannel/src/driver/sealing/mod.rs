@@ -27,8 +27,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use peerchannel_runtime::time::{sleep, timeout};
+use peerchannel_wire::IssuedCertificates;
 use peerchannel_wire::limits::{MESSAGE_MAX, SEAL_OVERHEAD_MAX};
-use peerchannel_wire::{IssuedCertificates, MemberStatus};
 use tokio::sync::mpsc;
 
 pub(super) use self::keys::Keys;
@@ -37,8 +37,7 @@ use self::replicas::Replicas;
 pub(crate) use self::sealers::Sealers;
 use self::unsealer::MessageKeys;
 pub(crate) use self::unsealer::Unsealer;
-use super::durable::Task;
-use super::host::Host;
+use super::host::{Host, Task};
 use crate::net::MemberStream;
 use crate::types::{SealingStats, StoredError};
 
@@ -79,7 +78,7 @@ impl Sealing {
         let sealing = self.clone();
         [
             Box::pin(session::serve(self.keys.clone(), sessions)),
-            Box::pin(self.keys.clone().save_changes(self.host.registry.clone())),
+            Box::pin(self.keys.clone().save_changes(self.host.registry().clone())),
             Box::pin(self.replicas.clone().follow_neighbors()),
             Box::pin(self.lookups.clone().run()),
             Box::pin(self.clone().serve_readers()),
@@ -97,7 +96,7 @@ impl Sealing {
 
     /// Grants keys whenever the members or the expulsions have changed. Never completes.
     async fn serve_readers(self: Arc<Self>) {
-        let Some(mut renewals) = self.host.info.member.as_ref().map(|member| member.changes()) else {
+        let Some(mut renewals) = self.host.info().member().map(|member| member.changes()) else {
             return;
         };
         let mut revisions = self.keys.revisions();
@@ -115,11 +114,10 @@ impl Sealing {
 
     /// Returns the number of live members that would make the same grants as this one.
     fn rivals(&self) -> usize {
-        let count = self.host.with(|core, _| {
-            let is_alive = |node| core.member(node).is_some_and(|it| it.status == MemberStatus::Alive);
-            core.records().filter(|it| !it.rights().is_restricted() && is_alive(it.facts().node)).count()
-        });
-        if self.host.info.rights.is_restricted() { 0 } else { count.unwrap_or_default() + 1 }
+        if self.host.info().rights().is_restricted() {
+            return 0;
+        }
+        self.host.members().select_alive(|record| (!record.rights().is_restricted()).then_some(())).len() + 1
     }
 
     /// Adds what this member owes the keyring: its renewed certificate, a generation after an expulsion if it has all
@@ -127,7 +125,7 @@ impl Sealing {
     pub(crate) fn update_keys(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.keys.with(|keyring, now| {
-                self.host.info.member.iter().for_each(|member| keyring.renew(&member.credential(), now));
+                self.host.info().member().iter().for_each(|member| keyring.renew(&member.credential(), now));
                 if keyring.lacks_shared_generation(now) {
                     keyring.create_generation(now);
                 }

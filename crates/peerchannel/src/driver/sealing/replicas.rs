@@ -58,10 +58,11 @@ impl Replicas {
 
     /// Keeps one task for each neighbor, until the node leaves the mesh.
     pub(super) async fn follow_neighbors(self: Arc<Self>) {
-        let (mut peers, mut tasks, mut followed) = (self.host.peers.clone(), JoinSet::new(), HashMap::new());
+        let (mut peers, mut tasks, mut followed) =
+            (self.host.watches().peers(), JoinSet::new(), HashMap::new());
         loop {
             peers.mark_unchanged();
-            let neighbors = self.host.neighbors();
+            let neighbors = self.host.members().neighbors();
             for (_, task) in followed.extract_if(|node, _| !neighbors.contains(node)) {
                 tokio::task::AbortHandle::abort(&task);
             }
@@ -80,7 +81,7 @@ impl Replicas {
     /// Reconciles with a node after each change, for as long as it is a neighbor.
     async fn follow(self: Arc<Self>, node: NodeId) {
         let (mut versions, mut backoff) = (self.keys.versions(), BACKOFF_MIN);
-        while self.host.neighbors().contains(&node) {
+        while self.host.members().neighbors().contains(&node) {
             match self.reconcile(node).await {
                 Some(version) => {
                     let _ = versions.wait_for(|current| *current > version).await;
@@ -111,12 +112,14 @@ impl Replicas {
         let is_done = || self.copies(version) >= copies;
         let mut backoff = BACKOFF_MIN;
         while !is_done() {
-            self.host.core()?;
+            if self.host.has_left() {
+                return Err(Left);
+            }
             let turn = self.depositing.lock().await;
             let current = *self.keys.versions().borrow();
-            if self.host.archive.is_some() {
+            if self.host.archive().is_some() {
                 let failure = self.keys.save().await.err().map(|(_, error)| error.to_string());
-                self.note_deposit(self.host.info.node, current, failure);
+                self.note_deposit(self.host.info().node(), current, failure);
             }
             for node in self.archives() {
                 if !is_done() && lock(&self.deposits).get(&node) < Some(&version) {
@@ -136,11 +139,11 @@ impl Replicas {
     /// Returns the error for a [`deposit`](Self::deposit) that has timed out.
     pub(super) fn shortfall(&self, version: u64, wanted: usize) -> StoredError {
         let mut archives = self.archives();
-        archives.extend(self.host.archive.as_ref().map(|_| self.host.info.node));
+        archives.extend(self.host.archive().map(|_| self.host.info().node()));
         let failure =
             lock(&self.failure).clone().filter(|(node, _)| archives.contains(node)).map(|(node, why)| {
-                let name = self.host.with(|core, _| Some(core.record_of(node)?.facts().name.to_string()));
-                let name = name.ok().flatten().unwrap_or_else(|| node.short());
+                let name =
+                    self.host.members().name_of(node).map_or_else(|| node.short(), |name| name.to_string());
                 format!("{name:?} cannot store the message's key: {why}")
             });
         StoredError::TimedOut { stored: self.copies(version), wanted, archives: archives.len(), failure }
@@ -151,7 +154,7 @@ impl Replicas {
     }
 
     fn archives(&self) -> Vec<NodeId> {
-        self.host.archives().live(&Channels::All).map(Archive::node).collect()
+        self.host.members().archives().live(&Channels::All).map(Archive::node).collect()
     }
 
     fn note_deposit(&self, archive: NodeId, version: u64, failure: Option<String>) {

@@ -19,7 +19,7 @@ use super::EXCHANGE_WAIT;
 use super::keys::{Keys, lock};
 use super::replicas::Replicas;
 use crate::driver::host::Host;
-use crate::types::PublishError;
+use crate::types::{Left, PublishError};
 
 /// The header that carries the sealed attributes of a deletion, whose payload must remain empty.
 pub(super) const DELETION_HEADER: &str = "$sealed";
@@ -129,7 +129,7 @@ impl Sealers {
                 return Some(Err(PublishError::NoKey));
             }
             self.wanted.send_replace(Some(channel.clone()));
-            self.host.core().err().map(|left| Err(left.into()))
+            self.host.has_left().then(|| Err(Left.into()))
         })
     }
 

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 use super::Keys;
 use super::lookup::Wanted;
-use crate::driver::host::{Host, connect_to_member};
+use crate::driver::host::Host;
 use crate::driver::replay::{FrameReader, SessionError, write_frames};
 use crate::net::{Builtin, MemberStream, stream};
 use crate::types::StreamError;
@@ -99,7 +99,7 @@ impl Session {
 
     async fn open(host: &Host, member: NodeId) -> Result<Self, SessionError> {
         let channel = ChannelName::new(Builtin::Keys.channel()).map_err(StreamError::from)?;
-        let open = async { stream::open(connect_to_member(&host.commands, member).await?, &channel).await };
+        let open = async { stream::open(host.connect(member).await?, &channel).await };
         Ok(Self::new(timeout(TIMEOUT, open).await??))
     }
 

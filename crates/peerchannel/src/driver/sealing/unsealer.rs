@@ -183,7 +183,7 @@ impl Unsealer {
         let is_last = self.last.as_ref().is_some_and(|(wanted, _)| wanted.channel == message.channel);
         // A baseline has no payload, and is not yielded.
         if message.baseline.is_some()
-            || !(is_last || self.sealing.host.info.sealed.contains(&message.channel))
+            || !(is_last || self.sealing.host.info().sealed().contains(&message.channel))
         {
             return Outcome::Opened;
         }

@@ -16,10 +16,8 @@ use tracing::Instrument as _;
 use super::KeyedWrites;
 use super::rivals::{Claim, find};
 use super::slot::{Checked, Slot, Verdict, Write};
-use super::sources::{ANSWER_WAIT, has_legacy_neighbor};
-use crate::driver::command::{Accepted, PublishLane, WhenBusy};
-use crate::driver::handle::WeakHandle;
-use crate::driver::host::{Host, SharedCore};
+use crate::driver::host::{Accepted, Host, PublishLane, WhenBusy};
+use crate::driver::replay::ANSWER_WAIT;
 use crate::types::{Left, PublishError};
 
 /// Maximum number of channels whose writes are checked for conflicting values at once. Each check opens
@@ -51,7 +49,7 @@ impl KeyedWrites {
     /// Checks writes for conflicting values whenever a channel is due, until the node leaves the mesh.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut tasks, mut busy) = (JoinSet::new(), HashMap::<_, ChannelName>::new());
-        let (mut readiness, mut next_poll) = (self.host.readiness.clone(), Instant::now());
+        let (mut readiness, mut next_poll) = (self.host.watches().readiness(), Instant::now());
         loop {
             while busy.len() < CHECKS_MAX {
                 let due = self.lock().take_due(|channel| busy.values().any(|other| other == channel));
@@ -95,7 +93,7 @@ impl KeyedWrites {
             return Ok(true);
         }
         let mut findings = find(host, channel, claims, archives_min).await;
-        let is_answered = findings.answers > 0 || has_legacy_neighbor(host);
+        let is_answered = findings.answers > 0 || host.members().has_legacy_neighbor();
         for subject in subjects.into_iter().filter(|subject| is_answered || subject.is_trusted) {
             let verdict =
                 subject.slot.lock().evaluate(subject.number, findings.rivals.remove(&subject.key.1));
@@ -105,7 +103,8 @@ impl KeyedWrites {
                 Verdict::Undecided => None,
             };
             let (mut table, mut slot) = (self.lock(), subject.slot.lock());
-            let is_provisional = !subject.is_trusted && !findings.has_remote && !has_legacy_neighbor(host);
+            let is_provisional =
+                !subject.is_trusted && !findings.has_remote && !host.members().has_legacy_neighbor();
             let is_met = message.is_some() && findings.archives >= archives_min;
             if let Some(message) = message {
                 slot.checked = Some(Checked {
@@ -139,7 +138,7 @@ impl KeyedWrites {
         channel: &ChannelName,
         archives_min: usize,
     ) -> Result<(Vec<Subject>, BTreeMap<Bytes, Claim>), Left> {
-        let (core, slots) = (self.host.core()?, self.lock().slots_of(channel));
+        let slots = self.lock().slots_of(channel);
         let (mut subjects, mut claims) = (Vec::new(), BTreeMap::new());
         for (key, slot) in slots {
             let mut state = slot.lock();
@@ -149,7 +148,7 @@ impl KeyedWrites {
                     || (checked.is_provisional && self.host.is_online())
             });
             let Some(write) = state.latest.as_mut().filter(|_| is_open) else { continue };
-            claims.insert(key.clone(), claim(&core, write));
+            claims.insert(key.clone(), claim(&self.host, write)?);
             let (message, is_trusted) = (write.accepted.clone(), write.is_trusted());
             drop(state);
             subjects.push(Subject { key: (channel.clone(), key), slot, number, message, is_trusted });
@@ -172,9 +171,10 @@ impl KeyedWrites {
         };
         let (channel, key) = subject.key.clone();
         tracing::debug!(%channel, "a value lost to an earlier one with a later date, and is published again");
-        let driver = self.driver.get().and_then(WeakHandle::upgrade).ok_or(Left)?;
-        let stamp_ms = host.core()?.value_stamp(&channel, &key);
-        let accepted = driver
+
+        let stamp_ms = host.sender().value_stamp(&channel, &key)?;
+        let accepted = self
+            .path
             .publish(channel, payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait)
             .await?;
         if let Some(write) = &mut subject.slot.lock().latest {
@@ -184,13 +184,13 @@ impl KeyedWrites {
     }
 }
 
-fn claim(core: &SharedCore, write: &mut Write) -> Claim {
+fn claim(host: &Host, write: &mut Write) -> Result<Claim, Left> {
     let sent = write.sent().unwrap_or_else(|| write.accepted.clone());
     let dating = &mut write.dating;
     dating.slept += dating.sleep.take();
     let skips_echo = dating.was_synced && write.message.payload.len() > ECHO_BYTES_MAX;
-    Claim {
-        message: core.locate(&sent.published, sent.position),
+    Ok(Claim {
+        message: host.sender().locate(&sent)?,
         stamp_ms: dating.stamp_ms,
         since_ms: dating.stamp_ms.saturating_add(skips_echo.into()),
         published: dating.at,
@@ -199,5 +199,5 @@ fn claim(core: &SharedCore, write: &mut Write) -> Claim {
         // instant.
         slept: Duration::from_secs(dating.slept.as_secs()),
         trusts_storage_time: dating.was_synced || write.accepted.queued.is_some(),
-    }
+    })
 }

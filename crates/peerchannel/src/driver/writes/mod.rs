@@ -21,11 +21,10 @@ mod check;
 mod precedence;
 mod rivals;
 mod slot;
-mod sources;
 mod table;
 mod value_clock;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,17 +37,15 @@ use tokio::sync::{Notify, watch};
 use self::slot::{Dating, Slot, Write};
 use self::table::Table;
 use self::value_clock::ValueClock;
-pub(super) use self::value_clock::learn_own_values;
-use super::command::{Accepted, PublishLane, WhenBusy};
-use super::handle::{DriverHandle, WeakHandle};
-use super::host::Host;
+use super::durable::outbox::PublishPath;
+use super::host::{Accepted, Host, PublishLane, WhenBusy};
 use crate::platform::SleepClock;
 use crate::types::{Left, PublishError};
 
 /// Publishes and confirms this node's writes of key values in one mesh.
 pub(crate) struct KeyedWrites {
     host: Arc<Host>,
-    driver: OnceLock<WeakHandle>,
+    path: PublishPath,
     clock: ValueClock,
     table: Mutex<Table>,
     /// Wakes the task that checks writes for conflicting values. Notified when a check is due or a write is
@@ -71,14 +68,15 @@ pub(crate) struct KeyedWrite {
 type Written = (Accepted, Option<KeyedWrite>);
 
 impl KeyedWrites {
-    pub(super) fn new(host: Arc<Host>) -> Self {
-        let (driver, table, wanted, checks) = Default::default();
-        Self { host, driver, clock: ValueClock::new(), table, wanted, checks }
-    }
-
-    /// Sets the driver handle that is used to republish writes.
-    pub(super) fn attach(&self, driver: WeakHandle) {
-        self.driver.get_or_init(|| driver);
+    pub(crate) fn new(host: Arc<Host>, path: PublishPath) -> Self {
+        Self {
+            host,
+            path,
+            clock: ValueClock::new(),
+            table: Mutex::default(),
+            wanted: Notify::new(),
+            checks: watch::Sender::default(),
+        }
     }
 
     /// Publishes a value of a key. First fetches any values with timestamps ahead of this node's clock, so
@@ -87,7 +85,7 @@ impl KeyedWrites {
     /// Cancel safe: the value is either accepted or not published at all.
     pub(crate) async fn publish(
         &self,
-        driver: &DriverHandle,
+
         (channel, key): ValueKey,
         attributes: Attributes,
         payload: Bytes,
@@ -97,8 +95,10 @@ impl KeyedWrites {
         let _order = slot.order.read().await;
         let (write, dating) = self.begin(name, slot.clone())?;
         let message = Unsent::new(write.key.1.clone(), payload.clone()).with_attributes(attributes.clone());
-        let result =
-            driver.publish(channel, payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait).await;
+        let result = self
+            .path
+            .publish(channel, payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait)
+            .await;
         let write = self.finish(write, dating, message, result.as_ref().ok());
         Ok((result?, write))
     }
@@ -107,7 +107,7 @@ impl KeyedWrites {
     /// the value cannot be accepted immediately.
     pub(crate) fn publish_now(
         &self,
-        driver: &DriverHandle,
+
         channel: &ChannelName,
         mut message: Unsent,
     ) -> Result<Option<Written>, PublishError> {
@@ -115,7 +115,7 @@ impl KeyedWrites {
         let Ok(_order) = slot.order.try_read() else { return Ok(None) };
         let (write, dating) = self.begin(name, slot.clone())?;
         message.key = write.key.1.clone();
-        let result = driver.publish_now(channel, message.clone()).transpose();
+        let result = self.host.sender().publish_now(channel, message.clone()).transpose();
         let write = self.finish(write, dating, message, result.as_ref().ok().and_then(Option::as_ref));
         Ok(result?.map(|accepted| (accepted, write)))
     }
@@ -126,7 +126,7 @@ impl KeyedWrites {
     /// Returns the message whose delivery the caller must still await: the write itself, its republished
     /// copy, or a later write of the key. Cancel safe.
     pub(crate) async fn checked(&self, write: &KeyedWrite, archives: usize) -> Result<Accepted, Left> {
-        let (mut checks, mut readiness) = (self.checks.subscribe(), self.host.readiness.clone());
+        let (mut checks, mut readiness) = (self.checks.subscribe(), self.host.watches().readiness());
         loop {
             if let Some(message) = write.checked(archives) {
                 return Ok(message);
@@ -157,11 +157,11 @@ impl KeyedWrites {
     }
 
     fn begin(&self, key: ValueKey, slot: Arc<Slot>) -> Result<(KeyedWrite, Dating), Left> {
-        let (core, channel) = (self.host.core()?, &key.0);
+        let channel = &key.0;
         let dating = Dating {
             was_synced: self.clock.is_synced(&self.host, channel),
-            wall_ms: core.value_stamp(channel, &[]),
-            stamp_ms: core.value_stamp(channel, &key.1),
+            wall_ms: self.host.sender().value_stamp(channel, &[])?,
+            stamp_ms: self.host.sender().value_stamp(channel, &key.1)?,
             at: Instant::now(),
             sleep: SleepClock::new(),
             slept: Duration::ZERO,

@@ -13,9 +13,8 @@ use peerchannel_wire::{
 };
 
 use super::precedence::{Dates, Precedence, Publication};
-use super::sources::{ANSWER_WAIT, ask_all, value_sources};
 use crate::driver::host::Host;
-use crate::driver::replay::{SessionError, Source, Value, learn};
+use crate::driver::replay::{ANSWER_WAIT, SessionError, Source, Value, ask_all, learn, value_sources};
 use crate::platform::millis;
 
 /// The delays before successive attempts to read another member's clock.

@@ -10,7 +10,7 @@ use tokio::sync::RwLock;
 
 use super::precedence::Precedence;
 use super::rivals::Rival;
-use crate::driver::command::Accepted;
+use crate::driver::host::Accepted;
 use crate::platform::SleepClock;
 
 /// How soon after a write the application must request confirmation to count as waiting for the write to take
@@ -85,7 +85,7 @@ pub(super) struct Checked {
 
 /// The outcome of checking one write for conflicting values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     Stands,
     Republish,
     /// No decision yet. The write is checked again if the application requests confirmation.

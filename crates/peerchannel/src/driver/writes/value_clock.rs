@@ -16,9 +16,8 @@ use peerchannel_wire::{ChannelName, Channels, ReplayQuery, Tier, Window};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::sources::{ANSWER_WAIT, ask_all, has_legacy_neighbor, value_sources};
 use crate::driver::host::{Disruptions, Host};
-use crate::driver::replay::{Source, learn};
+use crate::driver::replay::{ANSWER_WAIT, fetch_values, value_sources};
 use crate::types::Left;
 
 /// Maximum time, counted from this node's join, for which a write waits for the first connection to the mesh.
@@ -112,14 +111,14 @@ impl ValueClock {
     }
 
     fn fetch_of(&self, host: &Host, channel: &ChannelName) -> Option<Fetch> {
-        let (disruptions, state) = (*host.disruptions.borrow(), self.lock());
+        let (disruptions, state) = (*host.watches().disruptions().borrow(), self.lock());
         let fetch = state.fetches.iter().find(|fetch| fetch.channels.contains(channel));
         fetch.filter(|_| state.since == disruptions).cloned()
     }
 
     fn start(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<Fetch, Left> {
         let (since, window) =
-            (*host.disruptions.borrow(), Window::Since(host.core()?.value_stamp(channel, &[])));
+            (*host.watches().disruptions().borrow(), Window::Since(host.sender().value_stamp(channel, &[])?));
         let mut state = self.lock();
         if state.since != since {
             *state = State { since, ..State::default() };
@@ -142,16 +141,6 @@ impl ValueClock {
     }
 }
 
-/// Fetches the values that this node wrote before a restart and whose timestamps are ahead of its current
-/// clock. Values that the outbox sends afterwards then get later timestamps, and supersede the fetched ones.
-/// Waits for a bounded time.
-pub(crate) async fn learn_own_values(host: &Arc<Host>) {
-    let _ = timeout(ANSWER_WAIT, host.settled()).await;
-    let (publisher, window) = (Some(host.info.node), Window::Since(host.now_ms()));
-    let query = ReplayQuery { publisher, window, ..ReplayQuery::new(Channels::All) };
-    let _ = timeout(ANSWER_WAIT, fetch(host, value_sources(host, &query.channels), &query)).await;
-}
-
 /// Repeats a fetch until every archive has answered. Ends early if the node leaves the mesh, or if a
 /// reconnect or similar event makes the answers stale.
 async fn fetch_until_answered(
@@ -161,14 +150,14 @@ async fn fetch_until_answered(
     progress: watch::Sender<Progress>,
 ) {
     let (mut answered, mut backoff) = (Vec::new(), BACKOFF_MIN);
-    while host.core().is_ok() && *host.disruptions.borrow() == since {
+    while !host.has_left() && *host.watches().disruptions().borrow() == since {
         let sources = value_sources(&host, &query.channels);
         answered.retain(|source| sources.contains(source));
         let silent = sources.iter().copied().filter(|source| !answered.contains(source)).collect();
-        answered.extend(fetch(&host, silent, &query).await);
+        answered.extend(fetch_values(&host, silent, &query).await);
         let mut archives = sources.iter().filter(|source| source.tier == Tier::Archive);
         if archives.all(|archive| answered.contains(archive))
-            && (!answered.is_empty() || has_legacy_neighbor(&host))
+            && (!answered.is_empty() || host.members().has_legacy_neighbor())
         {
             progress.send_replace(Progress::Answered);
             return;
@@ -177,14 +166,4 @@ async fn fetch_until_answered(
         sleep(backoff).await;
         backoff = BACKOFF_MAX.min(2 * backoff);
     }
-}
-
-/// Loads the values of `sources` into the core, and returns the sources that answered.
-async fn fetch(host: &Arc<Host>, sources: Vec<Source>, query: &ReplayQuery) -> Vec<Source> {
-    let archives_min = usize::from(sources.iter().any(|source| source.tier == Tier::Archive));
-    let ask = |source| {
-        let (host, query) = (host.clone(), query.clone());
-        async move { learn(&host, source, query, None, |_| true).await }
-    };
-    ask_all(sources, archives_min, ask).await.into_iter().map(|(source, ())| source).collect()
 }

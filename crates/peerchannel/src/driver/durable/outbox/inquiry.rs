@@ -97,7 +97,7 @@ impl<'a> Inquiry<'a> {
         lineage: &'a Lineage,
         surveys: Option<&'a mut Surveys>,
     ) -> Self {
-        let archives = lineage.without_forgotten(host.archives());
+        let archives = lineage.without_forgotten(host.members().archives());
         Self { host, receipts, lineage, surveys, archives, positions: None }
     }
 }
@@ -121,23 +121,12 @@ impl Facts for Inquiry<'_> {
     }
 
     fn is_retained(&mut self, range: &StreamRange) -> bool {
-        let (stream, last) = (range.stream(), range.last());
-        self.host.core().is_ok_and(|core| {
-            core.with_offers(|core, offers| {
-                let batches = [core.retention().at_or_after(stream, last), offers.at_or_after(stream, last)];
-                batches.into_iter().flatten().any(|batch| batch.first() <= last)
-            })
-        })
+        self.host.memory().is_ok_and(|memory| memory.contains(range.stream(), range.last()))
     }
 
     fn has_passed(&mut self, range: &StreamRange) -> bool {
         let positions = self.positions.get_or_insert_with(|| {
-            let all = self.host.with(|core, _| {
-                core.positions(&Channels::All)
-                    .map(|position| (position.stream, position.contiguous))
-                    .collect()
-            });
-            all.unwrap_or_default()
+            self.host.memory().map(|memory| memory.positions(&Channels::All)).unwrap_or_default()
         });
         positions.get(range.stream()).is_some_and(|at| range.last() <= *at)
     }

@@ -22,7 +22,8 @@ mod settlement;
 
 mod inquiry;
 mod lineage;
-pub(super) mod pump;
+mod path;
+mod pump;
 mod seal;
 mod settle;
 
@@ -31,21 +32,21 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerchannel_mesh::{PublishError as Rejection, Published};
-use peerchannel_store::{OutboxMessage, StoreError, Usage};
+use peerchannel_store::{OutboxMessage, Store, StoreError};
 use peerchannel_wire::limits::KEY_MAX;
-use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Sequence, StreamId};
 use tokio::sync::{Notify, watch};
 
 use self::backlog::{Backlog, Queue};
 use self::in_flight::{EntryRef, InFlight};
 use self::lineage::Lineage;
+pub(crate) use self::path::PublishPath;
 use self::seal::{Staged, Syncing};
-pub(super) use self::settle::Settler;
+pub(crate) use self::settle::Settler;
 use self::settlement::{Disposition, Sent};
-use super::writer::{Receipt, Writer};
-use crate::driver::command::{Accepted, WhenBusy};
-use crate::driver::host::Host;
-use crate::types::{Left, MeshEvent, PublishError, StoreId};
+use super::writer::Writer;
+use crate::driver::host::{Accepted, Host, Receipt, WhenBusy};
+use crate::types::{Left, MeshEvent, PublishError, StoreOptions};
 
 /// Maximum number of entries for which the outbox's queue counts as short.
 ///
@@ -58,6 +59,8 @@ pub(crate) struct Outbox {
     limit: u64,
     /// The id of the first entry that this run creates. Entries with lower ids were left by earlier runs.
     inherited: u64,
+    /// The epoch under which the outbox published before the last restart.
+    last_epoch: u64,
     state: Mutex<State>,
     lineage: Lineage,
     /// `queued` wakes the sending task when `backlog` has entries to send.
@@ -103,15 +106,10 @@ struct State {
 }
 
 impl Outbox {
-    pub(super) async fn load(
-        writer: Arc<Writer>,
-        usage: Usage,
-        limit: u64,
-        forgotten: &[StoreId],
-        required: Vec<Channels>,
-    ) -> Result<Self, StoreError> {
-        let lineage =
-            Lineage::load(writer.clone(), forgotten.iter().map(|store| store.0).collect(), required).await?;
+    pub(crate) async fn load(writer: Arc<Writer>, options: StoreOptions) -> Result<Self, StoreError> {
+        let usage = writer.read(Store::usage).await?;
+        let forgotten = options.forgotten.iter().map(|store| store.0).collect();
+        let lineage = Lineage::load(writer.clone(), forgotten, options.required).await?;
         let state = State {
             next_id: usage.outbox_next,
             bytes: usage.outbox_bytes,
@@ -127,33 +125,32 @@ impl Outbox {
             reported_full: false,
             closed: false,
         };
-        let (queued, staged, sealed, arrived, publish_ready, emptied) = Default::default();
-        let (inherited, state) = (usage.outbox_next, Mutex::new(state));
         Ok(Self {
             writer,
-            limit,
-            inherited,
-            state,
+            limit: options.outbox_bytes,
+            inherited: usage.outbox_next,
+            last_epoch: usage.outbox_epoch,
+            state: Mutex::new(state),
             lineage,
-            queued,
-            staged,
-            sealed,
-            arrived,
-            publish_ready,
-            emptied,
+            queued: Notify::new(),
+            staged: Notify::new(),
+            sealed: Notify::new(),
+            arrived: Notify::new(),
+            publish_ready: Notify::new(),
+            emptied: watch::Sender::default(),
         })
     }
 
     /// Publishes a message. If the node is offline or earlier messages are still queued, the message may be
     /// queued on disk. Otherwise this awaits `live`, which sends the message directly. Cancel safe.
-    pub(crate) async fn publish(
+    async fn publish(
         &self,
         host: &Host,
         message: OutboxMessage,
         when_busy: WhenBusy,
         live: impl Future<Output = Result<Accepted, PublishError>>,
     ) -> Result<Accepted, PublishError> {
-        let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.readiness.clone());
+        let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.watches().readiness());
         let mut failing = self.writer.failing();
         loop {
             let (queue, online) = (self.queue(&message.entry.channel), readiness.borrow_and_update().online);
@@ -185,7 +182,7 @@ impl Outbox {
             Ok(accepted) => {
                 let is_full = accepted.synced.is_none() && accepted.position > Sequence::ZERO;
                 if is_full && !std::mem::replace(&mut self.lock().reported_full, true) {
-                    host.registry.event(MeshEvent::Overloaded("outbox"));
+                    host.registry().event(MeshEvent::Overloaded("outbox"));
                 }
                 if let Some(receipt) = accepted.synced.as_ref().filter(|_| !host.is_online()) {
                     // The core has accepted the message even if the sync fails, so an error would invite a
@@ -200,7 +197,7 @@ impl Outbox {
 
     async fn enqueue(&self, host: &Host, mut message: OutboxMessage) -> Result<Accepted, PublishError> {
         let entry = &message.entry;
-        let (size, limit, cost) = (entry.payload.len(), host.config.max_message, message.cost());
+        let (size, limit, cost) = (entry.payload.len(), host.config().max_message, message.cost());
         if size > limit {
             return Err(Rejection::TooLarge { size, limit }.into());
         }
@@ -208,12 +205,13 @@ impl Outbox {
             return Err(Rejection::KeyTooLong { size: entry.key.len(), limit: KEY_MAX }.into());
         }
         let stream = StreamId {
-            origin: host.info.node,
-            epoch: *host.info.epoch.borrow(),
+            origin: host.info().node(),
+            epoch: host.info().epoch(),
             channel: entry.channel.clone(),
         };
-        message.stamp_ms =
-            Some(host.core()?.value_stamp(&entry.channel, &entry.key)).filter(|_| !entry.key.is_empty());
+        if !entry.key.is_empty() {
+            message.stamp_ms = Some(host.sender().value_stamp(&entry.channel, &entry.key)?);
+        }
         let (sender, queued) = watch::channel(None);
         let receipt = {
             let mut state = self.lock();
@@ -240,10 +238,20 @@ impl Outbox {
         Ok(Accepted { synced: Some(receipt), queued: Some(queued), ..Accepted::untracked(published) })
     }
 
+    /// Sends queued messages and settles sent ones, until the node leaves the mesh.
+    pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>, settler: Arc<Settler>) {
+        let _ = tokio::join!(
+            pump::run(&host, &self),
+            self.send_sealed(&host),
+            self.write_overdue(),
+            settler.run()
+        );
+    }
+
     /// Waits until every message has either been removed from the outbox or been left on disk for a later
     /// run. Then waits for the removals to be synced. Cancel safe.
     pub(crate) async fn flushed(&self, host: &Host) -> Result<(), Left> {
-        let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.readiness.clone());
+        let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.watches().readiness());
         while self.lock().pending > 0 {
             tokio::select! {
                 _ = emptied.changed() => {}
@@ -347,20 +355,23 @@ impl Outbox {
         }
     }
 
-    pub(super) fn note_publish_ready(&self) {
+    pub(crate) fn note_publish_ready(&self) {
         self.publish_ready.notify_waiters();
+    }
+
+    /// Returns the lowest epoch with which this node may join the mesh. It exceeds the epoch under which the
+    /// outbox published before the last restart. Messages from before and after a restart thus stay ordered,
+    /// even if the node's identity or clock changes.
+    pub(crate) const fn epoch_min(&self) -> u64 {
+        self.last_epoch.saturating_add(1)
     }
 
     pub(crate) const fn limit(&self) -> u64 {
         self.limit
     }
 
-    pub(crate) const fn lineage(&self) -> &Lineage {
-        &self.lineage
-    }
-
     /// Stops accepting messages. Callers waiting on a queued message learn that this run will not send it.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.write_staged(u64::MAX);
         self.settle_writes();
         let mut state = self.lock();

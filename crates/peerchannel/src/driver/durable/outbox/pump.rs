@@ -18,7 +18,7 @@ use super::backlog::Kind;
 use super::in_flight::EntryRef;
 use super::settlement::{Disposition, Proof, Sent};
 use crate::driver::host::Host;
-use crate::driver::writes::learn_own_values;
+use crate::driver::replay::learn_own_values;
 use crate::types::{Left, MeshEvent};
 
 /// Retry interval when the core is busy or the store cannot be read.
@@ -45,14 +45,14 @@ struct Row {
     sent: Option<Sent>,
 }
 
-pub(in crate::driver::durable) async fn run(host: &Arc<Host>, outbox: &Outbox) -> Result<(), Left> {
+pub(super) async fn run(host: &Arc<Host>, outbox: &Outbox) -> Result<(), Left> {
     loop {
         if outbox.lock().backlog.begin_page().is_empty() {
             outbox.queued.notified().await;
             continue;
         }
         if !host.is_own_archive() {
-            host.readiness.clone().wait_for(|readiness| readiness.online).await.map_err(|_| Left)?;
+            host.watches().wait_for(|readiness| readiness.online).await?;
         }
         if host.is_online() {
             let _ = timeout(MEMBERS_WAIT, host.settled()).await;
@@ -92,20 +92,21 @@ pub(super) async fn send(host: &Host, outbox: &Outbox, id: u64, message: &Outbox
     let entry = &message.entry;
     // An earlier run may have had other rights, or belonged to an earlier mesh of this name.
     let is_plain = || {
-        host.info.sealed.contains(&entry.channel)
+        host.info().sealed().contains(&entry.channel)
             && !entry.payload.is_empty()
             && SealedMessage::split(&entry.payload).is_none()
     };
-    let obstacle = host.info.rights.check_publish(&entry.channel).err().map(|missing| missing.to_string());
+    let obstacle =
+        host.info().rights().check_publish(&entry.channel).err().map(|missing| missing.to_string());
     if let Some(error) = obstacle.or_else(|| is_plain().then(|| "it is not sealed".to_owned())) {
         tracing::warn!(channel = %entry.channel, error, "a message may not be published, and stays in the outbox");
-        host.registry.event(MeshEvent::Overloaded("rights for the outbox"));
+        host.registry().event(MeshEvent::Overloaded("rights for the outbox"));
         outbox.finish(&[EntryRef { id, cost: message.cost() }], Disposition::Postponed);
         return Ok(());
     }
     loop {
         let ready = outbox.publish_ready.notified();
-        let result = host.core()?.publish_entry(id, message);
+        let result = host.sender().publish_entry(id, message)?;
         match result {
             Ok(()) => return Ok(()),
             Err(Rejection::Busy | Rejection::HeldFull { .. } | Rejection::TooManyChannels(_)) => {

@@ -12,15 +12,12 @@ use std::time::Duration;
 use peerchannel_mesh::Node;
 use peerchannel_runtime::time::sleep;
 use peerchannel_store::{OutboxEntry, OutboxMessage};
-use peerchannel_wire::{ChannelName, LoggedBatch, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{ChannelName, LoggedBatch, Position, Sequence, StreamId, StreamRange};
 
 use super::in_flight::EntryRef;
 use super::settlement::Disposition;
 use super::{Outbox, State};
-use crate::driver::command::Accepted;
-use crate::driver::durable::writer::{Promise, Receipt};
-use crate::driver::host::{Archives, Host};
-use crate::driver::replay::record_of;
+use crate::driver::host::{Accepted, Archives, Host, Journal, Promise, Receipt, record_of};
 use crate::types::Left;
 
 /// Interval at which the outbox checks for messages that are still waiting in memory to be signed.
@@ -43,15 +40,8 @@ pub(super) struct Syncing {
     receipt: Receipt,
 }
 
-/// `SharedCore` holds the core's lock while it calls `stage`, `seal` and the `note_*` methods. These methods
-/// therefore see the core's events in order.
-impl Outbox {
-    /// Adds a message to the outbox that was sent to the core directly, without queuing. The message stays in
-    /// memory until its batch is signed, and is then written to disk.
-    ///
-    /// Returns a receipt for that disk write. Returns `None` if the propagation filter blocked the message,
-    /// or if the outbox is full or closed.
-    pub(crate) fn stage(&self, accepted: &Accepted, message: OutboxMessage) -> Option<Receipt> {
+impl Journal for Outbox {
+    fn stage(&self, accepted: &Accepted, message: OutboxMessage) -> Option<Receipt> {
         if accepted.position == Sequence::ZERO {
             return None;
         }
@@ -63,9 +53,7 @@ impl Outbox {
         Some(state.stage(kept.id, message))
     }
 
-    /// Records that the core has accepted a stored entry for sending, and notifies the publisher if it is
-    /// waiting.
-    pub(crate) fn note_accepted(&self, id: u64, message: &OutboxMessage, accepted: &Accepted) {
+    fn note_accepted(&self, id: u64, message: &OutboxMessage, accepted: &Accepted) {
         let (mut state, kept) = (self.lock(), EntryRef { id, cost: message.cost() });
         state.waiting.remove(&id).inspect(|waiting| _ = waiting.send_replace(Some(accepted.clone())));
         if accepted.position == Sequence::ZERO {
@@ -75,9 +63,7 @@ impl Outbox {
         }
     }
 
-    /// Stores the signature of a batch whose first message is at `position`. Returns `true` if the batch may
-    /// be sent immediately, and `false` if it must wait until the signature is on disk.
-    pub(crate) fn seal(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool {
+    fn seal(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool {
         let LoggedBatch { stream, batch, .. } = logged;
         let Some(range) = StreamRange::new(stream.clone(), batch.first(), batch.last()) else { return true };
         if batch.first().get() == 1 {
@@ -120,28 +106,31 @@ impl Outbox {
         is_written_behind
     }
 
-    /// Records that a custodian has acknowledged a channel's messages up to a position.
-    pub(crate) fn note_committed(&self, channel: &ChannelName, through: Sequence) {
+    fn note_committed(&self, channel: &ChannelName, through: Sequence) {
         let state = &mut *self.lock();
         self.postpone_lost(state, channel, through);
         state.arrivals.extend(state.in_flight.take_committed(channel, through));
         self.arrived.notify_one();
     }
 
-    /// Removes the stored signatures of the messages that no custodian has acknowledged. After a rejoin, the
-    /// core gives those messages new sequence numbers and signs them again.
-    pub(crate) fn note_rejoined(&self) {
+    fn note_rejoined(&self) {
         let signed = self.lock().in_flight.restart();
         self.unseal(&signed);
     }
 
+    fn take_tail(&self, channel: &ChannelName) -> Option<Position> {
+        self.lineage.take_tail(channel)
+    }
+}
+
+impl Outbox {
     /// Removes the stored signatures of entries that are about to get new sequence numbers.
     pub(super) fn unseal(&self, entries: &[EntryRef]) {
         self.writer.submit(|changes| entries.iter().for_each(|kept| changes.unseal_outbox(kept.id)));
     }
 
     /// Runs the task that lets the core send each waiting batch once its signature is on disk.
-    pub(in crate::driver::durable) async fn send_sealed(&self, host: &Host) -> Result<(), Left> {
+    pub(super) async fn send_sealed(&self, host: &Host) -> Result<(), Left> {
         loop {
             let Some(Syncing { stream, first, receipt }) = self.lock().syncing.pop_front() else {
                 self.sealed.notified().await;
@@ -150,12 +139,12 @@ impl Outbox {
             // Send even on failure: a full disk must not keep the outbox from draining. The writer retries
             // storing the signature.
             let _ = receipt.synced().await;
-            host.core()?.send_signed(&stream, first);
+            host.sender().send_signed(&stream, first)?;
         }
     }
 
     /// Runs the task that writes entries to disk when they have waited too long in memory to be signed.
-    pub(in crate::driver::durable) async fn write_overdue(&self) {
+    pub(super) async fn write_overdue(&self) {
         loop {
             self.staged.notified().await;
             let overdue = self.lock().next_id;
@@ -201,7 +190,8 @@ impl Outbox {
 
 impl State {
     fn stage(&mut self, id: u64, message: OutboxMessage) -> Receipt {
-        let (promise, receipt) = Receipt::promised();
+        let promise = Promise::default();
+        let receipt = promise.receipt();
         self.backlog.skip(id);
         self.staged.insert(id, Staged { message, promise });
         receipt

@@ -25,7 +25,7 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Follows up on the sent batches of one outbox. It removes those that the mesh has, lets archives fetch
 /// those that they lack, and resends those that were lost.
-pub(in crate::driver::durable) struct Settler {
+pub(crate) struct Settler {
     host: Arc<Host>,
     outbox: Arc<Outbox>,
     receipts: Arc<Receipts>,
@@ -33,18 +33,14 @@ pub(in crate::driver::durable) struct Settler {
 }
 
 impl Settler {
-    pub(in crate::driver::durable) fn new(
-        host: Arc<Host>,
-        outbox: Arc<Outbox>,
-        receipts: Arc<Receipts>,
-    ) -> Self {
+    pub(crate) fn new(host: Arc<Host>, outbox: Arc<Outbox>, receipts: Arc<Receipts>) -> Self {
         // Offers leave most of retention to live messages.
-        let settlement = Mutex::new(Settlement::new(host.config.retention_bytes as u64 / 4));
+        let settlement = Mutex::new(Settlement::new(host.config().retention_bytes as u64 / 4));
         Self { host, outbox, receipts, settlement }
     }
 
-    pub(in crate::driver::durable) async fn run(&self) -> Result<(), Left> {
-        let (mut reports, mut peers) = (self.receipts.reports(), self.host.peers.clone());
+    pub(super) async fn run(&self) -> Result<(), Left> {
+        let (mut reports, mut peers) = (self.receipts.reports(), self.host.watches().peers());
         let (mut surveys, mut stale_at) = (Surveys::default(), Instant::now());
         loop {
             // Until the member table is loaded, the mesh appears to have no archive.
@@ -86,13 +82,13 @@ impl Settler {
 
     /// Removes from the outbox the batches that have been confirmed so far. Called when the node leaves the
     /// mesh.
-    pub(in crate::driver::durable) fn finish(&self) {
+    pub(crate) fn finish(&self) {
         self.decide(None).into_iter().for_each(|action| self.record(action));
     }
 
     /// Returns the archives that the outbox is waiting for. These are the archives of every channel that
     /// still has sent batches in the outbox.
-    pub(in crate::driver::durable) fn awaited(&self) -> Vec<StoreId> {
+    pub(crate) fn awaited(&self) -> Vec<StoreId> {
         let channels: Vec<_> = self.lock().channels().cloned().collect();
         self.archives_of(&channels)
     }
@@ -148,7 +144,7 @@ impl Settler {
                 changes.append(logged.clone());
             });
         }
-        self.host.core()?.offer(&logged, publisher);
+        self.host.memory()?.offer(&logged, publisher);
         Ok(())
     }
 
@@ -185,11 +181,13 @@ impl Settler {
     }
 
     fn withdraw(&self, sent: &Sent) {
-        self.host.core().iter().for_each(|core| core.with_offers(|_, offers| offers.withdraw(&sent.range)));
+        if let Ok(memory) = self.host.memory() {
+            memory.withdraw_offer(&sent.range);
+        }
     }
 
     fn archives_of(&self, channels: &[ChannelName]) -> Vec<StoreId> {
-        let archives = self.outbox.lineage.without_forgotten(self.host.archives());
+        let archives = self.outbox.lineage.without_forgotten(self.host.members().archives());
         let mut stores = std::collections::BTreeSet::new();
         for channel in channels {
             stores.extend(self.outbox.lineage.seen_archives(channel));

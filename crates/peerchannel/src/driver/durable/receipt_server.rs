@@ -6,7 +6,7 @@ use std::time::Duration;
 use peerchannel_wire::{ReplayEnd, ReplayReply, ReplayRequest, StreamId};
 use tokio::sync::broadcast::error::RecvError;
 
-use super::pull::Demands;
+use super::demands::Demands;
 use super::receipts::{OFFERED_MAX, WATCHED_MAX};
 use super::writer::Writer;
 use crate::driver::replay::{FrameReader, SessionError, write_frames};

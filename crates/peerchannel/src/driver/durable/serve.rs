@@ -11,9 +11,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
-use super::session::{FrameReader, SessionError, write_frames};
-use super::source::{LocalAnswer, SESSION_TIMEOUT};
-use crate::driver::durable::Durable;
+use super::LocalStore;
+use super::receipt_server::serve_receipts;
+use crate::driver::host::Host;
+use crate::driver::replay::{FrameReader, LocalAnswer, SESSION_TIMEOUT, SessionError, write_frames};
 use crate::net::MemberStream;
 
 /// Maximum number of sessions served at once. It is high enough for each of the node's connections to keep a
@@ -41,15 +42,24 @@ const SMALL_PAGE: usize = 2 << 20;
 const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
 struct Server {
-    durable: Arc<Durable>,
+    host: Arc<Host>,
+    store: Option<Arc<LocalStore>>,
     answers: Semaphore,
     pages: Semaphore,
 }
 
 /// Serves sessions until the node leaves the mesh. A session over a limit is closed, and its member retries.
-pub(crate) async fn serve(durable: Arc<Durable>, mut sessions: mpsc::Receiver<MemberStream>) {
-    let server =
-        Arc::new(Server { durable, answers: Semaphore::new(ANSWERS_MAX), pages: Semaphore::new(PAGES_MAX) });
+pub(crate) async fn serve(
+    host: Arc<Host>,
+    store: Option<Arc<LocalStore>>,
+    mut sessions: mpsc::Receiver<MemberStream>,
+) {
+    let server = Arc::new(Server {
+        host,
+        store,
+        answers: Semaphore::new(ANSWERS_MAX),
+        pages: Semaphore::new(PAGES_MAX),
+    });
     let (mut tasks, mut members) = (JoinSet::new(), HashMap::<_, NodeId>::new());
     while let Some(stream) = sessions.recv().await {
         while let Some(ended) = tasks.try_join_next_with_id() {
@@ -67,7 +77,7 @@ impl Server {
     async fn session(self: Arc<Self>, stream: MemberStream) {
         let mut frames = FrameReader::of_requests(stream);
         let result = match timeout(SESSION_TIMEOUT, frames.request(SESSION_TIMEOUT)).await {
-            Ok(Ok(ReplayRequest::Receipts)) => self.durable.serve_receipts(&mut frames).await,
+            Ok(Ok(ReplayRequest::Receipts)) => self.serve_receipts(&mut frames).await,
             Ok(Ok(request)) => self.answer(frames.stream(), request).await,
             Ok(Err(error)) => Err(error),
             Err(elapsed) => Err(elapsed.into()),
@@ -84,16 +94,27 @@ impl Server {
         let _ = timeout(3 * SESSION_TIMEOUT, stream.finish()).await;
     }
 
+    /// Serves a session in which a publisher asks this archive to confirm that its messages are on disk.
+    async fn serve_receipts(&self, frames: &mut FrameReader<MemberStream>) -> Result<(), SessionError> {
+        match &self.store {
+            Some(store) if self.host.archive().is_some() => {
+                serve_receipts(&store.writer, &store.demands, frames).await
+            }
+            _ => Err(SessionError::Failed("this member is no archive".to_owned())),
+        }
+    }
+
     async fn answer(&self, stream: &mut MemberStream, request: ReplayRequest) -> Result<(), SessionError> {
         if let ReplayRequest::List(Tier::Archive, _)
         | ReplayRequest::Scan(Tier::Archive, _)
         | ReplayRequest::Values(Tier::Archive, _)
         | ReplayRequest::ValuesAndDamage(_) = request
+            && let Some(store) = &self.store
         {
-            let _ = timeout(FLUSH_WAIT, self.durable.flush()).await;
+            let _ = timeout(FLUSH_WAIT, store.writer.flush()).await;
         }
         let reader = stream.rights().clone();
-        let mut answer = LocalAnswer::new(self.durable.host().clone(), request, &reader)?;
+        let mut answer = LocalAnswer::new(self.host.clone(), request, &reader)?;
         // The semaphores are never closed.
         let _turn = timeout(SESSION_TIMEOUT, self.answers.acquire()).await?;
         loop {

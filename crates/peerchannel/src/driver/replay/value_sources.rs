@@ -1,46 +1,45 @@
 //! The selection of archives and neighbors that this node asks for a key's values when it writes the key, and
 //! the timeouts for their answers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_runtime::time::{Instant, timeout_at};
-use peerchannel_wire::{Channels, Tier};
+use peerchannel_runtime::time::{Instant, timeout, timeout_at};
+use peerchannel_wire::{Channels, ReplayQuery, Tier, Window};
 use tokio::task::JoinSet;
 
+use super::session::SessionError;
+use super::source::Source;
+use super::values::learn;
 use crate::driver::host::Host;
-use crate::driver::replay::{SessionError, Source};
 
 /// `ANSWER_WAIT` is how long this node waits for an archive to answer a query for values, when the caller
 /// could proceed without an archive.
 ///
 /// `GRACE` is how long the node waits for the remaining sources once enough have answered. Both values are
 /// guesses.
-pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(3);
+pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(3);
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Maximum number of neighbors queried in addition to the archives.
 const NEIGHBORS_MAX: usize = 2;
 
 /// Returns the reachable archives that may store `channels`, and a few neighbors, preferably custodians.
-pub(super) fn value_sources(host: &Host, channels: &Channels) -> Vec<Source> {
-    let mut sources = Source::archives(host, &host.archives(), channels);
+pub(crate) fn value_sources(host: &Host, channels: &Channels) -> Vec<Source> {
+    let mut sources = Source::archives(host, &host.members().archives(), channels);
     sources.retain(|source| if source.member.is_some() { host.is_online() } else { host.keeps(channels) });
-    let is_custodian = |node: &_| host.with(|core, _| core.is_custodian_neighbor(*node)) == Ok(true);
-    let (custodians, others): (Vec<_>, Vec<_>) = host.neighbors().into_iter().partition(is_custodian);
+    let is_custodian = |node: &_| host.members().is_custodian_neighbor(*node);
+    let (custodians, others): (Vec<_>, Vec<_>) =
+        host.members().neighbors().into_iter().partition(is_custodian);
     let neighbors = if custodians.is_empty() && sources.is_empty() { others } else { custodians };
     let memory = |node| Source { member: Some(node), tier: Tier::Memory };
     sources.extend(neighbors.into_iter().take(NEIGHBORS_MAX).map(memory));
     sources
 }
 
-/// Returns whether a neighbor runs release 0.1.0, which never answers value queries.
-pub(super) fn has_legacy_neighbor(host: &Host) -> bool {
-    host.with(|core, _| core.has_legacy_neighbor()) == Ok(true)
-}
-
 /// Queries all sources concurrently, and returns their answers. Once `archives_min` archives have answered,
 /// the remaining sources get only a short grace period.
-pub(super) async fn ask_all<T: Send + 'static, F>(
+pub(crate) async fn ask_all<T: Send + 'static, F>(
     sources: Vec<Source>,
     archives_min: usize,
     ask: impl Fn(Source) -> F,
@@ -74,4 +73,24 @@ where
             Some(Err(_)) => {}
         }
     }
+}
+
+/// Fetches the values that this node wrote before a restart and whose timestamps are ahead of its current
+/// clock. Values that the outbox sends afterwards then get later timestamps, and supersede the fetched ones.
+/// Waits for a bounded time.
+pub(crate) async fn learn_own_values(host: &Arc<Host>) {
+    let _ = timeout(ANSWER_WAIT, host.settled()).await;
+    let (publisher, window) = (Some(host.info().node()), Window::Since(host.now_ms()));
+    let query = ReplayQuery { publisher, window, ..ReplayQuery::new(Channels::All) };
+    let _ = timeout(ANSWER_WAIT, fetch_values(host, value_sources(host, &query.channels), &query)).await;
+}
+
+/// Loads the values of `sources` into the core, and returns the sources that answered.
+pub(crate) async fn fetch_values(host: &Arc<Host>, sources: Vec<Source>, query: &ReplayQuery) -> Vec<Source> {
+    let archives_min = usize::from(sources.iter().any(|source| source.tier == Tier::Archive));
+    let ask = |source| {
+        let (host, query) = (host.clone(), query.clone());
+        async move { learn(&host, source, query, None, |_| true).await }
+    };
+    ask_all(sources, archives_min, ask).await.into_iter().map(|(source, ())| source).collect()
 }

@@ -1,0 +1,124 @@
+//! Queries of the core's member table. After the node has left, the table appears empty.
+
+use std::sync::Weak;
+
+use peerchannel_mesh::{MemberView, Node, Time};
+use peerchannel_wire::{MemberName, MemberRecord, MemberStatus, NodeId, PublisherRecord};
+
+use super::archives::Archives;
+use super::shared::SharedCore;
+use crate::platform::wall_ms;
+
+/// Maximum number of older members that a node with few neighbors asks too. One of them may be asleep.
+const OLDER_MEMBERS_MAX: usize = 2;
+
+/// A read-only view of the members of a mesh.
+pub(crate) struct Members<'a>(&'a Weak<SharedCore>);
+
+impl<'a> Members<'a> {
+    pub(super) const fn new(core: &'a Weak<SharedCore>) -> Self {
+        Self(core)
+    }
+
+    pub(crate) fn archives(&self) -> Archives {
+        self.read(|core, _| Archives::of(core))
+    }
+
+    /// Returns whether the table has an archive that has not left the mesh, though it may have failed.
+    pub(crate) fn has_remaining_archive(&self) -> bool {
+        self.read(|core, _| core.archives().any(|(_, status)| status != MemberStatus::Left))
+    }
+
+    pub(crate) fn neighbors(&self) -> Vec<NodeId> {
+        self.read(|core, _| core.neighbors().map(|neighbor| neighbor.node).collect())
+    }
+
+    /// Returns the results of `select` for the records of the live members.
+    pub(crate) fn select_alive<T>(&self, select: impl FnMut(&MemberRecord) -> Option<T>) -> Vec<T> {
+        self.read(|core, _| {
+            core.records().filter(|record| is_alive(core, record.facts().node)).filter_map(select).collect()
+        })
+    }
+
+    /// Returns the oldest live members, if they joined before this node and all its neighbors. A member retains
+    /// nothing from before its join, and a new node's only neighbor may have just restarted.
+    pub(crate) fn older_than_neighbors(&self) -> Vec<NodeId> {
+        let mut older = self.older_than(&self.neighbors());
+        older.truncate(OLDER_MEMBERS_MAX);
+        older
+    }
+
+    /// Returns the awake members that joined before this node and all of `others`, oldest first. Returns none if
+    /// no member of `others` is known.
+    pub(crate) fn older_than(&self, others: &[NodeId]) -> Vec<NodeId> {
+        self.read(|core, _| {
+            let epochs = others.iter().filter_map(|node| Some(core.member(*node)?.epoch));
+            let Some(earliest) = epochs.min().map(|epoch| epoch.min(core.epoch())) else { return Vec::new() };
+            let mut older: Vec<_> =
+                core.members().filter(|member| may_answer(member) && member.epoch < earliest).collect();
+            older.sort_unstable_by_key(|member| (member.epoch, member.node));
+            older.into_iter().map(|member| member.node).collect()
+        })
+    }
+
+    pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {
+        self.read(|core, _| core.name_of(node).cloned())
+    }
+
+    /// Returns the current record of a member or of this node.
+    pub(crate) fn record_of(&self, node: NodeId) -> Option<PublisherRecord> {
+        self.read(|core, _| record_of(core, node))
+    }
+
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+        self.read(|core, _| is_alive(core, node))
+    }
+
+    pub(crate) fn is_custodian_neighbor(&self, node: NodeId) -> bool {
+        self.read(|core, _| core.is_custodian_neighbor(node))
+    }
+
+    /// Returns whether the core knows no reason against a request to the member.
+    pub(crate) fn may_reach(&self, member: NodeId) -> bool {
+        self.read(|core, now| {
+            !core.is_suspended()
+                && core.bans(now).all(|(banned, _)| banned != member)
+                && core.member(member).is_none_or(|known| may_answer(&known))
+        })
+    }
+
+    /// Returns whether a neighbor runs release 0.1.0, which serves no replay sessions.
+    pub(crate) fn has_legacy_neighbor(&self) -> bool {
+        self.read(|core, _| core.has_legacy_neighbor())
+    }
+
+    /// Returns whether this node tracks all members, rather than a sample.
+    pub(crate) fn are_complete(&self) -> bool {
+        self.read(|core, _| core.members_complete())
+    }
+
+    /// Returns whether the caller is a filter that could deadlock if it took the core's lock.
+    pub(crate) fn is_reentered(&self) -> bool {
+        self.0.upgrade().is_some_and(|core| !core.admit_caller())
+    }
+
+    fn read<T: Default>(&self, read: impl FnOnce(&Node, Time) -> T) -> T {
+        self.0.upgrade().map(|core| core.with(|core, now| read(core, now))).unwrap_or_default()
+    }
+}
+
+/// Returns the current record of a member or of this node.
+pub(crate) fn record_of(core: &Node, node: NodeId) -> Option<PublisherRecord> {
+    let own = || core.own_record().filter(|record| record.facts().node == node);
+    let record = core.record_of(node).or_else(own)?.clone();
+    Some(PublisherRecord { record, seen_ms: wall_ms() })
+}
+
+fn is_alive(core: &Node, node: NodeId) -> bool {
+    core.member(node).is_some_and(|member| member.status == MemberStatus::Alive)
+}
+
+/// Returns whether a member is neither asleep nor known to be gone.
+fn may_answer(member: &MemberView) -> bool {
+    member.status == MemberStatus::Alive && !member.suspended
+}

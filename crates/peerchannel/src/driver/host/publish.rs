@@ -1,0 +1,86 @@
+//! A message on its way into the core, and the result once the core has accepted it.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::{Attributes, ChannelName, Sequence};
+use tokio::sync::{oneshot, watch};
+
+use super::receipt::Receipt;
+use crate::types::{Left, PublishError};
+
+/// A message to publish.
+pub(crate) struct PublishRequest {
+    pub(crate) channel: ChannelName,
+    pub(crate) payload: Bytes,
+    pub(crate) lane: PublishLane,
+    pub(crate) when_busy: WhenBusy,
+    /// The channel for the result. If the caller stops waiting, the channel closes and the message is not
+    /// published.
+    pub(crate) reply: oneshot::Sender<Result<Accepted, PublishError>>,
+}
+
+/// The delivery mode of a message.
+#[derive(Debug, Clone)]
+pub(crate) enum PublishLane {
+    /// Delivery in order and exactly once. An empty `key` means that the message has no key.
+    Reliable {
+        key: Bytes,
+        attributes: Attributes,
+    },
+    Local {
+        hops: u32,
+    },
+    Volatile {
+        key: Bytes,
+        lifetime: Duration,
+    },
+}
+
+/// The behavior of a publish under backpressure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WhenBusy {
+    /// Waits, in call order.
+    Wait,
+    /// Fails at once.
+    Fail,
+}
+
+/// A message that was accepted for publishing.
+#[derive(Debug, Clone)]
+pub(crate) struct Accepted {
+    pub(crate) published: peerchannel_mesh::Published,
+    /// The message's number in its channel. Unlike the sequence number, it does not restart when the node
+    /// rejoins. Commit tracking and delivery counts identify the message by this number.
+    pub(crate) position: Sequence,
+    /// The commit progress of this node's messages in the channel; `None` outside the reliable lane.
+    pub(crate) commitment: Option<Arc<watch::Receiver<Commitment>>>,
+    /// The receipt for the write of the message to this node's outbox.
+    pub(crate) synced: Option<Receipt>,
+    /// For a message that is queued in the outbox, a receiver for the final result. The result is set once
+    /// the core accepts the message.
+    pub(crate) queued: Option<watch::Receiver<Option<Accepted>>>,
+}
+
+impl Accepted {
+    /// Creates the result for a message whose commitment is not tracked.
+    pub(crate) const fn untracked(published: peerchannel_mesh::Published) -> Self {
+        Self { position: published.sequence, published, commitment: None, synced: None, queued: None }
+    }
+
+    /// Returns the result of the core accepting this message. If the message is still queued in the outbox,
+    /// waits until the core accepts it. Cancel safe.
+    pub(crate) async fn sent(&self) -> Result<Cow<'_, Self>, Left> {
+        let Some(mut queued) = self.queued.clone() else { return Ok(Cow::Borrowed(self)) };
+        let sent = queued.wait_for(Option::is_some).await.map_err(|_| Left)?.clone();
+        sent.map(Cow::Owned).ok_or(Left)
+    }
+}
+
+/// The position up to which this node's messages in a channel are committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Commitment {
+    pub(crate) through: Sequence,
+}

@@ -1,0 +1,114 @@
+//! The layers that one mesh is assembled from, as the driver and the handles share them.
+
+use std::sync::Arc;
+
+use peerchannel_runtime::HAS_FILES;
+
+use super::durable::outbox::{Outbox, PublishPath, Settler};
+use super::durable::{LocalStore, Receipts, serve};
+use super::host::{Host, Task};
+use super::sealing::{Keys, Sealing};
+use super::writes::KeyedWrites;
+use crate::net::{Builtin, Listeners};
+use crate::types::StoreId;
+
+/// The store, outbox, storage receipts, keyed writes and sealing of one mesh.
+///
+/// Locks are taken in the order settlement, core, outbox, then receipts or writer, and none across an await.
+pub(crate) struct Parts {
+    host: Arc<Host>,
+    store: Option<Arc<LocalStore>>,
+    /// The outbox, and what decides when sent messages leave it. `None` without a store.
+    outbox: Option<(Arc<Outbox>, Arc<Settler>)>,
+    path: PublishPath,
+    receipts: Arc<Receipts>,
+    writes: Arc<KeyedWrites>,
+    /// `None` unless the mesh has sealed channels.
+    sealing: Option<Arc<Sealing>>,
+}
+
+impl Parts {
+    pub(super) fn new(
+        host: Arc<Host>,
+        store: Option<LocalStore>,
+        outbox: Option<Arc<Outbox>>,
+        keys: Option<Arc<Keys>>,
+    ) -> Self {
+        let receipts = Arc::new(Receipts::default());
+        let path = PublishPath::new(host.clone(), outbox.clone());
+        Self {
+            store: store.map(Arc::new),
+            outbox: outbox.map(|outbox| {
+                (outbox.clone(), Arc::new(Settler::new(host.clone(), outbox, receipts.clone())))
+            }),
+            writes: Arc::new(KeyedWrites::new(host.clone(), path.clone())),
+            sealing: keys.map(|keys| Arc::new(Sealing::new(host.clone(), keys))),
+            host,
+            path,
+            receipts,
+        }
+    }
+
+    /// Returns the background tasks, which the driver spawns, and aborts when the node leaves the mesh.
+    pub(super) fn tasks(&self, listeners: &Listeners) -> Vec<Task> {
+        let host = &self.host;
+        let own_archive = host.archive().and(self.store()).map(|store| store.writer().clone());
+        let mut tasks: Vec<Task> = vec![
+            Box::pin(serve(host.clone(), self.store.clone(), listeners.accept_builtin(Builtin::Replay))),
+            Box::pin(self.receipts.clone().collect(host.clone(), own_archive)),
+            Box::pin(self.writes.clone().run()),
+        ];
+        if let Some(sealing) = &self.sealing {
+            tasks.extend(sealing.tasks(listeners.accept_builtin(Builtin::Keys)));
+        }
+        if HAS_FILES && let (Some(store), Some((outbox, settler))) = (&self.store, &self.outbox) {
+            tasks.push(Box::pin(outbox.clone().run(host.clone(), settler.clone())));
+            tasks.extend(store.tasks(host));
+        }
+        tasks
+    }
+
+    /// Closes the outbox and requests a final commit of all pending changes. Callers that still wait for a
+    /// queued message to be sent get an error.
+    pub(super) fn close(&self) {
+        if let (Some(store), Some((outbox, settler))) = (&self.store, &self.outbox) {
+            if self.host.knows_members() {
+                settler.finish();
+            }
+            outbox.close();
+            store.writer().close();
+        }
+    }
+
+    pub(crate) fn awaited_archives(&self) -> Vec<StoreId> {
+        self.outbox.as_ref().map(|(_, settler)| settler.awaited()).unwrap_or_default()
+    }
+
+    pub(crate) const fn host(&self) -> &Arc<Host> {
+        &self.host
+    }
+
+    pub(crate) fn store(&self) -> Option<&LocalStore> {
+        self.store.as_deref()
+    }
+
+    pub(crate) fn outbox(&self) -> Option<&Arc<Outbox>> {
+        self.outbox.as_ref().map(|(outbox, _)| outbox)
+    }
+
+    pub(crate) const fn path(&self) -> &PublishPath {
+        &self.path
+    }
+
+    pub(crate) const fn receipts(&self) -> &Arc<Receipts> {
+        &self.receipts
+    }
+
+    pub(crate) fn writes(&self) -> &KeyedWrites {
+        &self.writes
+    }
+
+    pub(crate) const fn sealing(&self) -> Option<&Arc<Sealing>> {
+        self.sealing.as_ref()
+    }
+}
