@@ -103,6 +103,22 @@ mod dispatch;
 
 mod net;
 
+mod host;
+
+mod replay;
+
+mod archive;
+
+mod outbox;
+
+mod values;
+
+mod sealing;
+
+mod requests;
+
+mod credentials;
+
 mod driver;
 
 mod api;
@@ -190,7 +206,7 @@ pub mod security {
     pub use peerchannel_wire::{Right, Rights, Ticket};
 
     pub use crate::api::{MemberInvitation, create_mesh, create_sealed_mesh};
-    pub use crate::driver::CertificateFiles;
+    pub use crate::credentials::CertificateFiles;
     pub use crate::types::{Ban, CertificateRefusal, Refusal, TicketRefusal};
 }
 

@@ -5,7 +5,8 @@ use peerchannel_wire::{CredentialKind, MeshName};
 use zeroize::Zeroizing;
 
 use super::member::MemberOption;
-use crate::driver::{CertificateFiles, CheckedChoice, Secret};
+use crate::credentials::CertificateFiles;
+use crate::driver::{CheckedChoice, Secret};
 use crate::platform::{Cache, KeyCache, blocking};
 use crate::types::{JoinError, StartError};
 

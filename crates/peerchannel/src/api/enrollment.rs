@@ -19,7 +19,8 @@ use tokio::task::JoinSet;
 
 use super::mesh::Mesh;
 use super::request::IncomingRequest;
-use crate::driver::{self, CheckedChoice, Command, Invitation, Plan};
+use crate::credentials::Invitation;
+use crate::driver::{self, CheckedChoice, Command, Plan};
 use crate::net::LocalNode;
 use crate::platform::unix_time;
 use crate::types::{Config, EnrollError, InviteMemberError, JoinError, Left, RequestError};

@@ -9,7 +9,9 @@ use peerchannel_security::{CredentialError, MemberCredential};
 use peerchannel_wire::{ChannelPattern, MemberName, MeshName, Ticket};
 
 use super::enrollment;
-use crate::driver::{CertificateSource, CheckedChoice, MemberSource, Plan, ResolverChoice};
+use crate::credentials::CertificateSource;
+use crate::driver::{CheckedChoice, Plan, ResolverChoice};
+use crate::host::MemberSource;
 use crate::net::LocalNode;
 use crate::platform::unix_time;
 use crate::types::{Error, JoinError, MemberFileError};

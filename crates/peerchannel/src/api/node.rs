@@ -11,7 +11,7 @@ use peerchannel_transport::{CongestionControl, DatagramSocket, Endpoint, Endpoin
 use peerchannel_wire::{Features, MEMBER_RELAY_ALPN, NodeId, is_dialable};
 
 use super::join::Join;
-use crate::driver::CertificateFiles;
+use crate::credentials::CertificateFiles;
 use crate::net::{LocalNode, NodeSetup, OwnListener, TlsFiles, WebSocketOptions};
 use crate::platform::{WallClock, blocking};
 use crate::types::{CertificateFileError, StartError};

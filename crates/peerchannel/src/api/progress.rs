@@ -8,7 +8,7 @@ use peerchannel_mesh::{History, IncompleteReason, Reader};
 use peerchannel_wire::{Channels, Cursor};
 
 use crate::dispatch::{Next, Prelude, QueueReceiver, Registers, Screening, Yielded};
-use crate::driver::report;
+use crate::replay::report;
 use crate::types::{Incoming, Incomplete, Message};
 
 /// The variants of a subscription with history.

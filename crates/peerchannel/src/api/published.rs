@@ -8,8 +8,10 @@ use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_wire::{Epoch, Sequence};
 use tokio::sync::mpsc;
 
-use crate::driver::{Accepted, Command, DriverHandle, KeyedWrite, Parts, ask};
+use crate::driver::{Command, DriverHandle, Parts, ask};
+use crate::host::Accepted;
 use crate::types::{CommitError, DeliveryError, Left, Reached, StoredError};
+use crate::values::KeyedWrite;
 
 /// The receipt for a message that this node has published.
 ///

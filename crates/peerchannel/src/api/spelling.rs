@@ -15,7 +15,8 @@ use peerchannel_wire::MeshId;
 use tokio::sync::watch;
 
 use super::mesh::Mesh;
-use crate::driver::{self, CertificateSource, CheckedChoice, Plan};
+use crate::credentials::CertificateSource;
+use crate::driver::{self, CheckedChoice, Plan};
 use crate::net::LocalNode;
 use crate::platform::blocking;
 use crate::types::{JoinError, StoreOptions};

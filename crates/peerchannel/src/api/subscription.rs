@@ -13,7 +13,8 @@ use peerchannel_wire::{Channels, Cursor, NameError};
 
 use super::progress::{Mode, Progress};
 use crate::dispatch::{QueueReceiver, Queued, RecentIds, Screening};
-use crate::driver::{Command, DriverHandle, Started, Unsealer};
+use crate::driver::{Command, DriverHandle, Started};
+use crate::sealing::Unsealer;
 use crate::types::{HistoryError, Incoming, IncomingDirect, Incomplete, MeshEvent, Message};
 
 /// Extra history that is requested for a start time, and then skipped. The driver takes an age, and measures

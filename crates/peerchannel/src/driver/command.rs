@@ -9,12 +9,10 @@ use peerchannel_security::StretchedPassword;
 use peerchannel_wire::{ChannelName, Channels, Diagnostics, MemberName, NodeId, Revocation, Sequence};
 use tokio::sync::{mpsc, oneshot};
 
-use super::certificate_files::Reloader;
-use super::host::Request;
-use super::invite::Invitation;
-use super::permissions::ExpulsionStore;
 use super::reachability::NetworkProbe;
+use crate::credentials::{ExpulsionStore, Invitation, Reloader};
 use crate::dispatch::{Prelude, QueueReceiver};
+use crate::host::Request;
 use crate::net::LocalNode;
 use crate::types::{
     Ban, DeliveryError, DirectError, ExpelError, Incoming, InviteError, Left, MeshSize, MeshStats, Reached,

@@ -6,10 +6,10 @@ use peerchannel_mesh::{DirectError, Node};
 use peerchannel_wire::{MemberName, MemberStatus, NodeId};
 use tokio::sync::Semaphore;
 
-use super::host::{Host, MeshInfo, SharedCore};
 use super::parts::Parts;
-use super::permissions::Env;
+use crate::credentials::Env;
 use crate::dispatch::Registry;
+use crate::host::{Host, MeshInfo, SharedCore};
 use crate::net::{Listeners, LocalNode, MeshEntry, PeerRoute, Reservation};
 
 /// Handles to the core, the node and the application's queues. None is replaced while the driver runs.

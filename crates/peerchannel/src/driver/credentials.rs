@@ -8,8 +8,8 @@ use peerchannel_security::{CertificateError, verify};
 use peerchannel_wire::{Epoch, MemberCertificate, MemberRecord};
 
 use super::access::PasswordChange;
-use super::certificates::Certificates;
 use super::context::Context;
+use crate::credentials::Certificates;
 
 /// The certificates of a mesh, and the progress of its password change.
 pub(super) struct Credentials {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use peerchannel_mesh::Node;
 use peerchannel_wire::Rights;
 
-use super::certificates::Certificates;
 use super::command::Command;
 use super::history::HistoryRequest;
-use super::host::Request;
 use super::{Driver, access};
+use crate::credentials::Certificates;
+use crate::host::Request;
 use crate::types::{CertificateRefusal, DirectError, ExpelError, MeshEvent};
 
 impl Driver {

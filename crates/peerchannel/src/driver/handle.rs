@@ -10,11 +10,11 @@ use peerchannel_wire::{ChannelName, Channels, MemberName, NodeId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::command::Command;
-use super::host::{Host, MeshInfo};
 use super::parts::Parts;
-use super::requester::Requester;
 use crate::dispatch::{QueueReceiver, Registry};
+use crate::host::{Host, MeshInfo};
 use crate::net::Listeners;
+use crate::requests::Requester;
 use crate::types::{HintLog, Incoming, Incomplete, Left};
 
 /// A counted reference to a driver, which stops when the last clone is dropped.

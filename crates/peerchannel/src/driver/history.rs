@@ -12,9 +12,9 @@ use peerchannel_wire::{Attributes, Channels};
 
 use super::command::Started;
 use super::context::Context;
-use super::replay::{Follower, Replay, ReplayStart, report};
 use super::tasks::Tasks;
 use crate::dispatch::{Beginning, Inlet, PreludeSender, Queued as _, prelude};
+use crate::replay::{Follower, Replay, ReplayStart, report};
 use crate::types::{Gap, Incoming, Message};
 
 /// The parameters of a subscription with history.

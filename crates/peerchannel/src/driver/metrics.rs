@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use metrics::{Counter, Gauge, Unit};
 use peerchannel_runtime::time::Instant;
 
-use super::host::MeshInfo;
+use crate::host::MeshInfo;
 use crate::types::{MeshStats, log_target};
 
 /// Maximum age of the metric values in the recorder: a third of Prometheus's default scrape interval.

@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use super::context::Context;
 use super::filter::FilterPanics;
-use super::host::{Disruptions, Readiness, Watches};
 use super::unanswered::UnreachableFilter;
+use crate::host::{Disruptions, Readiness, Watches};
 use crate::types::{
     Direct, Gap, Incoming, IncomingDirect, Incomplete, MeshEvent, MeshSize, Refusal, log_target,
 };

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use peerchannel_runtime::HAS_FILES;
 
-use super::durable::outbox::{Outbox, PublishPath, Settler};
-use super::durable::{LocalStore, Receipts, serve};
-use super::host::{Host, Task};
-use super::sealing::{Keys, Sealing};
-use super::writes::KeyedWrites;
+use crate::archive::{LocalStore, Receipts, serve};
+use crate::host::{Host, Task};
 use crate::net::{Builtin, Listeners};
+use crate::outbox::{Outbox, PublishPath, Settler};
+use crate::sealing::{Keys, Sealing};
 use crate::types::StoreId;
+use crate::values::KeyedWrites;
 
 /// The store, outbox, storage receipts, keyed writes and sealing of one mesh.
 ///

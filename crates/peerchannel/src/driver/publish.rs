@@ -10,7 +10,7 @@ use peerchannel_wire::{
     encode_datagram,
 };
 
-use super::host::{Accepted, MeshInfo, PUBLISHERS_MAX, PublishLane, PublishRequest, SharedCore, WhenBusy};
+use crate::host::{Accepted, MeshInfo, PUBLISHERS_MAX, PublishLane, PublishRequest, SharedCore, WhenBusy};
 use crate::types::PublishError;
 
 /// Generous upper bound on the encoding overhead of a volatile message, in bytes. If the key, the payload and

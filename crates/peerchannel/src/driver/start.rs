@@ -14,18 +14,13 @@ use tokio::sync::Semaphore;
 use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
+use super::Driver;
 use super::anchors::Anchors;
-use super::certificate_files::{Delegate, Loaded};
-use super::certificate_source::CertificateSource;
-use super::certificates::Certificates;
 use super::command::{Command, ask};
 use super::context::Context;
 use super::credentials::Credentials;
 use super::discovery::{CheckedChoice, Discovery, Local};
-use super::durable::LocalStore;
-use super::durable::outbox::Outbox;
 use super::handle::DriverHandle;
-use super::host::{Host, Journal, Mailbox, MeshInfo, SharedCore, Trust};
 use super::inbox::Inbox;
 use super::leave::Shutdown;
 use super::links::Links;
@@ -37,13 +32,16 @@ use super::publish::Publishing;
 use super::queues::Queues;
 use super::reachability::Reachability;
 use super::replies::PendingReplies;
-use super::sealing::{self, Keys};
 use super::subscriptions::Subscriptions;
 use super::tasks::Tasks;
-use super::{Driver, permissions};
+use crate::archive::LocalStore;
+use crate::credentials::{CertificateSource, Certificates, Delegate, Loaded, renew, serve_renewals};
 use crate::dispatch::{QueueLimits, Registry};
+use crate::host::{Host, Journal, Mailbox, MeshInfo, SharedCore, Trust};
 use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, diagnostics};
+use crate::outbox::Outbox;
 use crate::platform::{Clock, KeyCache, addresses, blocking, unix_time, wall_ms};
+use crate::sealing::{self, Keys};
 use crate::types::{Config, JoinError, StartError, StoreOptions, log_target};
 
 /// Maximum number of replays (reads of past messages) that this node runs against other members at once. Each
@@ -357,12 +355,8 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
             driver.tasks.spawn_background(expulsion_store.run(registry.clone()));
             if let Some(member) = info.member() {
                 let requests = listeners.accept_builtin(Builtin::Renewal);
-                driver.tasks.spawn_background(permissions::serve_renewals(member.clone(), requests));
-                driver.tasks.spawn_background(permissions::renew(
-                    driver.cx.host.clone(),
-                    member.clone(),
-                    reloader,
-                ));
+                driver.tasks.spawn_background(serve_renewals(member.clone(), requests));
+                driver.tasks.spawn_background(renew(driver.cx.host.clone(), member.clone(), reloader));
             }
         }
         for task in background {

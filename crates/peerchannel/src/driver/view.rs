@@ -6,17 +6,16 @@ use peerchannel_wire::{
     Channels, Diagnostics, MemberName, MemberRecord, RelayAddress, Rights, Sequence, StreamId,
 };
 
-use super::certificates::Certificates;
 use super::context::Context;
 use super::credentials::Credentials;
 use super::discovery::Discovery;
-use super::durable::LocalStore;
-use super::invite::{self, Invitation};
 use super::links::Links;
 use super::network::Network;
 use super::notifier::Notifier;
 use super::reachability::{NetworkProbe, first_addresses};
 use super::store_report;
+use crate::archive::LocalStore;
+use crate::credentials::{Certificates, Invitation, invite};
 use crate::types::{Ban, InviteError, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status, StoreId};
 
 /// Borrowed references to the driver state from which reports are built.

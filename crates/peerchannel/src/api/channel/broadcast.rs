@@ -8,7 +8,7 @@ use peerchannel_wire::{Attributes, ChannelName, Channels};
 
 use super::Channel;
 use crate::api::{Published, Sent, Subscription};
-use crate::driver::{Accepted, PublishLane, WhenBusy, cooperate};
+use crate::host::{Accepted, PublishLane, WhenBusy, cooperate};
 use crate::types::PublishError;
 
 /// Publishing and subscribing.

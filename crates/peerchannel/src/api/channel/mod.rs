@@ -14,7 +14,8 @@ use std::fmt;
 use peerchannel_wire::{ChannelName, Channels, NameError, Rights};
 
 pub use self::message::{DUE_HEADER, Publish};
-use crate::driver::{DriverHandle, Sealers};
+use crate::driver::DriverHandle;
+use crate::sealing::Sealers;
 
 /// A named topic inside a mesh. Cheap to clone; counts as a handle of the mesh.
 ///

@@ -8,7 +8,8 @@ use crate::api::member::Member;
 use crate::api::mesh::Mesh;
 use crate::api::resolvers::{self, Spelling};
 use crate::api::{role, spelling};
-use crate::driver::{self, CertificateSource, CheckedChoice};
+use crate::credentials::CertificateSource;
+use crate::driver::{self, CheckedChoice};
 use crate::types::JoinError;
 
 pub(super) async fn start(mut join: Join) -> Result<Mesh, JoinError> {

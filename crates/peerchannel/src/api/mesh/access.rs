@@ -7,7 +7,8 @@ use peerchannel_security::Password;
 use peerchannel_wire::{CredentialKind, NodeId, Revocation, Ticket};
 
 use super::Mesh;
-use crate::driver::{self, Command, Invitation};
+use crate::credentials::Invitation;
+use crate::driver::{self, Command};
 use crate::platform::blocking;
 use crate::types::{Ban, BanError, ChangePasswordError, InviteError, Left, ReloadError, RevokeError};
 

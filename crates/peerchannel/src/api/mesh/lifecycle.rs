@@ -8,7 +8,8 @@ use peerchannel_wire::Ticket;
 
 use super::Mesh;
 use crate::api::Join;
-use crate::driver::{Command, MemberSource};
+use crate::driver::Command;
+use crate::host::MemberSource;
 use crate::types::{LeaveError, Left};
 
 /// How long leaving waits for the renewal of a certificate. It allows for a dial and a few round trips.

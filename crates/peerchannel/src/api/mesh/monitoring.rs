@@ -5,7 +5,9 @@ use peerchannel_wire::{Channels, NodeId};
 
 use super::Mesh;
 use crate::api::Inspector;
-use crate::driver::{Command, LocalStore, purged};
+use crate::archive::LocalStore;
+use crate::driver::Command;
+use crate::replay::purged;
 use crate::types::{Gap, Left, MeshStats, NetworkReport, Status};
 
 /// The message store and diagnostics.

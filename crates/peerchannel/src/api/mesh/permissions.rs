@@ -5,7 +5,8 @@ use peerchannel_wire::{ChannelPattern, MemberName, NodeId, Rights};
 
 use super::Mesh;
 use crate::api::MemberInvitation;
-use crate::driver::{Command, MemberSource};
+use crate::driver::Command;
+use crate::host::MemberSource;
 use crate::types::{ExpelError, InviteMemberError, Left};
 
 /// Permissions, in a mesh with certificates.

@@ -12,8 +12,8 @@ use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_wire::{ChannelName, NodeId};
 
 use super::{Reply, RequestFuture, RequestSpec};
-use crate::driver::Workers;
 use crate::net::exchange::{Delivery, Lane, Unserved};
+use crate::requests::Workers;
 use crate::types::{RequestError, log_target};
 
 /// How long a request waits for a session to its worker before it tries another (a guess). A probe, which has

@@ -1,0 +1,278 @@
+//! The store's write queue, which implements group commit. All changes submitted during one disk sync are
+//! written together by the next.
+//!
+//! Batches that no caller is waiting for are buffered until the next periodic commit by the
+//! [`Committer`](super::committer::Committer). This avoids most writes to flash storage.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use peerchannel_store::{Changes, Store, StoreError};
+use peerchannel_wire::{Listed, LoggedBatch, PublisherRecord, Sequence, StreamId};
+use tokio::sync::{Notify, broadcast, watch};
+
+use super::demands::Demands;
+use crate::dispatch::Registry;
+use crate::host::{Promise, Receipt};
+use crate::platform::blocking_if;
+
+/// Number of buffered bytes above which a commit starts immediately. At this size a sync costs little
+/// compared with writing the data, so waiting would gain nothing.
+const GROUP_BYTES_MAX: usize = 256 << 10;
+
+/// Number of unwritten bytes above which the store applies backpressure to publishers, as a slow subscriber
+/// does. It is about the data of a few syncs (a guess).
+const BEHIND_BYTES: usize = 8 << 20;
+
+/// Number of unwritten bytes above which new batches are dropped, to be fetched again later. It equals the
+/// default retention size.
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+
+/// Capacity of the channel that announces commits to the tasks that issue receipts. A task that falls further
+/// behind reads the current state from the store instead.
+const COMMITS_MAX: usize = 64;
+
+/// Distinguishes batches that arrived soon after they were published from those that arrived much later.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Recency {
+    Live,
+    /// The batch arrived through repair, long after it was published.
+    Late,
+}
+
+/// The write queue of a store.
+pub(crate) struct Writer {
+    store: Arc<Store>,
+    state: Mutex<State>,
+    wake: Notify,
+    commits: broadcast::Sender<Commit>,
+    failing: watch::Sender<bool>,
+    demands: Arc<Demands>,
+}
+
+/// The streams that a commit changed, or why it failed.
+pub(super) type Commit = Result<Arc<[Listed]>, StoreError>;
+
+#[derive(Default)]
+struct State {
+    changes: Changes,
+    outcome: Promise,
+    promises: Vec<Promise>,
+    /// `waiting` holds the total size and the stream positions of the core's batches that are queued for the
+    /// next commit. `writing` holds the same for the commit in progress.
+    waiting: Load,
+    writing: Load,
+    /// For each stream, the number of [`Watchlist`]s that contain it. Batches of these streams are committed
+    /// without delay.
+    watchers: HashMap<StreamId, usize>,
+    closed: bool,
+}
+
+#[derive(Default)]
+struct Load {
+    bytes: usize,
+    /// For each stream, the sequence number just before its first unwritten message.
+    positions: HashMap<StreamId, Sequence>,
+}
+
+impl State {
+    const fn is_behind(&self) -> bool {
+        self.waiting.bytes + self.writing.bytes > BEHIND_BYTES
+    }
+}
+
+/// The changes to write in one commit, and the senders to notify of its outcome.
+pub(super) struct Group {
+    pub(super) changes: Arc<Changes>,
+    pub(super) is_last: bool,
+    promises: Vec<Promise>,
+}
+
+/// A set of streams for which a publisher awaits receipts. Until the set is dropped, the writer commits
+/// batches of these streams without delay.
+pub(super) struct Watchlist<'a> {
+    writer: &'a Writer,
+    streams: HashSet<StreamId>,
+}
+
+impl Watchlist<'_> {
+    pub(super) fn insert(&mut self, stream: &StreamId) {
+        if self.streams.insert(stream.clone()) {
+            let mut state = self.writer.lock();
+            *state.watchers.entry(stream.clone()).or_default() += 1;
+            if state.waiting.positions.contains_key(stream) {
+                self.writer.wake.notify_one();
+            }
+        }
+    }
+
+    pub(super) const fn streams(&self) -> &HashSet<StreamId> {
+        &self.streams
+    }
+}
+
+impl Drop for Watchlist<'_> {
+    fn drop(&mut self) {
+        let watchers = &mut self.writer.lock().watchers;
+        for stream in self.streams.drain() {
+            if let Some(count @ 2..) = watchers.remove(&stream) {
+                watchers.insert(stream, count - 1);
+            }
+        }
+    }
+}
+
+impl Writer {
+    pub(super) fn new(store: Arc<Store>, demands: Arc<Demands>) -> Self {
+        let commits = broadcast::Sender::new(COMMITS_MAX);
+        Self {
+            store,
+            state: Mutex::default(),
+            wake: Notify::new(),
+            commits,
+            failing: watch::Sender::new(false),
+            demands,
+        }
+    }
+
+    /// Adds changes to the next commit. The caller must bound how much it submits before awaiting a receipt.
+    pub(crate) fn submit(&self, change: impl FnOnce(&mut Changes)) -> Receipt {
+        self.submit_promised(|changes, _| change(changes))
+    }
+
+    /// Adds changes to the next commit, and returns a receipt for it. The closure `change` may also add
+    /// promises created earlier. The same commit then resolves those promises.
+    pub(crate) fn submit_promised(&self, change: impl FnOnce(&mut Changes, &mut Vec<Promise>)) -> Receipt {
+        let state = &mut *self.lock();
+        if state.closed {
+            return Promise::default().receipt();
+        }
+        change(&mut state.changes, &mut state.promises);
+        self.wake.notify_one();
+        state.outcome.receipt()
+    }
+
+    /// Queues a batch that the core has received or published for writing to the archive. If the queue is
+    /// full, the batch is dropped and fetched again later.
+    pub(super) fn append_retained(
+        &self,
+        logged: LoggedBatch,
+        recency: Recency,
+        publisher: Option<PublisherRecord>,
+        registry: &Registry,
+    ) {
+        let mut state = self.lock();
+        if state.waiting.bytes + state.writing.bytes > QUEUE_BYTES_MAX {
+            return self.demands.note_missed();
+        }
+        let (was_behind, streams) = (state.is_behind(), state.waiting.positions.len());
+        let before = logged.batch.first().previous();
+        let position = state.waiting.positions.entry(logged.stream.clone()).or_insert(before);
+        *position = before.min(*position);
+        state.waiting.bytes += logged.batch.memory_bytes();
+        if state.is_behind() && (!was_behind || state.waiting.positions.len() > streams) {
+            registry.request_catch_up();
+        }
+        if state.waiting.bytes > GROUP_BYTES_MAX || state.watchers.contains_key(&logged.stream) {
+            self.wake.notify_one();
+        }
+        match recency {
+            Recency::Live => {
+                state.changes.append_live(LoggedBatch { stored_ms: registry.clock().now_ms(), ..logged });
+            }
+            Recency::Late => state.changes.append(logged),
+        }
+        publisher.into_iter().for_each(|publisher| state.changes.describe(publisher));
+    }
+
+    /// Returns the streams that have batches waiting to be written to the store. Each value is the sequence
+    /// number just before the stream's first unwritten message.
+    ///
+    /// The map is empty unless the write queue is so long that publishers must be slowed down.
+    pub(crate) fn behind(&self) -> HashMap<StreamId, Sequence> {
+        let state = self.lock();
+        // Positions in `writing` are earlier, so they come last and overwrite those in `waiting`.
+        let positions = state.waiting.positions.iter().chain(&state.writing.positions);
+        positions.take_while(|_| state.is_behind()).map(|(stream, at)| (stream.clone(), *at)).collect()
+    }
+
+    /// Runs a store operation without blocking the async executor.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let store = self.store.clone();
+        let result = blocking_if(store.may_block(), move || read(&store)).await;
+        result.unwrap_or_else(|error| {
+            Err(StoreError::Io { path: self.store.path().to_owned(), detail: error.to_string() })
+        })
+    }
+
+    pub(super) fn commits(&self) -> broadcast::Receiver<Commit> {
+        self.commits.subscribe()
+    }
+
+    /// Returns a watch channel that is `true` while the most recent commit has failed.
+    pub(crate) fn failing(&self) -> watch::Receiver<bool> {
+        self.failing.subscribe()
+    }
+
+    pub(super) const fn store(&self) -> &Arc<Store> {
+        &self.store
+    }
+
+    pub(crate) fn close(&self) {
+        self.lock().closed = true;
+        self.wake.notify_one();
+    }
+
+    pub(super) fn watchlist(&self) -> Watchlist<'_> {
+        Watchlist { writer: self, streams: HashSet::new() }
+    }
+
+    /// Commits the buffered batches now, instead of at the next periodic commit. Cancel safe.
+    pub(super) async fn flush(&self) {
+        if self.lock().waiting.bytes > 0 {
+            // A failure is reported as an event, and the batches are fetched again.
+            let _ = self.submit(|_| {}).synced().await;
+        }
+    }
+
+    /// Waits until a commit is requested. Cancel safe.
+    pub(super) async fn requested(&self) {
+        self.wake.notified().await;
+    }
+
+    pub(super) fn begin_commit(&self) -> Group {
+        let mut state = self.lock();
+        state.writing = std::mem::take(&mut state.waiting);
+        let mut promises = std::mem::take(&mut state.promises);
+        promises.push(std::mem::take(&mut state.outcome));
+        Group { changes: Arc::new(std::mem::take(&mut state.changes)), is_last: state.closed, promises }
+    }
+
+    pub(super) fn end_commit(&self, group: Group, commit: Commit, registry: &Registry) {
+        let mut state = self.lock();
+        let was_behind = state.is_behind();
+        state.writing = Load::default();
+        if commit.is_err() {
+            state.changes.carry_over(&group.changes);
+        }
+        drop(state);
+        if was_behind {
+            registry.request_catch_up();
+        }
+        let outcome = commit.clone().map(drop);
+        self.failing.send_if_modified(|failing| std::mem::replace(failing, outcome.is_err()) != *failing);
+        if !commit.as_ref().is_ok_and(|streams| streams.is_empty()) {
+            let _ = self.commits.send(commit);
+        }
+        for promise in group.promises {
+            promise.resolve(outcome.clone());
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,128 @@
+//! Verification of replayed batches. They get the same checks as live batches in the core: signature,
+//! certificate, filters and bans.
+
+use std::collections::HashMap;
+
+use peerchannel_mesh::Verdict;
+use peerchannel_security::verify;
+use peerchannel_wire::{Channels, LoggedBatch, MemberName, NodeId, PublisherRecord};
+
+use super::session::SessionError;
+use super::source::Source;
+use crate::host::{Host, Trustworthiness};
+
+/// Maximum number of publisher records in the `Verifier`'s `current` map. When that map is full, it replaces
+/// the `previous` map, whose records are evicted.
+///
+/// This never evicts a record that is still needed. A source sends its reply in pages, and repeats the
+/// publishers' records in each page. One page has fewer publishers than this limit.
+const GENERATION_MAX: usize = 4096;
+
+/// Verifies the batches of one replay, and caches their publishers' records.
+#[derive(Default)]
+pub(crate) struct Verifier {
+    current: HashMap<NodeId, (PublisherRecord, Trustworthiness)>,
+    previous: HashMap<NodeId, (PublisherRecord, Trustworthiness)>,
+    /// Whether a batch without a publisher record is accepted on its signature alone.
+    accepts_departed: bool,
+}
+
+/// The result of checking a batch that proved authentic.
+pub(crate) struct Checked {
+    pub(crate) publisher: Option<PublisherRecord>,
+    /// The filter's verdict for each message, or `None` if all pass.
+    pub(crate) verdicts: Option<Vec<Verdict>>,
+    /// Whether the publisher lacks a certificate that this node accepts.
+    pub(crate) uncertified: bool,
+    /// Whether it is uncertified only because of its source, so that an archive's copy would be accepted.
+    pub(super) needs_archive: bool,
+}
+
+impl Checked {
+    /// Returns whether this node may retain and serve the whole batch.
+    pub(super) fn propagates(&self) -> bool {
+        !self.uncertified && self.verdicts.iter().flatten().all(|verdict| verdict.propagates())
+    }
+
+    pub(crate) fn name(&self) -> MemberName {
+        self.publisher.as_ref().map(|publisher| publisher.record.facts().name.clone()).unwrap_or_default()
+    }
+}
+
+impl Verifier {
+    /// Creates a verifier for a subscription's history.
+    ///
+    /// Only archives store the records of publishers that have left. If the mesh has no archive and the
+    /// subscription is to a single channel, the verifier therefore accepts batches without a publisher
+    /// record. The core does the same (docs/protocol.md section 2.6).
+    pub(super) fn for_history(host: &Host, channels: &Channels) -> Self {
+        Self {
+            accepts_departed: channels.name().is_some() && !host.knows_archive(&Channels::All),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn learn(&mut self, host: &Host, publisher: PublisherRecord) -> Result<(), SessionError> {
+        let (record, node) = (&publisher.record, publisher.record.facts().node);
+        let known = self
+            .get(node)
+            .filter(|(known, trust)| *trust != Trustworthiness::Untrusted && known.record == *record)
+            .cloned();
+        let entry = match known {
+            Some(known) => known,
+            None if verify(&node, record.transcript(&host.info().mesh()).as_bytes(), record.signature()) => {
+                let trust = host.trust().check(&host.info().mesh(), &publisher);
+                (publisher, trust)
+            }
+            None => return Err(SessionError::Violation("a member record with a bad signature")),
+        };
+        if self.current.len() >= GENERATION_MAX {
+            self.previous = std::mem::take(&mut self.current);
+        }
+        self.current.insert(node, entry);
+        Ok(())
+    }
+
+    pub(crate) fn check(
+        &self,
+        host: &Host,
+        source: Source,
+        logged: &LoggedBatch,
+    ) -> Result<Checked, SessionError> {
+        let LoggedBatch { stream, batch, .. } = logged;
+        let signed = |signature| {
+            verify(&stream.origin, batch.transcript(&host.info().mesh(), stream).as_bytes(), signature)
+        };
+        if host.config().origin_auth && !batch.signature().is_some_and(signed) {
+            return Err(SessionError::Violation("a batch with a bad signature"));
+        }
+        let supplied = self.get(stream.origin);
+        let is_expelled = supplied.is_some_and(|(_, trust)| *trust == Trustworthiness::Expelled);
+        let needs_archive = is_expelled && source.is_neighbor();
+        let replayed = supplied.filter(|(_, trust)| *trust != Trustworthiness::Untrusted && !needs_archive);
+        let known = if supplied.is_none() { host.members().record_of(stream.origin) } else { None };
+        let publisher = replayed.map(|(publisher, _)| publisher.clone()).or(known);
+        let is_forbidden =
+            publisher.as_ref().is_some_and(|it| !it.record.rights().may_publish(&stream.channel));
+        if is_forbidden && source.is_neighbor() {
+            return Err(SessionError::Violation("a batch that its publisher has no right to"));
+        }
+        let publisher = publisher.filter(|_| !is_forbidden);
+        // With partial member tables, no record is required, as for live messages in the core.
+        let needs_record = host.trust().requires_certificates()
+            && ((!self.accepts_departed && host.members().are_complete())
+                || supplied.is_some()
+                || host.trust().has_restricted());
+        let uncertified = needs_record && publisher.is_none();
+        let verdicts = host.memory()?.verdicts(logged, supplied.map(|(_, trust)| *trust));
+        if let Some(publisher) = publisher.as_ref().filter(|_| host.trust().has_restricted()) {
+            // This node may retain the batch, and must then be able to serve the record. Its reader may ask for the rights.
+            host.trust().former_records().insert(publisher.clone());
+        }
+        Ok(Checked { publisher, verdicts, uncertified, needs_archive })
+    }
+
+    fn get(&self, node: NodeId) -> Option<&(PublisherRecord, Trustworthiness)> {
+        self.current.get(&node).or_else(|| self.previous.get(&node))
+    }
+}

@@ -1,0 +1,241 @@
+//! The search for the key of a message that this member's own secrets do not open.
+//!
+//! That happens while a generation is still on its way, and for messages that were sealed to a wider pattern before
+//! this member was invited. A lookup asks the other readers, and wakes its subscription when anything has changed.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::Waker;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_runtime::time::{sleep, timeout};
+use peerchannel_wire::{ChannelName, Envelope, NodeId};
+use rand::seq::SliceRandom as _;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::task::JoinSet;
+use tracing::Instrument as _;
+use zeroize::Zeroizing;
+
+use super::keys::{Keys, lock};
+use super::replicas::Replicas;
+use super::session;
+use crate::host::Host;
+
+/// Maximum number of lookups that await their start.
+const QUEUED_MAX: usize = 4096;
+
+/// Maximum number of requests in progress, and of members that one round asks.
+const REQUESTS_MAX: usize = 4;
+
+/// How long a lookup waits for a generation that this node lacks before it asks. Its neighbors usually send it.
+const GENERATION_WAIT: Duration = Duration::from_millis(250);
+
+/// The bounds of the interval between rounds, which doubles.
+const INTERVAL_MIN: Duration = Duration::from_millis(500);
+const INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// Identifies a message key. A publisher can copy another's envelope, so its key counts only for its own messages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Wanted {
+    pub(super) publisher: NodeId,
+    pub(super) channel: ChannelName,
+    /// Encoded.
+    pub(super) envelope: Bytes,
+}
+
+/// How long a lookup has lasted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Age {
+    #[default]
+    New,
+    /// 3 s: the subscription reports that it waits.
+    Slow,
+    /// 10 s: a subscription that may lose messages gives up.
+    Overdue,
+    /// 60 s: any subscription gives up if there is no hope.
+    Stale,
+}
+
+/// The state of a lookup.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The candidates that a member has sent.
+    pub(super) keys: Vec<Zeroizing<[u8; 32]>>,
+    pub(super) age: Age,
+    /// Whether a member with all rights gave a final answer in the last round, so that no other would know better.
+    pub(super) is_authoritative: bool,
+    /// Whether the lookup has stopped, because this node has left the mesh.
+    pub(super) has_ended: bool,
+}
+
+type Shared = Arc<Mutex<(Progress, Option<Waker>)>>;
+
+/// A subscription's handle of a lookup, which ends when this is dropped.
+pub(super) struct Lookup {
+    shared: Shared,
+    _wanted: oneshot::Receiver<()>,
+}
+
+impl Lookup {
+    /// Registers a waker for the next change. Call it before trying the keyring, so that no change is missed.
+    pub(super) fn register(&self, waker: &Waker) {
+        lock(&self.shared).1 = Some(waker.clone());
+    }
+
+    /// Returns the state, and takes the keys out of it.
+    pub(super) fn take(&self) -> Progress {
+        let progress = &mut lock(&self.shared).0;
+        Progress { keys: std::mem::take(&mut progress.keys), ..*progress }
+    }
+}
+
+/// The task's side of a lookup.
+struct Search {
+    wanted: Wanted,
+    is_generation_known: bool,
+    shared: Shared,
+}
+
+impl Search {
+    fn update(&self, change: impl FnOnce(&mut Progress)) {
+        let mut shared = lock(&self.shared);
+        change(&mut shared.0);
+        let waker = shared.1.take();
+        drop(shared);
+        waker.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Drop for Search {
+    fn drop(&mut self) {
+        self.update(|progress| progress.has_ended = true);
+    }
+}
+
+type Queued = (Search, oneshot::Sender<()>);
+
+/// The lookups of one mesh.
+pub(super) struct Lookups {
+    host: Arc<Host>,
+    keys: Arc<Keys>,
+    replicas: Arc<Replicas>,
+    queue: mpsc::Sender<Queued>,
+    /// Taken by [`run`](Self::run).
+    queued: Mutex<Option<mpsc::Receiver<Queued>>>,
+    turns: Semaphore,
+    /// The member that last had a key, and probably has the next one.
+    holder: Mutex<Option<NodeId>>,
+    requests: AtomicU64,
+}
+
+impl Lookups {
+    pub(super) fn new(host: Arc<Host>, keys: Arc<Keys>, replicas: Arc<Replicas>) -> Self {
+        let ((queue, queued), (holder, requests)) = (mpsc::channel(QUEUED_MAX), Default::default());
+        let (queued, turns) = (Mutex::new(Some(queued)), Semaphore::new(REQUESTS_MAX));
+        Self { host, keys, replicas, queue, queued, turns, holder, requests }
+    }
+
+    /// Starts to search for the key in an envelope. Returns `None` while too many await their start. Needs no runtime
+    /// context.
+    pub(super) fn start(&self, wanted: Wanted, is_generation_known: bool) -> Option<Lookup> {
+        let (shared, (sender, receiver)) = (Shared::default(), oneshot::channel());
+        // If the queue is closed, the search is dropped and so reports its end.
+        match self.queue.try_send((Search { wanted, is_generation_known, shared: shared.clone() }, sender)) {
+            Err(mpsc::error::TrySendError::Full(_)) => None,
+            _ => Some(Lookup { shared, _wanted: receiver }),
+        }
+    }
+
+    pub(super) fn requests(&self) -> u64 {
+        self.requests.load(Ordering::Relaxed)
+    }
+
+    /// Runs the lookups until the node leaves the mesh.
+    pub(super) async fn run(self: Arc<Self>) {
+        let (Some(mut queued), mut tasks) = (lock(&self.queued).take(), JoinSet::new()) else { return };
+        while let Some((search, mut wanted)) = queued.recv().await {
+            while tasks.try_join_next().is_some() {}
+            let lookups = self.clone();
+            let search = async move {
+                let work = async { tokio::join!(lookups.ask(&search), lookups.watch(&search), age(&search)) };
+                tokio::select! {
+                    () = wanted.closed() => {}
+                    _ = work => {}
+                }
+            };
+            tasks.spawn(search.in_current_span());
+        }
+    }
+
+    async fn watch(&self, search: &Search) {
+        let mut revisions = self.keys.revisions();
+        // The keyring may have changed since the subscription tried it.
+        revisions.mark_changed();
+        while revisions.changed().await.is_ok() {
+            search.update(|_| {});
+        }
+    }
+
+    async fn ask(&self, search: &Search) {
+        if !search.is_generation_known {
+            sleep(GENERATION_WAIT).await;
+        }
+        let (mut peers, mut interval, mut first) =
+            (self.host.watches().peers(), INTERVAL_MIN, *lock(&self.holder));
+        loop {
+            peers.mark_unchanged();
+            let mut is_authoritative = self.is_authority(&search.wanted);
+            for (member, is_unrestricted) in self.holders(search, first.take()) {
+                let _turn = self.turns.acquire().await;
+                self.requests.fetch_add(1, Ordering::Relaxed);
+                let Ok(Some(keys)) = session::request(&self.host, member, &search.wanted).await else {
+                    continue;
+                };
+                is_authoritative |= is_unrestricted;
+                if !keys.is_empty() {
+                    *lock(&self.holder) = Some(member);
+                    search.update(|progress| progress.keys = keys);
+                    break;
+                }
+            }
+            search.update(|progress| progress.is_authoritative = is_authoritative);
+            sleep(INTERVAL_MIN).await;
+            let _ = timeout(interval - INTERVAL_MIN, peers.changed()).await;
+            interval = INTERVAL_MAX.min(2 * interval);
+        }
+    }
+
+    /// Returns whether this node has all rights, and would have the key if any other member did.
+    fn is_authority(&self, Wanted { channel, envelope, .. }: &Wanted) -> bool {
+        let has_all_grants = |it: Envelope| !self.keys.with(|keyring, _| keyring.awaits_grant(&it));
+        !self.host.info().rights().is_restricted()
+            && self.host.is_online()
+            && self.replicas.has_reconciled()
+            && Envelope::decode(envelope, channel).is_some_and(has_all_grants)
+    }
+
+    /// Returns some live members that may have the key, and whether each has all rights. `first` and one with all
+    /// rights lead.
+    fn holders(&self, search: &Search, first: Option<NodeId>) -> Vec<(NodeId, bool)> {
+        let mut holders = self.host.members().select_alive(|record| {
+            let node = record.facts().node;
+            let may_have =
+                node == search.wanted.publisher || record.rights().may_read(&search.wanted.channel);
+            let may_answer = node != self.host.info().node() && !record.facts().suspended;
+            (may_have && may_answer).then(|| (node, !record.rights().is_restricted()))
+        });
+        holders.shuffle(&mut rand::rng());
+        let authority = holders.iter().find(|(_, is_unrestricted)| *is_unrestricted).map(|(node, _)| *node);
+        holders.sort_by_key(|(node, _)| (Some(*node) != first, Some(*node) != authority));
+        holders.truncate(REQUESTS_MAX);
+        holders
+    }
+}
+
+async fn age(search: &Search) {
+    for (seconds, age) in [(3, Age::Slow), (7, Age::Overdue), (50, Age::Stale)] {
+        sleep(Duration::from_secs(seconds)).await;
+        search.update(|progress| progress.age = age);
+    }
+}

@@ -1,0 +1,203 @@
+//! The task that checks whether a value written earlier supersedes one of this node's writes of a key, and if
+//! so republishes the write.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_mesh::Unsent;
+use peerchannel_runtime::time::{Instant, sleep, sleep_until, timeout};
+use peerchannel_store::ValueKey;
+use peerchannel_wire::ChannelName;
+use tokio::task::JoinSet;
+use tracing::Instrument as _;
+
+use super::KeyedWrites;
+use super::rivals::{Claim, find};
+use super::slot::{Checked, Slot, Verdict, Write};
+use crate::host::{Accepted, Host, PublishLane, WhenBusy};
+use crate::replay::ANSWER_WAIT;
+use crate::types::{Left, PublishError};
+
+/// Maximum number of channels whose writes are checked for conflicting values at once. Each check opens
+/// sessions to other members. At this limit, the checks use a quarter of the sessions that a member accepts
+/// from one node.
+const CHECKS_MAX: usize = 4;
+
+/// Delay before retrying a failed check for conflicting values. Writes that no caller is waiting for are
+/// polled at the same interval (a guess).
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Payload size in bytes above which this node avoids downloading its own write when it checks for
+/// conflicting values.
+///
+/// For a larger write, the node requests only values with later timestamps. This requires that it had fetched
+/// the channel's latest timestamps before writing (see `ValueClock`).
+const ECHO_BYTES_MAX: usize = 64 << 10;
+
+/// A snapshot of a write, taken when the check for conflicting values begins.
+struct Subject {
+    key: ValueKey,
+    slot: Arc<Slot>,
+    number: u64,
+    message: Accepted,
+    is_trusted: bool,
+}
+
+impl KeyedWrites {
+    /// Checks writes for conflicting values whenever a channel is due, until the node leaves the mesh.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let (mut tasks, mut busy) = (JoinSet::new(), HashMap::<_, ChannelName>::new());
+        let (mut readiness, mut next_poll) = (self.host.watches().readiness(), Instant::now());
+        loop {
+            while busy.len() < CHECKS_MAX {
+                let due = self.lock().take_due(|channel| busy.values().any(|other| other == channel));
+                let Some((channel, archives)) = due else { break };
+                let check = self.clone().check_paced(channel.clone(), archives);
+                busy.insert(tasks.spawn(check.in_current_span()).id(), channel);
+            }
+            let polls = readiness.borrow_and_update().online && self.lock().has_pinned();
+            tokio::select! {
+                biased;
+                Some(ended) = tasks.join_next_with_id() => {
+                    busy.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+                    self.checks.send_replace(());
+                }
+                () = sleep_until(next_poll), if polls => {
+                    self.lock().demand_pinned();
+                    next_poll = Instant::now() + RECHECK_INTERVAL;
+                }
+                () = self.wanted.notified() => {}
+                changed = readiness.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    async fn check_paced(self: Arc<Self>, channel: ChannelName, archives_min: usize) {
+        if !matches!(self.check(&channel, archives_min).await, Ok(true)) {
+            self.checks.send_replace(());
+            sleep(RECHECK_INTERVAL).await;
+        }
+    }
+
+    /// Asks archives and neighbors whether other values supersede this node's unconfirmed writes in
+    /// `channel`, and republishes writes where needed. Returns whether enough sources answered.
+    async fn check(&self, channel: &ChannelName, archives_min: usize) -> Result<bool, PublishError> {
+        let host = &self.host;
+        if host.is_online() {
+            let _ = timeout(ANSWER_WAIT, host.settled()).await;
+        }
+        let (subjects, claims) = self.open_writes(channel, archives_min)?;
+        if subjects.is_empty() {
+            return Ok(true);
+        }
+        let mut findings = find(host, channel, claims, archives_min).await;
+        let is_answered = findings.answers > 0 || host.members().has_legacy_neighbor();
+        for subject in subjects.into_iter().filter(|subject| is_answered || subject.is_trusted) {
+            let verdict =
+                subject.slot.lock().evaluate(subject.number, findings.rivals.remove(&subject.key.1));
+            let message = match verdict {
+                Verdict::Stands => Some(subject.message.clone()),
+                Verdict::Republish => self.republish(host, &subject).await?,
+                Verdict::Undecided => None,
+            };
+            let (mut table, mut slot) = (self.lock(), subject.slot.lock());
+            let is_provisional =
+                !subject.is_trusted && !findings.has_remote && !host.members().has_legacy_neighbor();
+            let is_met = message.is_some() && findings.archives >= archives_min;
+            if let Some(message) = message {
+                slot.checked = Some(Checked {
+                    through: subject.number,
+                    archives: findings.archives,
+                    message,
+                    is_provisional,
+                });
+            }
+            if let Some(latest) = slot.latest.as_mut().filter(|latest| latest.number == subject.number) {
+                // Once a write is confirmed, a later ambiguous rival must not cause it to be republished.
+                latest.is_awaited &= !is_met;
+                slot.is_demanded &= !is_met;
+                if !is_provisional {
+                    table.unpin(&subject.key);
+                }
+            }
+        }
+        // `publish_now` cannot wait for the value clock, so refresh the clock for its later writes.
+        self.clock.refresh(host, channel)?;
+        Ok(is_answered && findings.archives >= archives_min)
+    }
+
+    /// Returns this node's writes in `channel` that must be checked for conflicting values, at most one per
+    /// key.
+    ///
+    /// A write that was already checked is included if a caller is waiting for it and fewer than
+    /// `archives_min` archives answered that check.
+    fn open_writes(
+        &self,
+        channel: &ChannelName,
+        archives_min: usize,
+    ) -> Result<(Vec<Subject>, BTreeMap<Bytes, Claim>), Left> {
+        let slots = self.lock().slots_of(channel);
+        let (mut subjects, mut claims) = (Vec::new(), BTreeMap::new());
+        for (key, slot) in slots {
+            let mut state = slot.lock();
+            let Some(number) = state.latest.as_ref().map(|write| write.number) else { continue };
+            let is_open = state.check_of(number, 0).is_none_or(|checked| {
+                (state.is_demanded && checked.archives < archives_min)
+                    || (checked.is_provisional && self.host.is_online())
+            });
+            let Some(write) = state.latest.as_mut().filter(|_| is_open) else { continue };
+            claims.insert(key.clone(), claim(&self.host, write)?);
+            let (message, is_trusted) = (write.accepted.clone(), write.is_trusted());
+            drop(state);
+            subjects.push(Subject { key: (channel.clone(), key), slot, number, message, is_trusted });
+        }
+        Ok((subjects, claims))
+    }
+
+    /// Publishes a write again, with a later timestamp than the value that superseded it. Returns the message
+    /// that now carries the write, or `None` if the application has written the key again.
+    async fn republish(&self, host: &Host, subject: &Subject) -> Result<Option<Accepted>, PublishError> {
+        let _order = subject.slot.order.write().await;
+        let Unsent { payload, attributes, .. } = {
+            let state = subject.slot.lock();
+            match state.latest.as_ref().filter(|write| write.number == subject.number) {
+                None => return Ok(None),
+                // A later write was cancelled, but may have been accepted and must not be overwritten.
+                Some(write) if state.begun > write.number => return Ok(Some(write.accepted.clone())),
+                Some(write) => write.message.clone(),
+            }
+        };
+        let (channel, key) = subject.key.clone();
+        tracing::debug!(%channel, "a value lost to an earlier one with a later date, and is published again");
+
+        let stamp_ms = host.sender().value_stamp(&channel, &key)?;
+        let accepted = self
+            .path
+            .publish(channel, payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait)
+            .await?;
+        if let Some(write) = &mut subject.slot.lock().latest {
+            (write.accepted, write.dating.stamp_ms) = (accepted.clone(), stamp_ms);
+        }
+        Ok(Some(accepted))
+    }
+}
+
+fn claim(host: &Host, write: &mut Write) -> Result<Claim, Left> {
+    let sent = write.sent().unwrap_or_else(|| write.accepted.clone());
+    let dating = &mut write.dating;
+    dating.slept += dating.sleep.take();
+    let skips_echo = dating.was_synced && write.message.payload.len() > ECHO_BYTES_MAX;
+    Ok(Claim {
+        message: host.sender().locate(&sent)?,
+        stamp_ms: dating.stamp_ms,
+        since_ms: dating.stamp_ms.saturating_add(skips_echo.into()),
+        published: dating.at,
+        published_ms: dating.wall_ms,
+        // Whole seconds only: the value is the difference of two clocks that are not read at the same
+        // instant.
+        slept: Duration::from_secs(dating.slept.as_secs()),
+        trusts_storage_time: dating.was_synced || write.accepted.queued.is_some(),
+    })
+}
