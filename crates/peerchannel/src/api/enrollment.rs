@@ -36,6 +36,37 @@ const REPEAT_WINDOW: Duration = Duration::from_secs(20);
 /// The longest time for which a ticket is valid.
 const TICKET_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
 
+impl Mesh {
+    /// Creates a single-use ticket for which this node certifies a newcomer's key, with a name and rights.
+    ///
+    /// The ticket is valid for the invitee's lifetime, but at most 30 days, and only while the result exists. The
+    /// newcomer must be able to dial this node. Cancel safe.
+    ///
+    /// # Errors
+    /// [`InviteMemberError`], for example if this member lacks the right to invite, or one of the invitee's rights.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// use peerchannel::security::{Invitee, create_mesh};
+    /// use peerchannel::{MemberName, Mesh};
+    ///
+    /// let owner = Mesh::join("plant").member(create_mesh("plant", "owner")?).listen(loopback).resolver("none").await?;
+    /// let invitee = Invitee::new(MemberName::new("sensor-7")?, "publish:sensors/7/#".parse()?);
+    /// let invitation = owner.invite_member(invitee).await?;
+    ///
+    /// let sensor = Mesh::join_ticket(invitation.ticket()).listen(loopback).await?;
+    /// sensor.channel("sensors/7/temperature").publish("21.5").await?;
+    /// assert!(sensor.channel("sensors/8/temperature").publish("99").await.is_err());
+    ///
+    /// owner.expel("sensor-7").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn invite_member(&self, invitee: Invitee) -> Result<MemberInvitation, InviteMemberError> {
+        MemberInvitation::new(self, invitee).await
+    }
+}
+
 /// A single-use ticket that waits for its newcomer, from [`Mesh::invite_member`].
 ///
 /// Dropping it invalidates the ticket, and so does leaving the mesh. It keeps the mesh joined.

@@ -1,5 +1,6 @@
 //! The [`Join`] builder and its options.
 
+mod entry;
 mod start;
 
 use std::fmt;

@@ -10,7 +10,6 @@ use peerchannel_security::{CertificateError, EpochSource, Identity, IdentityFile
 use peerchannel_transport::{CongestionControl, DatagramSocket, Endpoint, EndpointConfig};
 use peerchannel_wire::{Features, MEMBER_RELAY_ALPN, NodeId, is_dialable};
 
-use super::join::Join;
 use crate::credentials::CertificateFiles;
 use crate::net::{LocalNode, NodeSetup, OwnListener, TlsFiles, WebSocketOptions};
 use crate::platform::{WallClock, blocking};
@@ -273,21 +272,16 @@ impl Node {
         NodeOptions::new()
     }
 
-    /// Joins a mesh by name on this node; see [`Join`] for the options.
-    pub fn join(&self, name: impl Into<String>) -> Join {
-        Join::new(name.into(), Some(self.local.clone()))
-    }
-
     /// Returns the node's id: its public key.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
-        self.local.state().id
+        self.local.state().id()
     }
 
     /// Returns the UDP address that the node listens on.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
-        self.local.state().local_address
+        self.local.state().local_address()
     }
 
     /// Closes every connection and the port, which takes a fraction of a second. Meanwhile a port mapping is

@@ -9,6 +9,24 @@ use super::channel::{Channel, Publish};
 use super::published::{Published, Sent};
 use crate::types::PublishError;
 
+impl Channel {
+    /// Returns the send-only half: a handle that can publish, but not subscribe or accept streams. The
+    /// receive-only half is a [`subscription`](Self::subscribe).
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let log = ann.channel("log").publisher();
+    /// let published = tokio::spawn(async move { log.publish("started").await }).await??;
+    /// assert_eq!(published.sequence.get(), 1);
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn publisher(&self) -> Publisher {
+        Publisher::new(self.clone())
+    }
+}
+
 /// A send-only handle of a channel. Cheap to clone; counts as a handle of the mesh.
 ///
 /// Created by [`Channel::publisher`]. Its receive-only counterpart is a

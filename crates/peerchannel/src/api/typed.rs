@@ -15,6 +15,44 @@ use super::published::Published;
 use super::subscription::Subscription;
 use crate::types::{Gap, HistoryError, Incoming, Incomplete, Message, PublishError};
 
+impl Channel {
+    /// Converts this handle to a typed channel, whose messages are encoded and decoded by a [`Codec`].
+    #[must_use]
+    pub const fn with_codec<T, C: Codec<T>>(self) -> TypedChannel<T, C> {
+        TypedChannel::new(self)
+    }
+
+    /// Converts this handle to a typed channel that encodes a serde type as JSON.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use peerchannel::typed::TypedIncoming;
+    ///
+    /// #[derive(serde::Serialize, serde::Deserialize)]
+    /// struct Order {
+    ///     cups: u32,
+    /// }
+    ///
+    /// let mut orders = bob.channel("orders").json::<Order>().subscribe();
+    /// ann.channel("orders").json().publish(&Order { cups: 2 }).await?;
+    /// assert!(matches!(orders.next().await, Some(TypedIncoming::Message { body: Order { cups: 2 }, .. })));
+    /// # Ok(()) }
+    /// ```
+    #[cfg(feature = "json")]
+    #[must_use]
+    pub const fn json<T>(self) -> TypedChannel<T, crate::api::Json> {
+        TypedChannel::new(self)
+    }
+
+    /// Converts this handle to a typed channel that encodes a serde type as CBOR.
+    #[cfg(feature = "cbor")]
+    #[must_use]
+    pub const fn cbor<T>(self) -> TypedChannel<T, crate::api::Cbor> {
+        TypedChannel::new(self)
+    }
+}
+
 /// A channel whose messages are of one type, encoded as protobuf or by another [`Codec`].
 ///
 /// Other members can publish any payload, so a message that is not a `T` is yielded as

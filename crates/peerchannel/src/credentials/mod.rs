@@ -16,6 +16,6 @@ pub(crate) use self::certificate_files::{Delegate, Loaded, Reloader};
 pub(crate) use self::certificate_source::CertificateSource;
 pub(crate) use self::certificates::Certificates;
 pub(crate) use self::env::Env;
-pub(crate) use self::expulsions::{ExpulsionStore, Expulsions};
+pub(crate) use self::expulsions::ExpulsionStore;
 pub(crate) use self::invite::Invitation;
 pub(crate) use self::renewal::{renew, serve_renewals};

@@ -58,7 +58,7 @@ impl PasswordChange {
         password: &StretchedPassword,
         overlap: Duration,
     ) {
-        if cx.entry.admission.replace_password(password.clone()) {
+        if cx.entry.admission().replace_password(password.clone()) {
             discovery.replace_secret(password);
             self.start_overlap(overlap);
             tracing::info!(mesh = %cx.info.mesh_name(), ?overlap, "the password changed");
@@ -76,11 +76,11 @@ impl PasswordChange {
         if !self.advance() {
             return;
         }
-        cx.entry.admission.forget_former_password();
+        cx.entry.admission().forget_former_password();
         cx.listeners.expire_sessions();
         cx.registry.event(MeshEvent::FormerPasswordEnded);
         // Relay clients that have the new password will reconnect.
-        cx.entry.relays.own.disconnect(|_| true);
+        cx.entry.relays().own().disconnect(|_| true);
         for connection in links.connections() {
             check_password(cx, tasks, connection);
         }
@@ -134,7 +134,7 @@ impl PasswordChange {
 pub(super) fn ban(cx: &Context, node: NodeId, lasts: Duration) -> Result<(), BanError> {
     cx.core.with(|core, now| core.ban(now, node, lasts))?;
     let now = cx.node.state().now();
-    cx.entry.admission.bans().add(now, node, now.saturating_add(lasts));
+    cx.entry.admission().bans().add(now, node, now.saturating_add(lasts));
     tracing::info!(node = %node.short(), ?lasts, "banned");
     disconnect(cx, node);
     Ok(())
@@ -142,14 +142,14 @@ pub(super) fn ban(cx: &Context, node: NodeId, lasts: Duration) -> Result<(), Ban
 
 /// Lifts a ban. Returns whether the node was banned.
 pub(super) fn unban(cx: &Context, node: NodeId) -> bool {
-    cx.entry.admission.bans().remove(&node);
+    cx.entry.admission().bans().remove(&node);
     cx.core.with(|core, now| core.unban(now, node))
 }
 
 /// Stops accepting a revoked ticket. Notifies the application if it is a limited-use ticket that this node
 /// issued.
 pub(super) fn revoke_ticket(cx: &Context, revocation: &Revocation) {
-    let admission = &cx.entry.admission;
+    let admission = &cx.entry.admission();
     let is_own = admission.grant_uses_left(&revocation.grant).is_some();
     admission.revoke_grant(revocation, wall_ms());
     if is_own {
@@ -161,9 +161,9 @@ pub(super) fn revoke_ticket(cx: &Context, revocation: &Revocation) {
 /// unknown peer, and admissions from its subnet are rate limited.
 pub(super) fn penalize(cx: &Context, node: NodeId) {
     let state = cx.node.state();
-    if let Some((connection, _)) = state.pool.get(node) {
+    if let Some((connection, _)) = state.pool().get(node) {
         let ip = connection.remote_address().ip();
-        state.gate().misbehaved(state.now(), node, ip, *cx.entry.admission.mesh());
+        state.gate().misbehaved(state.now(), node, ip, *cx.entry.admission().mesh());
     }
 }
 
@@ -176,10 +176,10 @@ pub(super) fn password_outdated(node: NodeId) -> Input {
 /// Ends the relay session and byte streams of a rejected peer; the core closes the peer's links. The QUIC
 /// connection stays open if this node is in other meshes, because they may share it.
 pub(super) fn disconnect(cx: &Context, node: NodeId) {
-    cx.entry.relays.own.disconnect(|client| client == node);
+    cx.entry.relays().own().disconnect(|client| client == node);
     cx.listeners.expire_sessions();
     let state = cx.node.state().clone();
-    let connections = state.pool.all(node);
+    let connections = state.pool().all(node);
     state.clone().spawn(async move {
         sleep(DISCONNECT_DELAY).await;
         if state.meshes().len() <= 1 {
@@ -205,10 +205,10 @@ async fn knows_password(node: &Arc<NodeState>, mesh: &MeshEntry, mut connection:
     for _ in 0..PROOF_ATTEMPTS_MAX {
         // The peer may have reconnected, perhaps with the new password.
         if connection.is_closed() {
-            let Some((latest, _)) = node.pool.get(connection.peer()) else { return true };
+            let Some((latest, _)) = node.pool().get(connection.peer()) else { return true };
             connection = latest;
         }
-        match prove(node, &mesh.admission, &connection).await {
+        match prove(node, mesh.admission(), &connection).await {
             Proof::Given => return true,
             Proof::Refused => return false,
             Proof::NotNow => sleep(PROOF_RETRY_DELAY).await,

@@ -31,7 +31,7 @@ pub(super) struct Context {
 impl Context {
     pub(super) fn env(&self) -> Env<'_> {
         let sealing = self.parts.sealing().map(Arc::as_ref);
-        Env::new(&self.core, &self.host, &self.listeners, &self.node.state().identity, sealing)
+        Env::new(&self.core, &self.host, &self.listeners, self.node.state().identity(), sealing)
     }
 
     /// Returns a member's name, or an empty name if it is not known yet.
@@ -41,7 +41,7 @@ impl Context {
 
     /// Records a member's WebSocket listener, if it has one and this node uses such listeners.
     pub(super) fn note_websocket_listener(&self, node: NodeId) {
-        let websockets = &self.entry.relays.websockets;
+        let websockets = &self.entry.relays().websockets();
         if websockets.are_used() && node != self.info.node() {
             let is_alive = |core: &Node| core.member(node).is_some_and(|it| it.status == MemberStatus::Alive);
             let known = self.core.with(|core, _| Some((core.record_of(node)?.clone(), is_alive(core))));

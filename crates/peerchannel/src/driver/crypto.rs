@@ -42,7 +42,7 @@ impl Job {
     pub(super) fn execute(self, cx: &Context, credentials: &mut Credentials) -> Input {
         match self {
             Self::Sign { job, transcript } => {
-                Input::Signed { job, signature: cx.node.state().identity.sign(transcript.as_bytes()) }
+                Input::Signed { job, signature: cx.node.state().identity().sign(transcript.as_bytes()) }
             }
             Self::Verify { job, claim } => Input::Verified { job, valid: claim.is_valid() },
             Self::VerifyMember { job, record } => credentials.verify_member(cx, job, &record),

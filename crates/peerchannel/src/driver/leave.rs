@@ -100,7 +100,7 @@ impl Shutdown {
             let unmapped = timeout_at(leave_deadline.unwrap_or(now + LEAVE_GRACE), node.unmap_port());
             let _ = tokio::join!(biased; unmapped, timeout_at(deadline, node.close()));
         }
-        let owns_port = node.state().owns_port;
+        let owns_port = node.state().owns_port();
         drop(node);
         if self.owns_node && owns_port && self.is_leaving() {
             let _ = timeout_at(deadline, addresses::is_free(address)).await;

@@ -148,8 +148,8 @@ impl Driver {
         self.recording.record(&self.view().stats());
         let mut sleep = SleepClock::new();
         let state = self.cx.node.state();
-        let alarm = state.owns_port.then(Alarm::new).flatten();
-        let mut pause = PauseWatch::new(self.cx.registry.clock().clone(), &state.endpoint, alarm);
+        let alarm = state.owns_port().then(Alarm::new).flatten();
+        let mut pause = PauseWatch::new(self.cx.registry.clock().clone(), state.endpoint(), alarm);
         let mut timer = pin!(sleep_until(pause.timer_due()));
         while !self.shutdown.is_complete(self.inbox.is_abandoned(), self.discovery.has_registrars()) {
             let (work_due, watch) = self.deadline(&pause);

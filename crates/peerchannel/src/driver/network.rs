@@ -39,9 +39,9 @@ impl Network {
     /// and changes nothing, if the machine has no address that peers could dial.
     pub(super) fn rescan(&mut self, cx: &Context, links: &Links) -> bool {
         let state = cx.node.state();
-        let found = addresses::advertised(&state.advertise, state.local_address);
+        let found = addresses::advertised(state.advertise(), state.local_address());
         let Some(addresses) = addresses::moved(&self.local, found) else { return false };
-        if state.owns_port && state.local_address.ip().is_unspecified() {
+        if state.owns_port() && state.local_address().ip().is_unspecified() {
             links.close_stranded(&addresses::of_machine());
         }
         if let Some(url) = state.websocket_url() {
@@ -90,7 +90,7 @@ pub(super) fn log_resume(cx: &Context, paused: Duration) {
 /// Discards what NAT traversal has learned about the previous network.
 pub(super) fn reset_nat(cx: &Context) {
     tracing::info!(target: LOG_TARGET, mesh = %cx.info.mesh_name(), "the network changed");
-    if let Some(nat) = &cx.node.state().nat {
+    if let Some(nat) = &cx.node.state().nat() {
         nat.reset_exposure();
     }
 }
@@ -100,8 +100,8 @@ pub(super) fn report_change(cx: &Context, advertised: &[SocketAddr]) {
     let (addresses, _relays) = RelayAddress::split(advertised);
     cx.registry.event(MeshEvent::NetworkChanged { addresses });
     let state = cx.node.state();
-    let address = state.local_address;
-    if state.owns_port && addresses::is_lost(address, &addresses::of_machine()) {
+    let address = state.local_address();
+    if state.owns_port() && addresses::is_lost(address, &addresses::of_machine()) {
         let mesh = &cx.info.mesh_name();
         tracing::warn!(target: LOG_TARGET, %address, %mesh, "the listen address is no longer available");
         cx.registry.event(MeshEvent::ListenAddressLost { address });

@@ -53,7 +53,7 @@ impl Notifier {
                 Event::Online | Event::Incomplete { .. } | Event::Gap { .. } => store.note_missed(),
                 Event::PublishReady => outbox.note_publish_ready(),
                 Event::GrantRevoked(revocation) => {
-                    _ = store.writer().submit(|changes| changes.revoke(*revocation))
+                    _ = store.writer().submit(|changes| changes.revoke(*revocation));
                 }
                 _ => {}
             }

@@ -63,7 +63,7 @@ impl Driver {
         let Self { cx, tasks, links, queues, .. } = self;
         match output {
             Output::Dial { dial: id, candidate } => tasks.spawn(Purpose::Dial(id), dial(cx, id, candidate)),
-            Output::Knock(address) => cx.node.state().endpoint.knock(address),
+            Output::Knock(address) => cx.node.state().endpoint().knock(address),
             Output::Establish { link, number } => links.establish(link, number),
             Output::Control { link, frame } => links.send_control(link, frame),
             Output::Data { link, frame } => links.send_data(link, &frame),

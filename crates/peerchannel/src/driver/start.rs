@@ -108,7 +108,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     let kind = plan.credential_kind();
     let mesh = mesh_id(&plan.mesh, kind);
     let reservation = Reservation::new(node.state().clone(), mesh, &plan.mesh)?;
-    let registry = Registry::new(QueueLimits::new(&plan.config), node.state().clock.clone());
+    let registry = Registry::new(QueueLimits::new(&plan.config), node.state().clock().clone());
     let registry = Arc::new(registry.with_echo(plan.config.mesh.echo));
     let listeners = Arc::new(Listeners::new(registry.clone()));
     let mut key_cache = None;
@@ -170,7 +170,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         plan.role = Role::Custodian;
     }
     let epoch = node.next_epoch(mesh, outbox.as_deref().map_or(0, Outbox::epoch_min)).await?;
-    let delegate = Delegate { mesh, node: node.state().id, epoch, name: plan.name.clone() };
+    let delegate = Delegate { mesh, node: node.state().id(), epoch, name: plan.name.clone() };
     let history_trust = loaded.as_mut().map(|loaded| std::mem::take(&mut loaded.history)).unwrap_or_default();
     let reloader = loaded.map(|loaded| loaded.delegate(delegate, registry.clone())).transpose()?;
     let certification = reloader.as_ref().map(|reloader| reloader.certification().clone());
@@ -219,16 +219,16 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     }
 
     let state = node.state().clone();
-    let addresses = addresses::advertised(&state.advertise, state.local_address);
+    let addresses = addresses::advertised(state.advertise(), state.local_address());
     let me = Me {
         mesh,
-        node: state.id,
+        node: state.id(),
         epoch,
         name: plan.name.clone(),
         addresses: addresses.clone(),
-        wall_ms: state.clock.now_ms(),
+        wall_ms: state.clock().now_ms(),
     };
-    let info = MeshInfo::new(plan.mesh.clone(), kind, &me, state.local_address, max_message)
+    let info = MeshInfo::new(plan.mesh.clone(), kind, &me, state.local_address(), max_message)
         .with_password(key_cache, plan.weak_password)
         .with_rights(rights.clone(), plan.checks_own_rights)
         .with_member(member, sealed);
@@ -242,13 +242,13 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     if let Some(url) = state.websocket_url() {
         core.set_websocket_url(now, url);
     }
-    let ticks = state.endpoint.ticks();
+    let ticks = state.endpoint().ticks();
     core.align_timers(clock.time(ticks.after(clock.instant(now))), ticks.period());
     if plan.config.mesh.standalone {
         // Such a node serves clients that wait while it waits for a crashed neighbor.
-        state.endpoint.heed_refusals();
+        state.endpoint().heed_refusals();
     }
-    if state.endpoint.is_low_power() {
+    if state.endpoint().is_low_power() {
         core.confirm_links_after_every_pause();
     }
     let certificates =
@@ -284,18 +284,12 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     core.set_filter(plan.filter.map(|filter| notifier.guard_filter(filter)));
 
     // The span has the highest level, so that every log line names its mesh under any filter.
-    let span = tracing::error_span!("mesh", mesh = %plan.mesh, node = %state.id.short());
+    let span = tracing::error_span!("mesh", mesh = %plan.mesh, node = %state.id().short());
 
     let (inbox, commands, arrivals) = Inbox::new();
     let (relays, suggested) =
         Relays::new(rendezvous.mesh, !rendezvous.services.is_empty(), rendezvous.websockets.clone());
-    let entry = Arc::new(MeshEntry {
-        admission,
-        inbox: arrivals,
-        registry: registry.clone(),
-        listeners: listeners.clone(),
-        relays,
-    });
+    let entry = Arc::new(MeshEntry::new(admission, arrivals, registry.clone(), listeners.clone(), relays));
     let report = plan.config.diagnostics.then(|| commands.downgrade()).map(|driver| {
         move || {
             let driver = driver.clone();
@@ -316,11 +310,11 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     // The built-in listeners must exist before the first peer is admitted.
     let background = parts.tasks(&listeners);
     if !plan.dials_only {
-        discovery.register(state.id, &addresses, plan.role, &span);
+        discovery.register(state.id(), &addresses, plan.role, &span);
         reservation.open(entry.clone());
     }
     let handle = DriverHandle::new(commands, listeners.clone(), parts.clone());
-    let network_changes = state.network.subscribe();
+    let network_changes = state.network().subscribe();
     let mut driver = Driver {
         recording: Recording::new(&info),
         cx: Context {

@@ -181,10 +181,10 @@ impl View<'_> {
 
     /// Creates a ticket that names this node, other members and the directories.
     pub(super) fn ticket(&self, invitation: Invitation) -> Result<String, InviteError> {
-        let keys = (&self.cx.node.state().identity, &self.cx.entry.admission);
+        let keys = (self.cx.node.state().identity(), self.cx.entry.admission());
         let (status, members) = (self.status(), self.members());
         let directories = self.network.reachability().directories();
-        let websocket_urls = self.cx.entry.relays.websockets.working_urls();
+        let websocket_urls = self.cx.entry.relays().websockets().working_urls();
         let contacts = invite::Contacts { status: &status, members: &members, directories, websocket_urls };
         invite::ticket(&self.cx.info, keys, contacts, invitation)
     }

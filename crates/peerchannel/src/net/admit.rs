@@ -18,12 +18,11 @@ use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError,
 use peerchannel_wire::{AdmissionFrame, Features, MEMBER_RELAY_ALPN, NodeId};
 use tokio::task::JoinSet;
 
-use super::clones::CloneProbe;
 use super::inbox::{Arrival, Opened};
 use super::peer::Peer;
 use super::pool::{Use, Uses};
 use super::state::NodeState;
-use super::stream;
+use super::{clones, incoming};
 use crate::platform::unix_time;
 use crate::types::{MeshEvent, Refusal, log_target};
 
@@ -158,9 +157,9 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
             }
         };
         match received {
-            Ok(Some(body)) if peer == node.id && CloneProbe::matches(&body) => {
+            Ok(Some(body)) if peer == node.id && clones::matches(&body) => {
                 responder.close(node.now(), &mut node.gate());
-                return node.clones.answer(&node, control, &body).await;
+                return clones::answer(&node, control, &body).await;
             }
             Ok(Some(body)) => answer(&node, &control, &mut responder, body),
             Err(StreamError::Frame(_)) => responder.handle_malformed(node.now(), &mut node.gate()),
@@ -202,7 +201,7 @@ async fn hand_over(
         // A request session may outlast the mesh, so it must not hold the mesh's entry.
         let listeners = entry.listeners.clone();
         drop(entry);
-        return stream::take(&listeners, (control, peer, usage), began).await;
+        return incoming::take(&listeners, (control, peer, usage), began).await;
     }
     let opened = Box::new(Opened::new(None, control, &peer, usage));
     // If the driver has ended, the failed send drops the link, which closes it.

@@ -21,8 +21,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::dial::AdmittedStream;
-use super::listeners::Builtin;
+use super::builtin::Builtin;
+use super::peer::AdmittedStream;
 use super::stream::{self, MemberStream};
 use crate::types::{DiagnosticsError, Left, StreamError};
 

@@ -16,14 +16,13 @@ use peerchannel_transport::{CloseReason, ConnectError, Connection, ControlStream
 use peerchannel_wire::{AdmissionRefusal, CredentialKind, NodeId, RelayAddress};
 use tokio::task::JoinSet;
 
-use super::admit;
 use super::inbox::Opened;
 use super::opener::{AdmissionError, Purpose, run_admission};
-use super::peer::Peer;
+use super::peer::{AdmittedStream, Peer};
 use super::pool::Use;
 use super::relayed::connect_through_relays;
 use super::state::{MeshEntry, NodeState};
-use super::websocket;
+use super::{admit, clones, websocket};
 use crate::platform::addresses;
 use crate::types::{Refusal, log_target};
 
@@ -76,10 +75,6 @@ impl fmt::Display for DialError {
         }
     }
 }
-
-/// An admitted control stream, what is known of its peer, and a guard that keeps the connection
-/// open.
-pub(crate) type AdmittedStream = (ControlStream, Peer, Use);
 
 /// How to reach a member for a byte stream or a request.
 pub(crate) struct PeerRoute {
@@ -158,7 +153,7 @@ async fn connect_and_admit(
     let connection = connect(node, mesh, candidate).await?;
     let address = Some(connection.remote_address());
     if connection.peer() == node.id {
-        node.clones.ask(node, &connection, admission.mesh()).await;
+        clones::ask(node, &connection, admission.mesh()).await;
         return Err(DialError { address, failure: DialFailure::Oneself });
     }
     // A peer dialed by address alone may already have a pooled connection. Keep the new one open while trying

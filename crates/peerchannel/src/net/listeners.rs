@@ -4,57 +4,26 @@
 //! later one replaces the earlier one.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use peerchannel_runtime::time::Instant;
-use peerchannel_wire::{ChannelName, MissingRight, Right, Rights};
+use peerchannel_wire::{ChannelName, MissingRight};
 use tokio::sync::{mpsc, watch};
 
-use super::exchange::{RequestCounters, RequestQueue, SESSION_LIFETIME};
+use super::builtin::Builtin;
+use super::request_queue::RequestQueue;
 use super::stream::MemberStream;
 use crate::dispatch::Registry;
+
+/// How long after the start of its admission a session may begin exchanges. It bounds how long a peer whose
+/// credential has expired can still send or receive requests, and how long an idle session is open (a guess).
+pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Maximum number of incoming streams waiting for the application to accept them. Further ones are refused as
 /// busy. Each open stream buffers up to its receive window, 1 MiB.
 const WAITING_MAX: usize = 16;
-
-/// The byte stream services that are built into a node. Release 0.1.0 has none, and refuses such streams as
-/// having no listener.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Builtin {
-    Replay,
-    Diagnostics,
-    Renewal,
-    Keys,
-}
-
-impl Builtin {
-    /// Returns the channel on which this service's streams are opened.
-    pub(crate) const fn channel(self) -> &'static str {
-        match self {
-            Self::Replay => "$peerchannel/replay",
-            Self::Diagnostics => "$peerchannel/diagnostics",
-            Self::Renewal => "$peerchannel/renewal",
-            Self::Keys => "$peerchannel/keys",
-        }
-    }
-
-    /// Checks that a member with `opener`'s rights may open a stream in `channel`, which may be that of a service.
-    /// The services check further rights themselves.
-    pub(super) fn check_opener(channel: &ChannelName, opener: &Rights) -> Result<(), MissingRight> {
-        match Self::of(channel) {
-            Some(Self::Diagnostics) => opener.check(Right::Diagnostics),
-            Some(Self::Replay | Self::Renewal | Self::Keys) => Ok(()),
-            None => opener.check_exchange(channel),
-        }
-    }
-
-    pub(super) fn of(channel: &ChannelName) -> Option<Self> {
-        [Self::Replay, Self::Diagnostics, Self::Renewal, Self::Keys]
-            .into_iter()
-            .find(|kind| kind.channel() == channel.as_str())
-    }
-}
 
 /// The stream and request listeners of one mesh.
 pub(crate) struct Listeners {
@@ -181,3 +150,27 @@ impl Listeners {
 }
 
 type StreamListener = mpsc::Sender<MemberStream>;
+
+/// The request counters of one mesh; see [`MeshStats`](crate::types::MeshStats).
+#[derive(Debug, Default)]
+pub(crate) struct RequestCounters {
+    pub(crate) refused: Counter,
+    pub(crate) declined: Counter,
+    pub(crate) failovers: Counter,
+    /// Streams, requests and direct messages whose sender lacks a right.
+    pub(crate) forbidden: Counter,
+}
+
+/// A count that any task may increment.
+#[derive(Debug, Default)]
+pub(crate) struct Counter(AtomicU64);
+
+impl Counter {
+    pub(crate) fn increment(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}

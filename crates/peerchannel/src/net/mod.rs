@@ -11,11 +11,13 @@
 //! * This layer never calls the mesh core.
 
 mod admit;
+mod builtin;
 mod clones;
 pub(crate) mod diagnostics;
 mod dial;
 pub(crate) mod exchange;
 mod inbox;
+mod incoming;
 mod listeners;
 mod nat;
 mod node;
@@ -24,24 +26,29 @@ mod peer;
 mod pool;
 mod relayed;
 mod relays;
+pub(crate) mod request_queue;
 mod state;
 pub(crate) mod stream;
 mod websocket;
 mod websocket_listener;
+mod websocket_table;
 
-pub use self::exchange::REQUEST_MAX;
+pub use self::request_queue::REQUEST_MAX;
 pub use self::stream::MemberStream;
 pub use self::websocket_listener::WebSocketOptions;
 
-pub(crate) use self::dial::{AdmittedStream, DialError, PeerRoute, dial};
+pub(crate) use self::builtin::Builtin;
+pub(crate) use self::dial::{DialError, PeerRoute, dial};
 pub(crate) use self::inbox::{Arrival, LinkEvent, Opened};
-pub(crate) use self::listeners::{Builtin, Listeners};
+pub(crate) use self::listeners::Listeners;
 pub(crate) use self::nat::Exposure;
 pub(crate) use self::node::LocalNode;
 pub(crate) use self::opener::{Proof, prove};
+pub(crate) use self::peer::AdmittedStream;
 pub(crate) use self::pool::Use;
 pub(crate) use self::relayed::{RelayTarget, first, relay_session};
 pub(crate) use self::relays::{Home, Relays};
 pub(crate) use self::state::{MeshEntry, NodeSetup, NodeState, Reservation};
-pub(crate) use self::websocket::{WebSocketMember, WebSockets};
+pub(crate) use self::websocket::identify;
 pub(crate) use self::websocket_listener::{OwnListener, TlsFiles};
+pub(crate) use self::websocket_table::{WebSocketMember, WebSockets};

@@ -4,7 +4,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use peerchannel_security::{Admission, Certification};
+use peerchannel_transport::ControlStream;
 use peerchannel_wire::{Features, MemberCertificate, Rights};
+
+use super::pool::Use;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Peer {
@@ -59,3 +62,7 @@ pub(super) fn rights_of(certificate: Option<&MemberCertificate>) -> &Rights {
     static ALL: Rights = Rights::ALL;
     certificate.map_or(&ALL, MemberCertificate::rights)
 }
+
+/// An admitted control stream, what is known of its peer, and a guard that keeps the connection
+/// open.
+pub(crate) type AdmittedStream = (ControlStream, Peer, Use);

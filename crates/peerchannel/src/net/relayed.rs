@@ -10,7 +10,8 @@ use tokio::task::JoinSet;
 
 use super::opener::{Purpose, run_admission};
 use super::state::{MeshEntry, NodeState};
-use super::websocket::{self, WebSocketMember};
+use super::websocket;
+use super::websocket_table::WebSocketMember;
 
 /// Maximum number of a peer's relays that one dial tries, equal to the number that a node advertises.
 const RELAYS_MAX: usize = 3;

@@ -11,7 +11,7 @@ use peerchannel_nat::{Relay, RelayLimits, RelaySession, WeakRelaySession};
 use peerchannel_wire::{MeshKey, RelayAddress};
 use tokio::sync::{mpsc, watch};
 
-use super::websocket::WebSockets;
+use super::websocket_table::WebSockets;
 
 /// Limits of the relay that a member runs. `CLIENTS_MAX` is the number of clients, `BYTES_PER_SECOND` the
 /// rate per client (20 Mbit/s), and `TOTAL_BYTES_PER_SECOND` the total rate (50 Mbit/s). They are a guess at
@@ -31,8 +31,8 @@ pub(super) type Slot = Arc<tokio::sync::Mutex<WeakRelaySession>>;
 pub(crate) struct Relays {
     pub(super) mesh: MeshKey,
     /// The relay that this node runs for other members.
-    pub(crate) own: Relay,
-    pub(crate) websockets: Arc<WebSockets>,
+    pub(super) own: Relay,
+    pub(super) websockets: Arc<WebSockets>,
     /// Whether this node expects to get a home relay (a relay that it advertises), from a directory service or
     /// over a WebSocket.
     expects_home: bool,
@@ -69,6 +69,14 @@ impl Relays {
             Arc::new(Self { mesh, own, websockets, expects_home, slots, homes, suggestions, proxy_failure }),
             suggested,
         )
+    }
+
+    pub(crate) const fn own(&self) -> &Relay {
+        &self.own
+    }
+
+    pub(crate) const fn websockets(&self) -> &Arc<WebSockets> {
+        &self.websockets
     }
 
     pub(crate) fn homes(&self) -> watch::Receiver<Vec<Home>> {

@@ -13,7 +13,6 @@ use peerchannel_wire::{MeshId, MeshName, NodeId, WebSocketUrl};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::clones::CloneProbe;
 use super::inbox::Arrival;
 use super::listeners::Listeners;
 use super::nat::Nat;
@@ -38,38 +37,60 @@ pub(crate) struct NodeSetup {
 
 /// The state shared by a node's tasks and drivers.
 pub(crate) struct NodeState {
-    pub(crate) id: NodeId,
+    pub(super) id: NodeId,
     pub(super) offer: Offer,
-    pub(crate) identity: Identity,
-    pub(crate) endpoint: Endpoint,
-    pub(crate) local_address: SocketAddr,
+    pub(super) identity: Identity,
+    pub(super) endpoint: Endpoint,
+    pub(super) local_address: SocketAddr,
     // Whether the endpoint bound its own port, as opposed to using a socket from the application.
-    pub(crate) owns_port: bool,
-    pub(crate) advertise: Vec<SocketAddr>,
-    pub(crate) clock: WallClock,
+    pub(super) owns_port: bool,
+    pub(super) advertise: Vec<SocketAddr>,
+    pub(super) clock: WallClock,
     meshes: Mutex<BTreeMap<MeshId, Arc<MeshEntry>>>,
     // The meshes that are joined or being joined, to prevent a second join.
     reserved: Mutex<BTreeSet<MeshId>>,
     gate: Mutex<Gate>,
     started: Instant,
-    pub(crate) pool: Pool,
-    pub(crate) nat: Option<Nat>,
+    pub(super) pool: Pool,
+    pub(super) nat: Option<Nat>,
     // Taken when the node closes, which frees its port.
     websocket: Mutex<Option<OwnListener>>,
-    pub(super) clones: CloneProbe,
+    // Distinguishes this process from a clone, which is another process with this node's identity.
+    pub(super) process_token: [u8; 16],
+    pub(super) clone_reported: Mutex<Option<Instant>>,
     // Counts the changes of the machine's network.
-    pub(crate) network: watch::Sender<u64>,
+    pub(super) network: watch::Sender<u64>,
     // One task per connection, plus the accept loop and the network watcher.
     tasks: Mutex<JoinSet<()>>,
 }
 
 /// The state of a joined mesh that admission needs.
 pub(crate) struct MeshEntry {
-    pub(crate) admission: Admission,
-    pub(crate) inbox: mpsc::Sender<Arrival>,
-    pub(crate) registry: Arc<Registry>,
-    pub(crate) listeners: Arc<Listeners>,
-    pub(crate) relays: Arc<Relays>,
+    pub(super) admission: Admission,
+    pub(super) inbox: mpsc::Sender<Arrival>,
+    pub(super) registry: Arc<Registry>,
+    pub(super) listeners: Arc<Listeners>,
+    pub(super) relays: Arc<Relays>,
+}
+
+impl MeshEntry {
+    pub(crate) const fn new(
+        admission: Admission,
+        inbox: mpsc::Sender<Arrival>,
+        registry: Arc<Registry>,
+        listeners: Arc<Listeners>,
+        relays: Arc<Relays>,
+    ) -> Self {
+        Self { admission, inbox, registry, listeners, relays }
+    }
+
+    pub(crate) const fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
+    pub(crate) const fn relays(&self) -> &Arc<Relays> {
+        &self.relays
+    }
 }
 
 impl NodeState {
@@ -92,7 +113,8 @@ impl NodeState {
             gate: Mutex::new(Gate::new()),
             started: Instant::now(),
             pool: Pool::default(),
-            clones: CloneProbe::new(),
+            process_token: rand::random(),
+            clone_reported: Mutex::default(),
             network: watch::Sender::new(0),
             tasks: Mutex::default(),
         }
@@ -144,6 +166,46 @@ impl NodeState {
 
     pub(crate) fn meshes(&self) -> Vec<Arc<MeshEntry>> {
         self.lock(&self.meshes).values().cloned().collect()
+    }
+
+    pub(crate) const fn id(&self) -> NodeId {
+        self.id
+    }
+
+    pub(crate) const fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    pub(crate) const fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    pub(crate) const fn local_address(&self) -> SocketAddr {
+        self.local_address
+    }
+
+    pub(crate) const fn owns_port(&self) -> bool {
+        self.owns_port
+    }
+
+    pub(crate) fn advertise(&self) -> &[SocketAddr] {
+        &self.advertise
+    }
+
+    pub(crate) const fn clock(&self) -> &WallClock {
+        &self.clock
+    }
+
+    pub(crate) const fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    pub(crate) const fn nat(&self) -> Option<&Nat> {
+        self.nat.as_ref()
+    }
+
+    pub(crate) const fn network(&self) -> &watch::Sender<u64> {
+        &self.network
     }
 
     fn lock<'a, T>(&self, mutex: &'a Mutex<T>) -> MutexGuard<'a, T> {

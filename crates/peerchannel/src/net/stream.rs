@@ -6,24 +6,21 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use peerchannel_runtime::time::{Instant, timeout};
+use peerchannel_runtime::time::timeout;
 use peerchannel_transport::{
     ByteStream, CloseReason, Connection, ControlStream, StreamError as ControlError,
 };
 use peerchannel_wire::{ChannelName, Features, MemberCertificate, MissingRight, NodeId, Rights};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::mpsc;
 
-use super::dial::AdmittedStream;
-use super::exchange;
-use super::listeners::{Builtin, Listeners};
-use super::peer::{Peer, PeerCertificate, rights_of};
+use super::builtin::Builtin;
+use super::peer::{AdmittedStream, Peer, PeerCertificate, rights_of};
 use super::pool::Use;
 use crate::types::StreamError;
 
 /// Timeout for the handshake that opens a stream. The remote node answers without waiting for its
 /// application.
-const ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+pub(super) const ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The possible replies when a peer opens a byte stream: `TAKEN`, `NO_LISTENER` and `BUSY`. `TAKEN` is an
 /// empty frame that accepts the stream, and data follows it. The other two refuse the stream, with a one-byte
@@ -172,44 +169,4 @@ pub(super) fn frame(text: impl AsRef<[u8]>) -> Bytes {
     prost::encoding::encode_varint(text.len() as u64, &mut frame);
     frame.extend_from_slice(text);
     frame.into()
-}
-
-/// Passes an admitted member's stream or request to the application, or refuses it. `began` is when the
-/// admission began.
-pub(super) async fn take(listeners: &Listeners, admitted: AdmittedStream, began: Instant) {
-    let (mut control, Peer { certificate, .. }, usage) = admitted;
-    let Ok(Ok(Some(name))) = timeout(ACCEPT_TIMEOUT, control.recv()).await else { return };
-    if name == exchange::SESSION {
-        let Ok(stream) = MemberStream::new(control, certificate, usage) else { return };
-        return exchange::serve_session(listeners, stream, began).await;
-    }
-    let (asks, name) = match name.strip_prefix(&[exchange::ENQUIRY]) {
-        Some(name) => (true, name),
-        None => (false, &*name),
-    };
-    let Some(channel) = str::from_utf8(name).ok().and_then(|name| ChannelName::new(name).ok()) else {
-        return control.reject(CloseReason::ProtocolViolation);
-    };
-    if asks {
-        let Ok(stream) = MemberStream::new(control, certificate, usage) else { return };
-        return exchange::serve_single(listeners, &channel, stream).await;
-    }
-    let is_permitted =
-        || listeners.permits(Builtin::check_opener(&channel, rights_of(certificate.as_deref())));
-    let listener = listeners.stream_listener(&channel).filter(|_| is_permitted());
-    let (answer, permit) = match listener.map(mpsc::Sender::try_reserve_owned) {
-        Some(Ok(permit)) => (TAKEN, Some(permit)),
-        Some(Err(mpsc::error::TrySendError::Full(_))) => (BUSY, None),
-        Some(Err(mpsc::error::TrySendError::Closed(_))) | None => (NO_LISTENER, None),
-    };
-    // Drop the stream if the peer's flow control blocks even this reply.
-    let Ok(Ok(())) = timeout(ACCEPT_TIMEOUT, control.send(Bytes::from_static(answer))).await else { return };
-    match permit {
-        Some(permit) => {
-            if let Ok(stream) = MemberStream::new(control, certificate, usage) {
-                permit.send(stream);
-            }
-        }
-        None => control.finish(CloseReason::Refused).await,
-    }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use peerchannel_wire::{ChannelName, Sequence, StreamRange};
 
-use super::settlement::{Proof, Sent};
+use super::settlement::{EntryRef, Proof, Sent};
 
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
@@ -22,13 +22,6 @@ struct Channel {
     /// Signed batches, each with the position of its first message.
     signed: VecDeque<(Sequence, Sent)>,
     unsigned: VecDeque<(Sequence, EntryRef)>,
-}
-
-/// An entry's id, and the bytes that it counts against the outbox's limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct EntryRef {
-    pub(super) id: u64,
-    pub(super) cost: u64,
 }
 
 impl InFlight {

@@ -38,12 +38,12 @@ use peerchannel_wire::{ChannelName, Sequence, StreamId};
 use tokio::sync::{Notify, watch};
 
 use self::backlog::{Backlog, Queue};
-use self::in_flight::{EntryRef, InFlight};
+use self::in_flight::InFlight;
 use self::lineage::Lineage;
 pub(crate) use self::path::PublishPath;
 use self::seal::{Staged, Syncing};
 pub(crate) use self::settle::Settler;
-use self::settlement::{Disposition, Sent};
+use self::settlement::{Disposition, EntryRef, Sent};
 use crate::archive::Writer;
 use crate::host::{Accepted, Host, Receipt, WhenBusy};
 use crate::types::{Left, MeshEvent, PublishError, StoreOptions};

@@ -15,8 +15,7 @@ use peerchannel_wire::{ChannelName, SealedMessage, StreamId, StreamRange};
 
 use super::Outbox;
 use super::backlog::Kind;
-use super::in_flight::EntryRef;
-use super::settlement::{Disposition, Proof, Sent};
+use super::settlement::{Disposition, EntryRef, Proof, Sent};
 use crate::host::Host;
 use crate::replay::learn_own_values;
 use crate::types::{Left, MeshEvent};

@@ -14,8 +14,7 @@ use peerchannel_runtime::time::sleep;
 use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{ChannelName, LoggedBatch, Position, Sequence, StreamId, StreamRange};
 
-use super::in_flight::EntryRef;
-use super::settlement::Disposition;
+use super::settlement::{Disposition, EntryRef};
 use super::{Outbox, State};
 use crate::host::{Accepted, Archives, Host, Journal, Promise, Receipt, record_of};
 use crate::types::Left;

@@ -20,7 +20,6 @@ use std::time::Duration;
 use peerchannel_runtime::time::Instant;
 use peerchannel_wire::{ChannelName, StreamRange};
 
-use super::in_flight::EntryRef;
 use crate::archive::Custody;
 
 /// Maximum number of unconfirmed batches per channel that one call of `decide` examines. Every receipt from
@@ -60,6 +59,13 @@ struct Channel {
     /// When the outbox last made progress in this channel, by resending a batch or by ceasing to track one.
     since: Instant,
     is_reported: bool,
+}
+
+/// An entry's id, and the bytes that it counts against the outbox's limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct EntryRef {
+    pub(super) id: u64,
+    pub(super) cost: u64,
 }
 
 /// A batch that was sent, or may have been sent by an earlier run, and the outbox entries that it contains.

@@ -4,7 +4,7 @@
 //! driver's task nor any other.
 
 mod roster;
-mod scout;
+
 mod sessions;
 mod workers;
 

@@ -9,32 +9,39 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use peerchannel_runtime::time::Instant;
-use peerchannel_wire::{ChannelName, NodeId};
+use peerchannel_runtime::time::{Instant, sleep_until};
+use peerchannel_wire::{ChannelName, Epoch, MemberStatus, NodeId};
+use rand::seq::SliceRandom as _;
 use tokio::sync::Notify;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 
-use super::roster::{Demand, Roster};
+use super::lock;
+use super::roster::{Demand, Probe, Roster};
 use super::sessions::Sessions;
-use super::{lock, scout};
-use crate::net::exchange::Unserved;
-use crate::types::RequestError;
+use crate::net::exchange::{Availability, Lane, Unserved};
+use crate::types::{MemberInfo, RequestError};
 
 /// How long a woken request may remain unpolled before it is skipped. It covers scheduling delays (a guess).
 const STALL_MAX: Duration = Duration::from_millis(10);
 
+/// Interval between reads of the member table while a request waits. The table is local.
+const WAITING_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Interval between searches for further workers while no request waits (a guess).
+const RELAXED_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The workers of one channel, and the requests that wait for them.
 pub(crate) struct Workers {
-    pub(super) channel: ChannelName,
-    pub(super) sessions: Arc<Sessions>,
+    channel: ChannelName,
+    sessions: Arc<Sessions>,
     /// Notified when a request has to wait, so that the scout looks for a worker.
-    pub(super) demand: Notify,
+    demand: Notify,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
-pub(super) struct State {
-    pub(super) roster: Roster,
+struct State {
+    roster: Roster,
     // Whether a request was assigned since the last call of `take_use`.
     was_used: bool,
     scout: Option<AbortHandle>,
@@ -89,12 +96,12 @@ impl Workers {
     }
 
     /// Accesses the state without waking a request.
-    pub(super) fn with<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
+    fn with<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
         access(&mut lock(&self.state))
     }
 
     /// Changes the state, and wakes the oldest waiting request.
-    pub(super) fn update(&self, change: impl FnOnce(&mut State)) {
+    fn update(&self, change: impl FnOnce(&mut State)) {
         let oldest = self.with(|state| {
             change(state);
             state.waiting.values_mut().next().map(|oldest| oldest.mark_woken(Instant::now()))
@@ -106,7 +113,7 @@ impl Workers {
 
     /// Skips the requests that were woken and have not been polled. If there are any, wakes all others, which
     /// reveals further stalled ones in a single step.
-    pub(super) fn skip_stalled(&self) {
+    fn skip_stalled(&self) {
         let (mut state, now) = (lock(&self.state), Instant::now());
         let before = state.waiting.len();
         state.waiting.retain(|_, waiter| waiter.stall_deadline().is_none_or(|deadline| now < deadline));
@@ -122,7 +129,7 @@ impl Workers {
         // A scout also ends if the runtime of the request that spawned it shuts down.
         if state.scout.as_ref().is_none_or(AbortHandle::is_finished) {
             state.roster.cancel_probes();
-            state.scout = Some(tokio::spawn(scout::run(self.clone())).abort_handle());
+            state.scout = Some(tokio::spawn(scout(self.clone())).abort_handle());
         }
         let is_oldest = state.waiting.keys().next().is_none_or(|oldest| ticket <= *oldest);
         if is_oldest && let Some(worker) = state.roster.assign() {
@@ -138,22 +145,22 @@ impl Workers {
 }
 
 impl State {
-    pub(super) fn demand(&self) -> Demand {
+    fn demand(&self) -> Demand {
         if self.waiting.is_empty() { Demand::Met } else { Demand::Waiting }
     }
 
     /// Returns when the oldest request counts as stalled unless it is polled.
-    pub(super) fn stall_deadline(&self) -> Option<Instant> {
+    fn stall_deadline(&self) -> Option<Instant> {
         self.waiting.values().next()?.stall_deadline()
     }
 
     /// Returns whether a request is waiting, or was assigned since the last call.
-    pub(super) fn take_use(&mut self) -> bool {
+    fn take_use(&mut self) -> bool {
         std::mem::take(&mut self.was_used) || !self.waiting.is_empty()
     }
 
     /// Unregisters the scout unless a request needs it, and returns whether it did.
-    pub(super) fn retire_scout(&mut self) -> bool {
+    fn retire_scout(&mut self) -> bool {
         let is_unused = !self.was_used && self.waiting.is_empty();
         self.scout.take_if(|_| is_unused);
         is_unused
@@ -195,4 +202,76 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         self.workers.update(|state| drop(state.waiting.remove(&self.ticket)));
     }
+}
+
+/// Finds free workers, by probing members until the channel has had no request for an interval, or the mesh is left.
+///
+/// Probes carry no payload and run concurrently, so a member that is slow or unreachable delays no request.
+/// The task also has the timer that skips waiting requests whose futures are not polled.
+async fn scout(workers: Arc<Workers>) {
+    let mut probes = JoinSet::new();
+    loop {
+        let Ok(members) = workers.sessions.members().await else { return };
+        let (candidates, refreshed) = (candidates(&members), Instant::now());
+        workers.with(|state| state.roster.set_members(&candidates));
+        let mut demand = workers.with(|state| state.demand());
+        start_probes(&workers, demand, &mut probes);
+        loop {
+            let interval = if demand == Demand::Waiting { WAITING_INTERVAL } else { RELAXED_INTERVAL };
+            let stall = workers.with(|state| state.stall_deadline());
+            tokio::select! {
+                biased;
+                () = sleep_until(stall.unwrap_or(refreshed)), if stall.is_some() => workers.skip_stalled(),
+                () = sleep_until(refreshed + interval) => break,
+                Some(_) = probes.join_next() => {}
+                () = workers.demand.notified() => {}
+            }
+            demand = workers.with(|state| state.demand());
+            if demand == Demand::Waiting {
+                start_probes(&workers, demand, &mut probes);
+            }
+        }
+        // Probes in progress may be slow to connect. Their results are useful to the next request.
+        while !workers.with(State::take_use) {
+            tokio::select! {
+                ended = probes.join_next() => if ended.is_none() && workers.with(State::retire_scout) {
+                    return;
+                },
+                () = workers.demand.notified() => {}
+            }
+        }
+    }
+}
+
+fn start_probes(workers: &Arc<Workers>, demand: Demand, probes: &mut JoinSet<()>) {
+    for (member, kind) in workers.with(|state| state.roster.start_probes(demand, Instant::now())) {
+        let workers = workers.clone();
+        probes.spawn(async move {
+            let result = probe(&workers, member, kind).await;
+            workers.update(|state| state.roster.probe_ended(member, &result, Instant::now()));
+        });
+    }
+}
+
+/// Returns the other members that are alive and not suspended. The order is random, so that requesters
+/// prefer different workers.
+fn candidates(members: &[MemberInfo]) -> Vec<(NodeId, Epoch)> {
+    let is_active =
+        |member: &&MemberInfo| member.status == MemberStatus::Alive && !member.suspended && !member.own;
+    let mut active: Vec<_> =
+        members.iter().filter(is_active).map(|member| (member.node, member.epoch)).collect();
+    active.shuffle(&mut rand::rng());
+    active
+}
+
+async fn probe(workers: &Workers, member: NodeId, kind: Probe) -> Result<Availability, Unserved> {
+    let sessions = &workers.sessions;
+    // If other channels use all watches of the member, a probe still finds it when it is free.
+    if kind == Probe::Watch
+        && let Some(turn) = sessions.prompt_turn(member, Lane::Watch).await
+    {
+        return sessions.lease(turn).await?.session().watch(&workers.channel).await;
+    }
+    let turn = sessions.turn(member, Lane::Probe).await;
+    sessions.lease(turn).await?.session().probe(&workers.channel).await
 }

@@ -8,9 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::task::Waker;
 use std::time::Duration;
 
-use bytes::Bytes;
 use peerchannel_runtime::time::{sleep, timeout};
-use peerchannel_wire::{ChannelName, Envelope, NodeId};
+use peerchannel_wire::{Envelope, NodeId};
 use rand::seq::SliceRandom as _;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -19,7 +18,7 @@ use zeroize::Zeroizing;
 
 use super::keys::{Keys, lock};
 use super::replicas::Replicas;
-use super::session;
+use super::session::{self, Wanted};
 use crate::host::Host;
 
 /// Maximum number of lookups that await their start.
@@ -34,15 +33,6 @@ const GENERATION_WAIT: Duration = Duration::from_millis(250);
 /// The bounds of the interval between rounds, which doubles.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
-
-/// Identifies a message key. A publisher can copy another's envelope, so its key counts only for its own messages.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wanted {
-    pub(super) publisher: NodeId,
-    pub(super) channel: ChannelName,
-    /// Encoded.
-    pub(super) envelope: Bytes,
-}
 
 /// How long a lookup has lasted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,7 +14,6 @@ use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
 use super::keys::Keys;
-use super::lookup::Wanted;
 use crate::host::Host;
 use crate::net::{Builtin, MemberStream, stream};
 use crate::replay::{FrameReader, SessionError, write_frames};
@@ -31,6 +30,15 @@ const SESSIONS_PER_MEMBER_MAX: usize = 8;
 const ENTRIES_MAX: usize = 1 << 18;
 
 const OUT_OF_TURN: SessionError = SessionError::Violation("a frame out of turn");
+
+/// Identifies a message key. A publisher can copy another's envelope, so its key counts only for its own messages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Wanted {
+    pub(super) publisher: NodeId,
+    pub(super) channel: ChannelName,
+    /// Encoded.
+    pub(super) envelope: Bytes,
+}
 
 /// The result of a reconciliation.
 #[derive(Debug)]

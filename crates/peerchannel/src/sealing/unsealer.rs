@@ -20,8 +20,9 @@ use zeroize::Zeroizing;
 
 use super::Sealing;
 use super::keys::lock;
-use super::lookup::{Age, Lookup, Progress, Wanted};
+use super::lookup::{Age, Lookup, Progress};
 use super::sealers::{CHANNELS_MAX, DELETION_HEADER};
+use super::session::Wanted;
 use crate::dispatch::Queued as _;
 use crate::types::{Gap, Incoming, Incomplete, Lane, Message};
 

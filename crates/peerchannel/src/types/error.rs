@@ -1,125 +1,18 @@
 //! One error type per operation, and [`enum@Error`], which wraps them for use with `?`.
 
-use std::error::Error as _;
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use peerchannel_mesh::{ConfigError, MetadataTooLong};
-use peerchannel_security::IssueError;
-use peerchannel_security::{CertificateError, GrantError, IdentityError, PasswordError, StretchError};
+use peerchannel_security::{
+    CertificateError, CredentialError, GrantError, IdentityError, PasswordError, StretchError,
+};
 use peerchannel_store::StoreError;
 use peerchannel_transport::BindError;
-use peerchannel_wire::{MissingRight, ParseRightsError};
-use peerchannel_wire::{NameError, ParseTicketError, PatternError, TicketError};
+use peerchannel_wire::{MissingRight, NameError, ParseTicketError, TicketError};
 use thiserror::Error;
 
-use super::{EnrollError, ExpelError, InviteMemberError, MemberFileError};
-
-use super::leave::LeaveError;
-use super::request_error::RequestError;
-use super::store::StoredError;
-
-/// Any error of this crate, for `fn main() -> peerchannel::Result<()>`.
-///
-/// `Debug` prints the same text as `Display`, because Rust uses it when `main` returns an error.
-#[derive(Error)]
-#[non_exhaustive]
-pub enum Error {
-    /// Joining a mesh.
-    #[error(transparent)]
-    Join(#[from] JoinError),
-    /// Starting a node.
-    #[error(transparent)]
-    Start(#[from] StartError),
-    /// Publishing.
-    #[error(transparent)]
-    Publish(#[from] PublishError),
-    /// Waiting for a message to be committed.
-    #[error(transparent)]
-    Commit(#[from] CommitError),
-    /// Beginning a subscription with history.
-    #[error(transparent)]
-    History(#[from] HistoryError),
-    /// Asking how many members have a message.
-    #[error(transparent)]
-    Delivery(#[from] DeliveryError),
-    /// Sending a direct message.
-    #[error(transparent)]
-    Direct(#[from] DirectError),
-    /// Sending a request.
-    #[error(transparent)]
-    Request(#[from] RequestError),
-    /// Setting this member's metadata.
-    #[error(transparent)]
-    Metadata(#[from] MetadataError),
-    /// Creating a ticket.
-    #[error(transparent)]
-    Invite(#[from] InviteError),
-    /// Banning a node.
-    #[error(transparent)]
-    Ban(#[from] BanError),
-    /// Changing the mesh's password.
-    #[error(transparent)]
-    ChangePassword(#[from] ChangePasswordError),
-    /// Revoking a ticket.
-    #[error(transparent)]
-    Revoke(#[from] RevokeError),
-    /// Reloading the certificate files.
-    #[error(transparent)]
-    Reload(#[from] ReloadError),
-    /// An invalid name.
-    #[error(transparent)]
-    Name(#[from] NameError),
-    /// This node has left the mesh.
-    #[error(transparent)]
-    Left(#[from] Left),
-    /// An I/O error of the application itself. This variant lets a program use a single `Result` type.
-    #[error(transparent)]
-    Io(#[from] std::io::Error),
-    /// Leaving with messages that no custodian took.
-    #[error(transparent)]
-    Leave(#[from] LeaveError),
-    /// Waiting for a message to be on disk.
-    #[error(transparent)]
-    Stored(#[from] StoredError),
-    /// Using the message store.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// An invalid pattern.
-    #[error(transparent)]
-    Pattern(#[from] PatternError),
-    /// Asking a member for diagnostics.
-    #[error(transparent)]
-    Diagnostics(#[from] super::DiagnosticsError),
-    /// See [`Mesh::invite_member`](crate::Mesh::invite_member).
-    #[error(transparent)]
-    InviteMember(#[from] InviteMemberError),
-    /// See [`Mesh::expel`](crate::Mesh::expel).
-    #[error(transparent)]
-    Expel(#[from] ExpelError),
-    /// See [`create_mesh`](crate::security::create_mesh).
-    #[error(transparent)]
-    Issue(#[from] IssueError),
-    /// A text is not a list of rights.
-    #[error(transparent)]
-    Rights(#[from] ParseRightsError),
-}
-
-impl fmt::Debug for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self}")?;
-        let mut source = self.source();
-        while let Some(cause) = source {
-            write!(f, ": {cause}")?;
-            source = cause.source();
-        }
-        Ok(())
-    }
-}
-
-/// `std::result::Result` with this crate's [`enum@Error`].
-pub type Result<T, E = Error> = std::result::Result<T, E>;
+use super::message::Printable;
 
 /// This node has left the mesh, or its last handle was dropped, so no further calls succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -594,4 +487,36 @@ pub enum InviteError {
     /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
+}
+
+/// A member file cannot be read or written.
+#[derive(Debug, Error)]
+#[error("{}: {error}", path.display())]
+#[non_exhaustive]
+pub struct MemberFileError {
+    /// The file.
+    pub path: PathBuf,
+    /// The cause.
+    pub error: CredentialError,
+}
+
+/// Why a ticket did not enroll this node. No member file was written.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum EnrollError {
+    /// The ticket only locates a mesh, or admits to one with a password.
+    #[error("the ticket does not enroll: ask for one from `peerchannel invite --name NAME`")]
+    OtherTicket,
+    /// The inviter did not answer.
+    #[error(
+        "the inviter does not answer: the ticket is used up, its inviter has stopped waiting, or none of its \
+         addresses can be reached; ask for a new ticket"
+    )]
+    Unanswered,
+    /// The inviter refused, for this reason.
+    #[error("the inviter refused: {}", Printable(.0))]
+    Refused(String),
+    /// The inviter sent certificates that members would refuse, for this reason.
+    #[error("the inviter sent an unusable certificate: {0}")]
+    Invalid(String),
 }

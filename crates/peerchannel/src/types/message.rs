@@ -10,8 +10,6 @@ use peerchannel_wire::{
     Attributes, ChannelName, Epoch, Headers, MemberName, MessageId, NodeId, Sequence, StreamId,
 };
 
-use super::incomplete::Incomplete;
-
 /// The kind of delivery by which a message arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
@@ -250,57 +248,6 @@ impl fmt::Display for Gap {
     }
 }
 
-/// An item of a subscription: a message or a loss report.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Incoming {
-    /// A message.
-    Message(Message),
-    /// A range of messages that the node has given up on. A message that turns up later may still be
-    /// delivered, once.
-    Gap(Gap),
-    /// The number of oldest items that were dropped because this subscription was read too slowly.
-    Lagged(u64),
-    /// Messages may be missing, and the node cannot identify them.
-    Incomplete(Incomplete),
-}
-
-impl Incoming {
-    /// Returns the stream and the sequence range of a reliable message or a gap.
-    pub(crate) fn span(&self) -> Option<(StreamId, Sequence, Sequence)> {
-        let (origin, epoch, channel, first, last) = match self {
-            Self::Message(Message { from, epoch, channel, sequence, lane: Lane::Reliable, .. })
-                if *sequence > Sequence::ZERO =>
-            {
-                (from, epoch, channel, sequence, sequence)
-            }
-            Self::Gap(Gap { from, epoch, channel, first, last, .. }) => (from, epoch, channel, first, last),
-            _ => return None,
-        };
-        Some((StreamId { origin: *origin, epoch: *epoch, channel: channel.clone() }, *first, *last))
-    }
-
-    /// Returns the message, or `None` for a loss report.
-    #[must_use]
-    pub fn message(self) -> Option<Message> {
-        match self {
-            Self::Message(message) => Some(message),
-            Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => None,
-        }
-    }
-}
-
-impl fmt::Display for Incoming {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Message(message) => message.fmt(f),
-            Self::Gap(gap) => gap.fmt(f),
-            Self::Incomplete(report) => report.fmt(f),
-            Self::Lagged(missed) => write!(f, "[{} missed: read too slowly]", Count(*missed)),
-        }
-    }
-}
-
 /// A direct message to this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -392,7 +339,7 @@ fn needs_escape(character: char) -> bool {
     }
 }
 
-struct Count(u64);
+pub(super) struct Count(pub(super) u64);
 
 impl fmt::Display for Count {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

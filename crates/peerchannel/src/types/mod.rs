@@ -7,6 +7,8 @@ mod config;
 mod diagnostics;
 mod error;
 mod events;
+mod general_error;
+mod incoming;
 mod incomplete;
 mod leave;
 mod log;
@@ -24,17 +26,19 @@ mod store;
 pub use self::config::Config;
 pub use self::diagnostics::DiagnosticsError;
 pub use self::error::{
-    BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DirectError, Error,
-    HistoryError, InviteError, JoinError, Left, MetadataError, PublishError, ReloadError, Result,
-    RevokeError, StartError, StreamError,
+    BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DirectError,
+    EnrollError, HistoryError, InviteError, JoinError, Left, MemberFileError, MetadataError, PublishError,
+    ReloadError, RevokeError, StartError, StreamError,
 };
 pub use self::events::{MeshEvent, neighbor_loss_text};
+pub use self::general_error::{Error, Result};
+pub use self::incoming::Incoming;
 pub use self::incomplete::Incomplete;
 pub use self::leave::LeaveError;
-pub use self::message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Printable};
+pub use self::message::{Direct, Gap, IncomingDirect, Lane, Message, Printable};
 pub use self::network::{NetworkReport, PathReport, RelayInfo};
 pub use self::pattern_hint::PatternHint;
-pub use self::permission_error::{EnrollError, ExpelError, InviteMemberError, MemberFileError};
+pub use self::permission_error::{ExpelError, InviteMemberError};
 pub use self::quantity::{ParseQuantityError, parse_duration, parse_size};
 pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
 pub use self::request_error::{ReplyError, RequestError};

@@ -3,22 +3,11 @@
 use std::path::PathBuf;
 
 use peerchannel_mesh::TooManyExpulsions;
-use peerchannel_security::{CredentialError, ExpulsionFault, IssueError};
+use peerchannel_security::{ExpulsionFault, IssueError};
 use peerchannel_wire::NameError;
 use thiserror::Error;
 
-use super::{InviteError, Left, Printable};
-
-/// A member file cannot be read or written.
-#[derive(Debug, Error)]
-#[error("{}: {error}", path.display())]
-#[non_exhaustive]
-pub struct MemberFileError {
-    /// The file.
-    pub path: PathBuf,
-    /// The cause.
-    pub error: CredentialError,
-}
+use super::{InviteError, Left};
 
 /// Why [`Mesh::invite_member`](crate::Mesh::invite_member) failed, or its ticket enrolled nobody.
 #[derive(Debug, Error)]
@@ -42,27 +31,6 @@ pub enum InviteMemberError {
     /// The node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
-}
-
-/// Why a ticket did not enroll this node. No member file was written.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum EnrollError {
-    /// The ticket only locates a mesh, or admits to one with a password.
-    #[error("the ticket does not enroll: ask for one from `peerchannel invite --name NAME`")]
-    OtherTicket,
-    /// The inviter did not answer.
-    #[error(
-        "the inviter does not answer: the ticket is used up, its inviter has stopped waiting, or none of its \
-         addresses can be reached; ask for a new ticket"
-    )]
-    Unanswered,
-    /// The inviter refused, for this reason.
-    #[error("the inviter refused: {}", Printable(.0))]
-    Refused(String),
-    /// The inviter sent certificates that members would refuse, for this reason.
-    #[error("the inviter sent an unusable certificate: {0}")]
-    Invalid(String),
 }
 
 /// Why [`Mesh::expel`](crate::Mesh::expel) failed.

@@ -66,7 +66,7 @@ impl Channel {
     }
 
     /// Logs a warning if the name looks like a pattern, because a reader would then wait in vain.
-    fn warn_of_pattern(&self) {
+    pub(crate) fn warn_of_pattern(&self) {
         if let Ok(name) = &self.name {
             self.driver.hints().check(&Channels::One(name.clone()));
         }

@@ -4,7 +4,6 @@ use peerchannel_mesh::{Filter, Priority};
 use peerchannel_wire::{ChannelName, NameError};
 
 use super::Channel;
-use crate::api::{Codec, Publisher, TypedChannel};
 use crate::driver::Command;
 use crate::types::Left;
 
@@ -37,58 +36,6 @@ impl Channel {
     pub const fn max_message(mut self, bytes: usize) -> Self {
         self.largest = bytes;
         self
-    }
-
-    /// Converts this handle to a typed channel, whose messages are encoded and decoded by a [`Codec`].
-    #[must_use]
-    pub const fn with_codec<T, C: Codec<T>>(self) -> TypedChannel<T, C> {
-        TypedChannel::new(self)
-    }
-
-    /// Converts this handle to a typed channel that encodes a serde type as JSON.
-    ///
-    /// # Examples
-    /// ```
-    #[doc = doctest_setup!(ann, bob)]
-    /// use peerchannel::typed::TypedIncoming;
-    ///
-    /// #[derive(serde::Serialize, serde::Deserialize)]
-    /// struct Order {
-    ///     cups: u32,
-    /// }
-    ///
-    /// let mut orders = bob.channel("orders").json::<Order>().subscribe();
-    /// ann.channel("orders").json().publish(&Order { cups: 2 }).await?;
-    /// assert!(matches!(orders.next().await, Some(TypedIncoming::Message { body: Order { cups: 2 }, .. })));
-    /// # Ok(()) }
-    /// ```
-    #[cfg(feature = "json")]
-    #[must_use]
-    pub const fn json<T>(self) -> TypedChannel<T, crate::api::Json> {
-        TypedChannel::new(self)
-    }
-
-    /// Converts this handle to a typed channel that encodes a serde type as CBOR.
-    #[cfg(feature = "cbor")]
-    #[must_use]
-    pub const fn cbor<T>(self) -> TypedChannel<T, crate::api::Cbor> {
-        TypedChannel::new(self)
-    }
-
-    /// Returns the send-only half: a handle that can publish, but not subscribe or accept streams. The
-    /// receive-only half is a [`subscription`](Self::subscribe).
-    ///
-    /// # Examples
-    /// ```
-    #[doc = doctest_setup!(ann, bob)]
-    /// let log = ann.channel("log").publisher();
-    /// let published = tokio::spawn(async move { log.publish("started").await }).await??;
-    /// assert_eq!(published.sequence.get(), 1);
-    /// # Ok(()) }
-    /// ```
-    #[must_use]
-    pub fn publisher(&self) -> Publisher {
-        Publisher::new(self.clone())
     }
 
     /// Sets this channel's propagation filter for the whole node. It works like the mesh's filter

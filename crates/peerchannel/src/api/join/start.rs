@@ -33,7 +33,9 @@ pub(super) async fn start(mut join: Join) -> Result<Mesh, JoinError> {
     let private = join.node.is_none();
     let node = match (join.node, join.first_node_option) {
         (Some(_), Some(option)) => return Err(JoinError::OptionOfNode { option }),
-        (Some(node), None) if join.config.low_power_connections && !node.state().endpoint.is_low_power() => {
+        (Some(node), None)
+            if join.config.low_power_connections && !node.state().endpoint().is_low_power() =>
+        {
             return Err(JoinError::OptionOfNode { option: "low_power_connections" });
         }
         (Some(node), None) => node,

@@ -1,13 +1,12 @@
 //! The methods of [`Mesh`] for rights, enrollment and expulsion.
 
-use peerchannel_security::{Invitee, MemberCredential};
+use peerchannel_security::MemberCredential;
 use peerchannel_wire::{ChannelPattern, MemberName, NodeId, Rights};
 
 use super::Mesh;
-use crate::api::MemberInvitation;
 use crate::driver::Command;
 use crate::host::MemberSource;
-use crate::types::{ExpelError, InviteMemberError, Left};
+use crate::types::{ExpelError, Left};
 
 /// Permissions, in a mesh with certificates.
 impl Mesh {
@@ -38,35 +37,6 @@ impl Mesh {
     #[must_use]
     pub fn credential(&self) -> Option<MemberCredential> {
         self.driver.info().member().map(MemberSource::credential)
-    }
-
-    /// Creates a single-use ticket for which this node certifies a newcomer's key, with a name and rights.
-    ///
-    /// The ticket is valid for the invitee's lifetime, but at most 30 days, and only while the result exists. The
-    /// newcomer must be able to dial this node. Cancel safe.
-    ///
-    /// # Errors
-    /// [`InviteMemberError`], for example if this member lacks the right to invite, or one of the invitee's rights.
-    ///
-    /// # Examples
-    /// ```
-    #[doc = doctest_setup!()]
-    /// use peerchannel::security::{Invitee, create_mesh};
-    /// use peerchannel::{MemberName, Mesh};
-    ///
-    /// let owner = Mesh::join("plant").member(create_mesh("plant", "owner")?).listen(loopback).resolver("none").await?;
-    /// let invitee = Invitee::new(MemberName::new("sensor-7")?, "publish:sensors/7/#".parse()?);
-    /// let invitation = owner.invite_member(invitee).await?;
-    ///
-    /// let sensor = Mesh::join_ticket(invitation.ticket()).listen(loopback).await?;
-    /// sensor.channel("sensors/7/temperature").publish("21.5").await?;
-    /// assert!(sensor.channel("sensors/8/temperature").publish("99").await.is_err());
-    ///
-    /// owner.expel("sensor-7").await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn invite_member(&self, invitee: Invitee) -> Result<MemberInvitation, InviteMemberError> {
-        MemberInvitation::new(self, invitee).await
     }
 
     /// Expels every member of this name, and all members that they have invited or renewed. Returns the nodes of that

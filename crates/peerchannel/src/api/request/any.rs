@@ -12,7 +12,8 @@ use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_wire::{ChannelName, NodeId};
 
 use super::{Reply, RequestFuture, RequestSpec};
-use crate::net::exchange::{Delivery, Lane, Unserved};
+use crate::net::exchange::{Lane, Unserved};
+use crate::net::request_queue::Delivery;
 use crate::requests::Workers;
 use crate::types::{RequestError, log_target};
 

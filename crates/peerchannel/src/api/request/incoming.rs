@@ -11,7 +11,7 @@ use peerchannel_wire::{MemberName, NodeId};
 
 use crate::driver::DriverHandle;
 use crate::net::REQUEST_MAX;
-use crate::net::exchange::{Answer, RequestQueue, Responder, Taken};
+use crate::net::request_queue::{Answer, RequestQueue, Responder, Taken};
 use crate::types::ReplyError;
 
 /// A request from another member. The requester waits until this value is used to reply, or is dropped.

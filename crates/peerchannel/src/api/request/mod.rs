@@ -7,6 +7,7 @@
 
 mod all;
 mod any;
+mod entry;
 mod incoming;
 mod one;
 

@@ -9,7 +9,8 @@ use peerchannel_runtime::time::sleep;
 use peerchannel_wire::{ChannelName, NodeId};
 
 use super::{RequestFuture, RequestSpec};
-use crate::net::exchange::{Delivery, Lane, Unserved};
+use crate::net::exchange::{Lane, Unserved};
+use crate::net::request_queue::Delivery;
 use crate::types::RequestError;
 
 /// Delay before the first retry. It doubles up to `RETRY_DELAY_MAX` (a guess).

@@ -191,7 +191,7 @@ impl CheckedChoice {
             #[cfg(not(target_family = "wasm"))]
             ResolverUri::Lan => {
                 let mut options = peerchannel_resolver::LanOptions::default();
-                options.listening = local.node.owns_port.then_some(local.node.local_address);
+                options.listening = local.node.owns_port().then_some(local.node.local_address());
                 Arc::new(peerchannel_resolver::LanResolver::new(options))
             }
             ResolverUri::WebSocket(url) => {
@@ -206,9 +206,9 @@ impl CheckedChoice {
                     .filter(|instance| !HAS_UDP || !instance.host.is_loopback())
                     .cloned()
                     .collect();
-                let directory = ServiceResolver::new(local.node.identity.clone(), addresses);
+                let directory = ServiceResolver::new(local.node.identity().clone(), addresses);
                 let directory =
-                    if local.node.endpoint.is_low_power() { directory.stay_connected() } else { directory };
+                    if local.node.endpoint().is_low_power() { directory.stay_connected() } else { directory };
                 if !instances.is_empty() {
                     rendezvous.services.push(Service { instances, proven_key: directory.proven_key() });
                 }

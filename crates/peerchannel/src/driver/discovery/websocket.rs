@@ -6,7 +6,7 @@ use std::sync::Arc;
 use peerchannel_resolver::{BoxFuture, Found, MeshKey, Resolver, ResolverError};
 use peerchannel_wire::{RelayAddress, WebSocketUrl};
 
-use crate::net::{NodeState, WebSockets};
+use crate::net::{NodeState, WebSockets, identify};
 
 /// Asks on every lookup who answers at a URL, so that a listener that restarts with a new key is found again.
 pub(super) struct WebSocketResolver {
@@ -31,7 +31,7 @@ impl fmt::Debug for WebSocketResolver {
 impl Resolver for WebSocketResolver {
     fn resolve(&self, _mesh: MeshKey, _max: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>> {
         Box::pin(async {
-            let node = self.websockets.identify(&self.node, &self.url).await;
+            let node = identify(&self.websockets, &self.node, &self.url).await;
             let node = node.map_err(|reason| ResolverError::Unreachable { what: self.describe(), reason })?;
             Ok(vec![Found { node: Some(node), addresses: vec![RelayAddress::UNKNOWN.to_entry()] }])
         })

@@ -41,7 +41,7 @@ impl Meeting {
         mesh: &MeshEntry,
         exposure: watch::Receiver<Exposure>,
     ) -> Self {
-        Self { node, resolver, homes: mesh.relays.homes(), exposure }
+        Self { node, resolver, homes: mesh.relays().homes(), exposure }
     }
 
     pub(super) async fn run(self, mesh: MeshKey, observed: watch::Sender<Vec<SocketAddr>>) {
@@ -55,9 +55,9 @@ impl Meeting {
     }
 
     async fn observe(&self, observed: &watch::Sender<Vec<SocketAddr>>) {
-        let mut network = self.node.network.subscribe();
+        let mut network = self.node.network().subscribe();
         loop {
-            let mut seen = self.resolver.observe(&self.node.endpoint).await;
+            let mut seen = self.resolver.observe(self.node.endpoint()).await;
             seen.sort_unstable();
             let is_answered = !seen.is_empty();
             observed.send_if_modified(|before| is_answered && std::mem::replace(before, seen) != *before);
@@ -86,10 +86,10 @@ impl Meeting {
     }
 
     fn knock(&self, found: &Found) {
-        if found.node.is_some_and(|peer| self.node.pool.all(peer).is_empty()) {
+        if found.node.is_some_and(|peer| self.node.pool().all(peer).is_empty()) {
             let (addresses, _relays) = RelayAddress::split(&found.addresses);
             for address in addresses.into_iter().filter(|address| is_public(address.ip())) {
-                self.node.endpoint.knock(address);
+                self.node.endpoint().knock(address);
             }
         }
     }

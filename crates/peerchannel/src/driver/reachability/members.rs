@@ -78,7 +78,7 @@ pub(super) async fn maintain(
     mut suggested: mpsc::Receiver<SocketAddr>,
 ) {
     let mut known: VecDeque<Known> = VecDeque::new();
-    let mut homes = mesh.relays.homes();
+    let mut homes = mesh.relays().homes();
     // One task per address in `used`, while it dials and while its relay is a home.
     let (mut sessions, mut used) = (JoinSet::new(), Vec::new());
     let mut is_translated = false;
@@ -160,7 +160,7 @@ async fn use_as_home(
     match relay_session(&node, &mesh, &RelayTarget::named(address.get(), &mesh)).await {
         Ok(session) if was_home || session.is_reachable() => {
             tracing::debug!(event = "relay_up", relay = %address.get(), websocket = session.is_websocket(), "a relay");
-            mesh.relays.keep_home(Home { session, address: Some(address) }).await;
+            mesh.relays().keep_home(Home { session, address: Some(address) }).await;
             return (address, true);
         }
         Ok(_) => {}

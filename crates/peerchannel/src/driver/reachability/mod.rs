@@ -74,7 +74,7 @@ impl Reachability {
         span: &Span,
     ) -> Self {
         let _entered = span.enter();
-        let exposure = node.nat.as_ref().map(|nat| nat.exposure());
+        let exposure = node.nat().map(|nat| nat.exposure());
         #[cfg_attr(not(feature = "dht"), expect(unused_variables))]
         let (observed, observed_by_dht) = watch::channel(Vec::new());
         let mut tasks = JoinSet::new();
@@ -86,7 +86,7 @@ impl Reachability {
                 let members = members::maintain(node.clone(), mesh.clone(), exposure.clone(), suggested);
                 tasks.spawn(members.in_current_span());
             }
-            if mesh.relays.websockets.are_used() {
+            if mesh.relays().websockets().are_used() {
                 tasks.spawn(websockets::maintain(node.clone(), mesh.clone()).in_current_span());
             }
             #[cfg(feature = "dht")]
@@ -95,7 +95,14 @@ impl Reachability {
                 tasks.spawn(meeting.run(rendezvous.mesh, observed).in_current_span());
             }
         }
-        Self { node: node.clone(), rendezvous, homes: mesh.relays.homes(), exposure, observed_by_dht, tasks }
+        Self {
+            node: node.clone(),
+            rendezvous,
+            homes: mesh.relays().homes(),
+            exposure,
+            observed_by_dht,
+            tasks,
+        }
     }
 
     /// Returns a watcher for changes of the relays and public addresses.
@@ -110,13 +117,13 @@ impl Reachability {
     /// Returns the addresses to advertise: `local`, public addresses and relays. Also updates the candidates
     /// for hole punching.
     pub(super) fn advertise(&self, local: &[SocketAddr]) -> Vec<SocketAddr> {
-        let Some(nat) = &self.node.nat else { return local.to_vec() };
+        let Some(nat) = &self.node.nat() else { return local.to_vec() };
         let homes = self.homes.borrow();
         let mapped = self.mapped();
         nat.traversal.set_candidates(&[mapped.as_slice(), &RelayAddress::split(local).0].concat());
         let mut observed: Vec<SocketAddr> = homes.iter().filter_map(|home| home.session.observed()).collect();
         observed.extend(&*self.observed_by_dht.borrow());
-        if !self.node.advertise.is_empty() {
+        if !self.node.advertise().is_empty() {
             observed.clear();
         }
         let relays: Vec<RelayAddress> = homes.iter().filter_map(|home| home.address).collect();

@@ -29,13 +29,13 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::fro
 const UDP_TEST_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn maintain(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service: Service) {
-    let (mut backoff, mut network) = (BACKOFF.0, node.network.subscribe());
+    let (mut backoff, mut network) = (BACKOFF.0, node.network().subscribe());
     loop {
         if let Some(home) = connect(&node, &mesh, &service).await {
             let since = Instant::now();
             tracing::debug!(event = "relay_up", relay = %home.session.address(), websocket = home.session.is_websocket(), "a relay");
             tokio::select! {
-                () = mesh.relays.keep_home(home.clone()) => {}
+                () = mesh.relays().keep_home(home.clone()) => {}
                 () = udp_works_again(&node, &home) => home.session.close(),
             }
             if since.elapsed() >= UDP_TEST_INTERVAL {
@@ -101,7 +101,7 @@ async fn connect_to_host(
 async fn udp_works_again(node: &NodeState, home: &Home) {
     if let Some(address) = home.address.filter(|_| home.session.is_websocket()) {
         // A whole handshake, since some firewalls pass UDP but filter QUIC.
-        while node.endpoint.dial(Dial::to(address.get()).protocols(&[RELAY_ALPN])).await.is_err() {
+        while node.endpoint().dial(Dial::to(address.get()).protocols(&[RELAY_ALPN])).await.is_err() {
             sleep(UDP_TEST_INTERVAL).await;
         }
     } else {

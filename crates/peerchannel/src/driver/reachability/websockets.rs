@@ -25,7 +25,7 @@ struct Attempts {
 
 /// Keeps sessions with live members that advertise a WebSocket listener.
 pub(super) async fn maintain(node: Arc<NodeState>, mesh: Arc<MeshEntry>) {
-    let mut table = mesh.relays.websockets.watch();
+    let mut table = mesh.relays().websockets().watch();
     let (mut attempts, mut sessions) = (BTreeMap::<NodeId, Attempts>::new(), JoinSet::new());
     loop {
         let alive: Vec<_> = table.borrow_and_update().members().filter(|member| member.is_alive).collect();
@@ -60,7 +60,7 @@ async fn use_as_home(node: Arc<NodeState>, mesh: Arc<MeshEntry>, member: WebSock
     let (id, address) = (member.node, member.relay);
     match relay_session(&node, &mesh, &RelayTarget::of_member(member)).await {
         Ok(session) => {
-            mesh.relays.keep_home(Home { session, address }).await;
+            mesh.relays().keep_home(Home { session, address }).await;
             (id, true)
         }
         Err(error) => {

@@ -23,15 +23,11 @@
 //!
 //! In both forms, the requester sends nothing while it waits, and closing its side cancels the request.
 
-mod claims;
-mod permits;
-mod queue;
 mod responder;
 mod session;
 mod turns;
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
@@ -39,14 +35,9 @@ use tokio::io::{AsyncReadExt as _, BufReader};
 
 use super::stream::MemberStream;
 
-pub(crate) use self::queue::{Answer, RequestQueue, Responder, Taken};
 pub(super) use self::responder::{serve_session, serve_single};
-pub(crate) use self::session::{Availability, Delivery, Session, Unserved};
+pub(crate) use self::session::{Availability, Session, Unserved};
 pub(crate) use self::turns::{IN_FLIGHT_MAX, Lane, Turn, Turns};
-
-/// Maximum size of a request or a reply, in bytes. Use a [byte stream](crate::Channel::open_stream) for
-/// larger data.
-pub const REQUEST_MAX: usize = 1 << 20;
 
 /// The byte that precedes the channel name to mark a stream as a single request. It is ASCII ENQ, which no
 /// channel name starts with.
@@ -54,10 +45,6 @@ pub(super) const ENQUIRY: u8 = 5;
 
 /// The first frame of a session. It is not a valid channel name.
 pub(super) const SESSION: &[u8] = &[6];
-
-/// How long after the start of its admission a session may begin exchanges. It bounds how long a peer whose
-/// credential has expired can still send or receive requests, and how long an idle session is open (a guess).
-pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The byte with which a requester confirms that it has read an answer.
 const RECEIPT: u8 = 4;
@@ -130,30 +117,6 @@ impl Status {
             Self::Alive,
         ];
         all.into_iter().find(|status| *status as u8 == byte).ok_or_else(malformed)
-    }
-}
-
-/// The request counters of one mesh; see [`MeshStats`](crate::types::MeshStats).
-#[derive(Debug, Default)]
-pub(crate) struct RequestCounters {
-    pub(crate) refused: Counter,
-    pub(crate) declined: Counter,
-    pub(crate) failovers: Counter,
-    /// Streams, requests and direct messages whose sender lacks a right.
-    pub(crate) forbidden: Counter,
-}
-
-/// A count that any task may increment.
-#[derive(Debug, Default)]
-pub(crate) struct Counter(AtomicU64);
-
-impl Counter {
-    pub(crate) fn increment(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
     }
 }
 

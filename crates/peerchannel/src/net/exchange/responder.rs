@@ -12,13 +12,12 @@ use peerchannel_runtime::time::{Instant, sleep, timeout, timeout_at};
 use peerchannel_wire::{ChannelName, NodeId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
-use super::permits::Permit;
-use super::queue::{Answer, RequestQueue, Verdict};
 use super::{
-    HEARTBEAT_INTERVAL, Kind, READ_BUFFER, REASON_MAX, RECEIPT, REQUEST_MAX, SESSION_LIFETIME, Status,
-    Stream, malformed, put_field, read_exactly, read_field, read_length,
+    HEARTBEAT_INTERVAL, Kind, READ_BUFFER, REASON_MAX, RECEIPT, Status, Stream, malformed, put_field,
+    read_exactly, read_field, read_length,
 };
-use crate::net::listeners::Listeners;
+use crate::net::listeners::{Listeners, SESSION_LIFETIME};
+use crate::net::request_queue::{Answer, Permit, REQUEST_MAX, RequestQueue, Verdict};
 use crate::net::stream::{BUSY, MemberStream, NO_LISTENER, TAKEN};
 use crate::types::log_target;
 

@@ -11,11 +11,11 @@ use peerchannel_wire::{ChannelName, Features, MissingRight};
 use tokio::io::{AsyncBufRead as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::{
-    ENQUIRY, HEARTBEAT_INTERVAL, Kind, READ_BUFFER, REASON_MAX, RECEIPT, REQUEST_MAX, SESSION, Status,
-    Stream, malformed, put_field, read_field,
+    ENQUIRY, HEARTBEAT_INTERVAL, Kind, READ_BUFFER, REASON_MAX, RECEIPT, SESSION, Status, Stream, malformed,
+    put_field, read_field,
 };
-use crate::net::dial::AdmittedStream;
-use crate::net::peer::Peer;
+use crate::net::peer::{AdmittedStream, Peer};
+use crate::net::request_queue::{Delivery, REQUEST_MAX};
 use crate::net::stream::{BUSY, MemberStream, TAKEN, frame};
 use crate::types::RequestError;
 
@@ -30,15 +30,6 @@ pub(crate) struct Session {
     is_negotiated: bool,
     // Whether the stream is between exchanges and can carry another one.
     is_idle: bool,
-}
-
-/// What a responder does with a request while its application is busy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Delivery {
-    /// The request waits in the responder's queue.
-    Queued,
-    /// The request is declined. A member without sessions queues it anyway.
-    Offered,
 }
 
 /// The result of a probe.

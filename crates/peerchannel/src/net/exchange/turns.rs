@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use peerchannel_wire::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::permits::REQUESTS_PER_MEMBER_MAX;
+use crate::net::request_queue::REQUESTS_PER_MEMBER_MAX;
 
 /// Maximum number of concurrent requests to one member, which is what a member accepts from one peer.
 pub(crate) const IN_FLIGHT_MAX: usize = REQUESTS_PER_MEMBER_MAX;

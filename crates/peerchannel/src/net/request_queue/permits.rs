@@ -12,7 +12,7 @@ const REQUESTS_MAX: usize = 64;
 
 /// Maximum number of concurrent requests from one member. It is half of the QUIC stream limit of a
 /// connection.
-pub(super) const REQUESTS_PER_MEMBER_MAX: usize = 16;
+pub(crate) const REQUESTS_PER_MEMBER_MAX: usize = 16;
 
 /// Maximum total bytes of a channel's concurrent requests: twice the size of a subscription queue.
 const BYTES_MAX: usize = 32 * REQUEST_MAX;
@@ -55,7 +55,7 @@ impl Sum {
 
 /// Capacity for one request, released on drop.
 #[derive(Debug)]
-pub(super) struct Permit {
+pub(crate) struct Permit {
     permits: Arc<Permits>,
     from: NodeId,
     bytes: usize,

@@ -6,6 +6,9 @@
 //! * The application is not given a request while it has as many unanswered ones as its concurrency limit.
 //! * Reservations alternate with the queued requests that name this member, so neither starves the other.
 
+mod claims;
+mod permits;
+
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,9 +22,14 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
-use super::Delivery;
-use super::claims::Claims;
-use super::permits::{Permit, Permits};
+use self::claims::Claims;
+pub(crate) use self::permits::Permit;
+use self::permits::Permits;
+pub(crate) use self::permits::REQUESTS_PER_MEMBER_MAX;
+
+/// Maximum size of a request or a reply, in bytes. Use a [byte stream](crate::Channel::open_stream) for
+/// larger data.
+pub const REQUEST_MAX: usize = 1 << 20;
 
 /// How long an offer waits for an application that is not waiting for a request. It covers the moment in
 /// which a loop that spawns its handlers is between two requests (a guess).
@@ -87,7 +95,7 @@ pub(crate) enum Answer {
 }
 
 /// How a request ended. If the application drops the request, the channel closes without a verdict.
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// The application answered, and waits for a report that the requester has the answer.
     Answered(Answer, oneshot::Sender<()>),
     /// The listener was dropped before the application took the request.
@@ -150,18 +158,18 @@ impl RequestQueue {
     }
 
     /// Reserves memory for a member's request, or returns `None` at a limit.
-    pub(super) fn permit(&self, from: NodeId, bytes: usize) -> Option<Permit> {
+    pub(crate) fn permit(&self, from: NodeId, bytes: usize) -> Option<Permit> {
         self.permits.take(from, bytes)
     }
 
     /// Queues a request until the application takes it.
-    pub(super) fn push(&self, from: NodeId, payload: Bytes) -> Pending<'_> {
+    pub(crate) fn push(&self, from: NodeId, payload: Bytes) -> Pending<'_> {
         self.update(|state| state.push(self, Delivery::Queued, from, payload))
     }
 
     /// Queues a request unless the application has no slot for it. Also returns the time after which the
     /// request should [lapse](Pending::lapse).
-    pub(super) fn offer(&self, from: NodeId, payload: Bytes) -> Option<(Pending<'_>, Duration)> {
+    pub(crate) fn offer(&self, from: NodeId, payload: Bytes) -> Option<(Pending<'_>, Duration)> {
         self.update(|state| {
             let is_free = state.is_free_for(from);
             let pickup = if is_free { PICKUP_EXPECTED } else { PICKUP_BRIEF };
@@ -171,13 +179,13 @@ impl RequestQueue {
     }
 
     /// Returns whether the application would take a member's offer now.
-    pub(super) fn is_free_for(&self, member: NodeId) -> bool {
+    pub(crate) fn is_free_for(&self, member: NodeId) -> bool {
         self.lock().is_free_for(member)
     }
 
     /// Waits until the application is free for a member or the queue is closed. Meanwhile the member may get
     /// a reservation, whose duration depends on its round-trip time `rtt`. Cancel safe.
-    pub(super) async fn watch(self: &Arc<Self>, member: NodeId, rtt: Duration) {
+    pub(crate) async fn watch(self: &Arc<Self>, member: NodeId, rtt: Duration) {
         let mut watch = None;
         loop {
             let changed = self.changed.notified();
@@ -334,15 +342,15 @@ impl Drop for Watch<'_> {
 }
 
 /// The stream's side of a request. Dropping it cancels the request.
-pub(super) struct Pending<'a> {
+pub(crate) struct Pending<'a> {
     queue: &'a RequestQueue,
     id: u64,
-    pub(super) verdict: oneshot::Receiver<Verdict>,
+    pub(crate) verdict: oneshot::Receiver<Verdict>,
 }
 
 impl Pending<'_> {
     /// Withdraws an offer whose pickup time is over. Returns `false` if it is no longer queued.
-    pub(super) fn lapse(&self) -> bool {
+    pub(crate) fn lapse(&self) -> bool {
         self.queue.update(|state| {
             let is_withdrawn = self.withdraw(state);
             // An application that was woken and has not polled has stopped waiting.
@@ -403,6 +411,15 @@ impl Drop for Slot {
     fn drop(&mut self) {
         self.0.update(|state| state.unanswered -= 1);
     }
+}
+
+/// What a responder does with a request while its application is busy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    /// The request waits in the responder's queue.
+    Queued,
+    /// The request is declined. A member without sessions queues it anyway.
+    Offered,
 }
 
 #[cfg(test)]
