@@ -26,7 +26,7 @@ use crate::stream::{StreamId, StreamRange, channel, ranges_to_proto};
 const RANGES_FIELD: u32 = 1;
 
 /// The storage from which a member answers a request for past messages: its memory or its archive.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Tier {
     /// In-memory retention, which every member has.
     Memory,
@@ -211,6 +211,17 @@ pub struct LoggedBatch {
     /// The time at which an archive first stored the batch, in ms since 1970. Zero if no archive has stored
     /// it.
     pub stored_ms: u64,
+}
+
+impl LoggedBatch {
+    /// Returns the channel, key and sequence number of the value that this batch represents. Such a batch has exactly
+    /// one message with a payload.
+    #[must_use]
+    pub fn value_key(&self) -> Option<((ChannelName, Bytes), Sequence)> {
+        let (sequence, key) =
+            self.batch.keys().find(|(sequence, _)| self.batch.payload_of(*sequence).is_some())?;
+        Some(((self.stream.channel.clone(), key.clone()), sequence))
+    }
 }
 
 /// The last frame of a member's answer to a replay request.

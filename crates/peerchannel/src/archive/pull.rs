@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use peerchannel_catchup::Source;
 use peerchannel_runtime::time::{Instant, sleep};
-use peerchannel_wire::{NodeId, ReplayQuery, Tier};
+use peerchannel_wire::{NodeId, ReplayQuery};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
@@ -13,7 +14,6 @@ use super::pull_plan::{Pull, PullPlan};
 use super::sync::{Fetch, RETRY, ROUND_INTERVAL_MIN};
 use super::writer::Writer;
 use crate::host::Host;
-use crate::replay::Source;
 
 /// Fetches messages from members' memory after downtime or a store failure, and at a publisher's request.
 pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
@@ -53,7 +53,7 @@ async fn fetch(host: &Arc<Host>, writer: &Arc<Writer>, pull: Pull, offered: Vec<
         Pull::Sweep(member) => (member, None),
         Pull::Publisher(publisher) => (Some(publisher), Some(publisher)),
     };
-    let fetch = Fetch { host, writer, source: Source { member, tier: Tier::Memory } };
+    let fetch = Fetch { host, writer, source: Source::memory(member) };
     for publisher in offered.into_iter().map(Some).chain([publisher]) {
         for channels in writer.store().rules().channels() {
             fetch.everything(ReplayQuery { publisher, ..ReplayQuery::new(channels.clone()) }).await?;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_catchup::{Checked, Source};
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
 use peerchannel_runtime::time::{sleep, timeout};
 use peerchannel_store::Changes;
@@ -21,7 +22,7 @@ use super::monitor::Monitor;
 use super::sync_plan::{DOUBTS_MAX, Doubt, Filtering, Peer, Share, Step, SyncPlan, is_missed, lacking};
 use super::writer::Writer;
 use crate::host::{Archive, FEW_ARCHIVES, Host, Receipt};
-use crate::replay::{Checked, Reading, SessionError, Source, Verifier};
+use crate::replay::{Reading, SessionError, Verifier};
 use crate::types::{Left, PublishError};
 
 /// Interval at which other archives are polled for changes (a guess). Polling is needed only for messages
@@ -82,7 +83,7 @@ pub(super) async fn from_archives(
         let live: Vec<_> = archives.live(&Channels::All).map(peer).collect();
         plan.retain(&live, &archives.absent(&Channels::All).map(peer).collect::<Vec<_>>());
         for (index, archive) in archives.live(&Channels::All).enumerate() {
-            let source = Source { member: Some(archive.node()), tier: Tier::Archive };
+            let source = Source::archive(Some(archive.node()));
             let (fetch, rules) =
                 (Fetch { host: &host, writer: &writer, source }, writer.store().rules().channels());
             for channels in rules.filter(|channels| index < FEW_ARCHIVES || archive.may_store(channels)) {
@@ -185,11 +186,11 @@ impl Fetch<'_> {
     }
 
     async fn values(&self, query: ReplayQuery) -> Result<(), SessionError> {
-        let request = |tier| match tier {
+        let request = match self.source.tier {
             Tier::Archive => ReplayRequest::ValuesAndDamage(query.clone()),
-            Tier::Memory => ReplayRequest::Values(tier, query.clone()),
+            Tier::Memory => ReplayRequest::Values(Tier::Memory, query.clone()),
         };
-        self.copy(self.source.ask(self.host, request).await?, &query, Kind::Values).await
+        self.copy(Reading::open(self.host, self.source, request).await?, &query, Kind::Values).await
     }
 
     /// Asks the source for the batches that are damaged in this node's store, in the streams named by
@@ -215,7 +216,8 @@ impl Fetch<'_> {
     ) -> Result<(), SessionError> {
         for ranges in ranges.chunks(REPLAY_RANGES_MAX) {
             let reading =
-                self.source.ask(self.host, |tier| ReplayRequest::Read(tier, ranges.to_vec())).await?;
+                Reading::open(self.host, self.source, ReplayRequest::Read(self.source.tier, ranges.to_vec()))
+                    .await?;
             self.copy(reading, query, Kind::Messages { live_from_ms }).await?;
         }
         Ok(())
@@ -231,7 +233,7 @@ impl Fetch<'_> {
         query: &ReplayQuery,
         listing: ReplayRequest,
     ) -> Result<(Vec<StreamRange>, u64, Option<ListingEnd>), SessionError> {
-        let mut reading = self.source.ask(self.host, |_| listing).await?;
+        let mut reading = Reading::open(self.host, self.source, listing).await?;
         let (mut missing, mut newest_ms, mut page, mut end) = (Vec::new(), 0, None, None);
         let (mut doubts, mut has_missed) = (Vec::new(), false);
         while end.is_none() && missing.len() < MISSING_MAX {

@@ -1,8 +1,8 @@
 //! Records live deliveries while a subscription is still replaying its history.
 
-use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use peerchannel_catchup::Cut;
 use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
 use peerchannel_wire::{Sequence, StreamId};
 
@@ -18,7 +18,7 @@ pub(crate) struct Arrivals(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    before: HashMap<StreamId, Sequence>,
+    before: Cut,
     reports: Vec<Incomplete>,
 }
 
@@ -42,7 +42,7 @@ impl Arrivals {
     }
 
     /// Returns, per stream, the sequence just before the first delivered message.
-    pub(crate) fn beginnings(&self) -> HashMap<StreamId, Sequence> {
+    pub(crate) fn beginnings(&self) -> Cut {
         self.lock().before.clone()
     }
 

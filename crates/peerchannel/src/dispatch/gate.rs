@@ -11,8 +11,9 @@
 //! Live items arrive in order, and catch-up resumes from a position taken from the gate. The first copy of a
 //! message passes, whichever path delivers it, and the second is dropped.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
+use peerchannel_catchup::{Cut, Standing};
 use peerchannel_mesh::GapReason;
 use peerchannel_wire::{Position, Sequence, StreamId};
 
@@ -86,23 +87,6 @@ struct Parked {
     unplaced: Option<Sequence>,
 }
 
-/// A snapshot of the gate, from which a catch-up round starts.
-#[derive(Debug, Default)]
-pub(crate) struct Standing {
-    /// The read positions that may have changed since the previous snapshot.
-    pub(crate) read: HashMap<StreamId, Sequence>,
-    /// The end of the hole in each parked stream.
-    pub(crate) holes: HashMap<StreamId, Sequence>,
-    /// The parked streams whose read position is unknown. Each value is the sequence just before the stream's
-    /// first live item.
-    pub(crate) unplaced: HashMap<StreamId, Sequence>,
-    /// The parked streams that have not delivered any message yet.
-    pub(crate) undelivered: HashSet<StreamId>,
-    /// The latest activity time among the streams whose positions the gate has evicted, in ms since 1970.
-    /// `read` may lack any stream that has been idle since then.
-    pub(crate) forgotten_ms: u64,
-}
-
 impl Gate {
     /// Creates a gate that buffers at most `room` bytes for parked streams.
     pub(super) fn new(room: usize, clock: WallClock) -> Self {
@@ -123,7 +107,7 @@ impl Gate {
 
     /// Records which streams the subscription's history includes. Each stream's history extends up to its
     /// first live item. `horizon_ms` is the time of the newest stream whose position the cursor has dropped.
-    pub(super) fn follow_history(&mut self, replayed: HashSet<StreamId>, horizon_ms: u64) {
+    pub(super) fn follow_history(&mut self, replayed: BTreeSet<StreamId>, horizon_ms: u64) {
         self.replayed = Some(replayed.into_iter().map(|stream| (stream, None)).collect());
         self.horizon_ms = horizon_ms;
     }
@@ -132,7 +116,7 @@ impl Gate {
     ///
     /// If there is a hole between that position and the stream's first live item, the gate parks the stream.
     /// Such a hole can occur because the core may skip messages from before this node joined.
-    pub(super) fn end_history_at(&mut self, cut: &HashMap<StreamId, Sequence>) {
+    pub(super) fn end_history_at(&mut self, cut: &Cut) {
         for (stream, end) in self.replayed.iter_mut().flatten() {
             *end = cut.get(stream).copied();
         }
@@ -287,7 +271,7 @@ impl Gate {
     /// `delivered` holds the core's recent stream positions. The core may be ahead of the gate in a stream
     /// that is not parked and has no backlog. The messages in between were then filtered out, so the snapshot
     /// counts them as read.
-    pub(super) fn standing(&mut self, delivered: &HashMap<StreamId, Sequence>) -> Standing {
+    pub(super) fn standing(&mut self, delivered: &Cut) -> Standing {
         let changed = std::mem::take(&mut self.changed);
         let read = |stream: &StreamId| {
             let track = self.streams.get(stream)?;
@@ -303,13 +287,15 @@ impl Gate {
         let is_undelivered = |stream: &&StreamId| {
             self.streams.get(stream).is_some_and(|track| track.delivered == Sequence::ZERO)
         };
-        Standing {
-            undelivered: self.parked.keys().filter(is_undelivered).cloned().collect(),
-            read: changed.iter().chain(delivered.keys()).chain(self.parked.keys()).filter_map(read).collect(),
-            holes: self.parked.iter().map(|(stream, parked)| (stream.clone(), parked.through)).collect(),
-            unplaced: self.parked.iter().filter_map(unplaced).collect(),
-            forgotten_ms: self.forgotten_ms,
-        }
+        let mut standing = Standing::default();
+        standing.undelivered = self.parked.keys().filter(is_undelivered).cloned().collect();
+        standing.read =
+            changed.iter().chain(delivered.keys()).chain(self.parked.keys()).filter_map(read).collect();
+        standing.holes =
+            self.parked.iter().map(|(stream, parked)| (stream.clone(), parked.through)).collect();
+        standing.unplaced = self.parked.iter().filter_map(unplaced).collect();
+        standing.forgotten_ms = self.forgotten_ms;
+        standing
     }
 
     pub(super) fn parked(&self) -> usize {
@@ -475,7 +461,7 @@ mod tests {
         gate.set_parks(true);
         gate.follow_history([stream(2)].into(), 0);
         assert!(gate.admit(message(5)).is_none() && gate.admit_run(&stream(2), seq(5), seq(5)));
-        assert_eq!(gate.standing(&HashMap::new()).unplaced, [(stream(1), seq(4))].into());
+        assert_eq!(gate.standing(&Cut::new()).unplaced, [(stream(1), seq(4))].into());
         assert_eq!([3, 4].map(|read| gate.release(|_| Some(seq(read)))), [vec![], vec![message(5)]]);
     }
 
@@ -486,7 +472,7 @@ mod tests {
         gate.follow_history([stream(1), stream(2)].into(), 0);
         gate.end_history_at(&[(stream(1), seq(1)), (stream(2), seq(4))].into());
         assert!(gate.admit(message(5)).is_none() && gate.admit_run(&stream(2), seq(5), seq(5)));
-        assert_eq!(gate.standing(&HashMap::new()).holes, [(stream(1), seq(4))].into());
+        assert_eq!(gate.standing(&Cut::new()).holes, [(stream(1), seq(4))].into());
     }
 
     #[test]
@@ -504,9 +490,9 @@ mod tests {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.set_parks(true);
         gate.take_over(vec![(stream(1), seq(5))], 0);
-        assert_eq!(gate.standing(&[(stream(1), seq(10))].into()).read, HashMap::new());
+        assert_eq!(gate.standing(&[(stream(1), seq(10))].into()).read, Cut::new());
         assert_eq!(gate.admit(message(11)), None);
-        assert_eq!(gate.standing(&HashMap::new()).holes, [(stream(1), seq(10))].into());
+        assert_eq!(gate.standing(&Cut::new()).holes, [(stream(1), seq(10))].into());
     }
 
     #[test]
@@ -514,7 +500,7 @@ mod tests {
         let mut gate = parked();
         (2..STREAMS_MAX as u64 + 10)
             .for_each(|epoch| assert!(gate.admit_run(&stream(epoch), seq(1), seq(1))));
-        let standing = gate.standing(&HashMap::new());
+        let standing = gate.standing(&Cut::new());
         assert!(standing.read.len() < STREAMS_MAX && standing.read.contains_key(&stream(1)));
         assert_eq!(standing.forgotten_ms, 7);
     }

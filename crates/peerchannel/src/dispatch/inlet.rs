@@ -1,18 +1,18 @@
 //! The input side of a subscription's queue, shared by live delivery and catch-up.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerchannel_catchup::{Checkpoint, Cut, Standing};
 use peerchannel_mesh::IncompleteReason;
 use peerchannel_runtime::time::Instant;
 use peerchannel_wire::{Channels, Position, Sequence, StreamId};
 use tokio::sync::Notify;
 
-use super::checkpoint::Checkpoint;
-use super::gate::{Gate, Standing};
+use super::gate::Gate;
 use super::items::{ITEM_OVERHEAD, Messages};
 use super::queue::QueueSender;
 use crate::platform::{SleepClock, WallClock};
@@ -113,12 +113,12 @@ impl Inlet {
     }
 
     /// See [`Gate::follow_history`].
-    pub(crate) fn follow_history(&self, replayed: HashSet<StreamId>, horizon_ms: u64) {
+    pub(crate) fn follow_history(&self, replayed: BTreeSet<StreamId>, horizon_ms: u64) {
         self.lock().follow_history(replayed, horizon_ms);
     }
 
     /// See [`Gate::end_history_at`].
-    pub(crate) fn end_history_at(&self, cut: &HashMap<StreamId, Sequence>) {
+    pub(crate) fn end_history_at(&self, cut: &Cut) {
         self.lock().end_history_at(cut);
     }
 
@@ -150,7 +150,7 @@ impl Inlet {
     }
 
     /// See [`Gate::standing`].
-    pub(crate) fn standing(&self, delivered: &HashMap<StreamId, Sequence>) -> Standing {
+    pub(crate) fn standing(&self, delivered: &Cut) -> Standing {
         self.lock().standing(delivered)
     }
 

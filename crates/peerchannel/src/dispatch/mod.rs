@@ -11,7 +11,6 @@
 
 mod arrivals;
 mod backlog;
-mod checkpoint;
 mod feed;
 mod gate;
 mod inlet;
@@ -25,8 +24,6 @@ mod runs;
 mod yielded;
 
 pub(crate) use self::arrivals::Arrivals;
-pub(crate) use self::checkpoint::{Checkpoint, CursorKey, Purge};
-pub(crate) use self::gate::Standing;
 pub(crate) use self::inlet::Inlet;
 pub(crate) use self::items::Messages;
 pub(crate) use self::prelude::{Next, Prelude, PreludeSender, Step, prelude};

@@ -3,10 +3,10 @@
 
 use std::task::{Context, Poll, ready};
 
+use peerchannel_catchup::Checkpoint;
 use peerchannel_mesh::Reader;
 use tokio::sync::mpsc;
 
-use super::checkpoint::Checkpoint;
 use super::queue::{QueueReceiver, Queued};
 
 /// Maximum number of buffered steps. Each is at most one batch, so a few keep the reader busy.

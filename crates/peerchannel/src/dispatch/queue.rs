@@ -11,10 +11,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use peerchannel_catchup::Checkpoint;
 use peerchannel_mesh::Reader;
 use tokio::sync::Notify;
 
-use super::checkpoint::Checkpoint;
 use super::runs::{Items, Run};
 use crate::types::{Config, Message};
 
@@ -233,7 +233,7 @@ impl<T: Queued> QueueSender<T> {
     pub(crate) fn push_checkpoint(&self, checkpoint: Checkpoint) {
         self.update(|state| {
             let place = state.items.popped() + state.items.len() as u64;
-            state.checkpoints.pop_back_if(|(_, last)| last.is_replaceable() && checkpoint.coverage.is_some());
+            state.checkpoints.pop_back_if(|(_, last)| checkpoint.replaces(last));
             state.checkpoints.push_back((place, checkpoint));
         });
     }

@@ -5,12 +5,13 @@ use std::collections::HashMap;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use peerchannel_catchup::Baseline;
 use peerchannel_mesh::IncompleteReason;
 use peerchannel_store::{ValueKey, ValueStamp};
 use peerchannel_wire::Sequence;
 
 use super::yielded::{Yielded, hash};
-use crate::types::{Baseline, Incomplete, Lane, Message};
+use crate::types::{Incomplete, Lane, Message};
 
 /// Maximum number of keys to track. At this limit they take about 200 MiB. An archive with default limits
 /// stores about as many small values.
@@ -52,10 +53,9 @@ pub(crate) enum Screening {
 impl Register {
     fn admits(&self, stamp: &ValueStamp, message: &Message) -> bool {
         let is_due = match self.baseline {
-            Some(Baseline::Unread) => true,
             // The cursor deduplicates values that arrive in stream order.
             Some(Baseline::Read) => !message.listed,
-            None => false,
+            unread => unread.is_some(),
         };
         stamp.supersedes(&self.stamp) || (is_due && *stamp == self.stamp)
     }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use peerchannel_mesh::{DirectError, Node};
 use peerchannel_wire::{MemberName, MemberStatus, NodeId};
-use tokio::sync::Semaphore;
 
 use super::parts::Parts;
 use crate::credentials::Env;
 use crate::dispatch::Registry;
 use crate::host::{Host, MeshInfo, SharedCore};
 use crate::net::{Listeners, LocalNode, MeshEntry, PeerRoute, Reservation};
+use crate::replay::Replays;
 
 /// Handles to the core, the node and the application's queues. None is replaced while the driver runs.
 pub(super) struct Context {
@@ -24,8 +24,7 @@ pub(super) struct Context {
     pub(super) listeners: Arc<Listeners>,
     pub(super) host: Arc<Host>,
     pub(super) parts: Arc<Parts>,
-    /// Limits the number of this node's replays with open sessions.
-    pub(super) replay_turns: Arc<Semaphore>,
+    pub(super) replays: Replays,
 }
 
 impl Context {

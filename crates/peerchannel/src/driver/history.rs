@@ -1,20 +1,21 @@
-//! The background tasks of subscriptions. A [`Replay`] streams a subscription's history, and a [`Follower`]
-//! reads from archives what live delivery has missed.
+//! The start of subscriptions' catch-up tasks, which stream a history and read from archives what live delivery has
+//! missed.
 //!
 //! If a replay is not possible, the core gathers the history from the neighbors instead; see [`can_replay`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock, Weak};
 
+use peerchannel_catchup::Options;
 use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
 use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
-use peerchannel_wire::{Attributes, Channels};
+use peerchannel_wire::{Attributes, ChannelName, Channels};
 
 use super::command::Started;
 use super::context::Context;
 use super::tasks::Tasks;
-use crate::dispatch::{Beginning, Inlet, PreludeSender, Queued as _, prelude};
-use crate::replay::{Follower, Replay, ReplayStart, report};
+use crate::dispatch::{Arrivals, Beginning, Inlet, PreludeSender, Queued as _, prelude};
+use crate::replay::{HistorySink, report};
 use crate::types::{Gap, Incoming, Message};
 
 /// The parameters of a subscription with history.
@@ -28,7 +29,7 @@ pub(super) struct HistoryRequest {
     pub(super) resumes_latest: bool,
     /// Whether the subscription yields this node's own messages even if the node's echo is off.
     pub(super) echo: bool,
-    /// See [`ReplayStart::grace`].
+    /// See [`Options::grace`].
     pub(super) grace: Option<std::time::Duration>,
 }
 
@@ -39,7 +40,11 @@ pub(super) struct Histories(HashMap<u64, Pending>);
 
 #[derive(Debug)]
 struct Pending {
-    began: ReplayStart,
+    options: Options,
+    /// The subscribed channel name or pattern, in the form in which a cursor stores it.
+    name: ChannelName,
+    history: History,
+    arrivals: Arc<Arrivals>,
     /// The sender for replayed history items. Unused if the core gathers the history.
     output: PreludeSender<Incoming>,
     beginning: Beginning<Incoming>,
@@ -87,9 +92,15 @@ impl Histories {
             beginning.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         }
         let ((output, prelude), start) = (prelude(largest), Arc::default());
-        let wall_ms = cx.registry.clock().now_ms();
+        let mut options = Options::new(cx.info.node(), channels, cx.host.now_ms());
+        options.echo = echo;
+        options.resumes_latest = resumes_latest;
+        options.grace = grace;
         let pending = Pending {
-            began: ReplayStart { channels, name, history, resumes_latest, echo, grace, wall_ms, arrivals },
+            options,
+            name,
+            history,
+            arrivals,
             output,
             beginning,
             inlet,
@@ -97,12 +108,13 @@ impl Histories {
             reports: Vec::new(),
             past: None,
         };
-        if can_replay(cx, &pending.began) {
+        if can_replay(cx, &pending) {
             pending.replay(cx, tasks);
         } else {
-            let (ReplayStart { name, history, .. }, bytes_max) =
-                (&pending.began, cx.registry.history_bytes());
-            let token = cx.core.with(|core, now| core.history(now, name, history.clone(), bytes_max));
+            let bytes_max = cx.registry.history_bytes();
+            let token = cx
+                .core
+                .with(|core, now| core.history(now, &pending.name, pending.history.clone(), bytes_max));
             self.0.insert(token, pending);
         }
         Some(Started { prelude, receiver, start })
@@ -111,7 +123,7 @@ impl Histories {
     /// Adds an `Incomplete` report to the start of the pending history that `token` identifies.
     pub(super) fn mark_incomplete(&mut self, token: u64, reason: IncompleteReason) {
         if let Some(pending) = self.0.get_mut(&token) {
-            pending.reports.push(report(&pending.began.channels, reason));
+            pending.reports.push(report(&pending.options.channels, reason));
         }
     }
 
@@ -142,19 +154,19 @@ impl Histories {
         // The history may arrive before the member table, which has the publishers' names and the archives. The
         // core waits for that table for a bounded time.
         let is_nameless = |item: &PastItem| matches!(item, PastItem::Message(delivery) if cx.core.name_of(delivery.stream.origin).is_none());
-        let wants_messages = pending.began.history != History::Last(0);
+        let wants_messages = pending.history != History::Last(0);
         let may_replay = wants_messages && !cx.core.with(|core, _| core.has_legacy_neighbor());
         if !cx.host.knows_members() && (may_replay || gathered.past.items.iter().any(is_nameless)) {
             self.0.insert(token, Pending { past: Some(gathered), ..pending });
             return;
         }
         // The core has gathered one spelling of the name. Only a replay covers the others.
-        if matches!(pending.began.channels, Channels::Matching(_)) {
+        if matches!(pending.options.channels, Channels::Matching(_)) {
             if !cx.core.with(|core, _| core.has_legacy_neighbor()) {
                 return pending.replay(cx, tasks);
             }
-            if has_other_spelling(cx, &pending.began) && wants_messages {
-                pending.reports.push(report(&pending.began.channels, IncompleteReason::HistoryUnanswered));
+            if has_other_spelling(cx, &pending) && wants_messages {
+                pending.reports.push(report(&pending.options.channels, IncompleteReason::HistoryUnanswered));
             }
         }
         pending.deliver(cx, tasks, gathered);
@@ -164,7 +176,7 @@ impl Histories {
     /// that request is cancelled.
     fn switch_to_replay(&mut self, cx: &Context, tasks: &mut Tasks) {
         for (token, pending) in std::mem::take(&mut self.0) {
-            if can_replay(cx, &pending.began) {
+            if can_replay(cx, &pending) {
                 cx.core.with(|core, _| core.cancel_history(token));
                 pending.replay(cx, tasks);
             } else {
@@ -176,13 +188,13 @@ impl Histories {
 
 impl Pending {
     fn replay(self, cx: &Context, tasks: &mut Tasks) {
-        let (host, turns) = (cx.host.clone(), cx.replay_turns.clone());
-        tasks.spawn_background(Replay::new(host, turns, self.began, self.output, self.beginning).run());
+        let sink = HistorySink::new(self.output, self.beginning, self.arrivals);
+        tasks.spawn_background(cx.replays.with_history(self.options, self.history, sink));
     }
 
     /// Starts the subscription with the history that the core gathered.
     fn deliver(self, cx: &Context, tasks: &mut Tasks, Gathered { past, attributes }: Gathered) {
-        let Self { began, beginning, inlet, start, reports, .. } = self;
+        let Self { options, history, beginning, inlet, start, reports, .. } = self;
         let mut attributes = attributes.into_iter();
         let convert = |item| to_incoming(cx, item, attributes.next().unwrap_or_default());
         let items: Vec<Incoming> = past.items.into_iter().map(convert).collect();
@@ -192,13 +204,15 @@ impl Pending {
             if is_narrow { Reader::new(past.read) } else { Reader::wide(past.read, &BTreeMap::new()) };
         // The start position must be set before the first item can be read.
         let _ = start.set(reader.clone());
-        let has_cursor = !is_narrow && began.history != History::Latest && !began.resumes_latest;
-        if let Some(inlet) = inlet.upgrade().filter(|inlet| has_cursor && cx.registry.claim(inlet)) {
-            items.iter().for_each(|item| _ = item.read(&mut reader));
-            let (host, turns) = (cx.host.clone(), cx.replay_turns.clone());
-            tasks.spawn_background(
-                Follower::after_gathered(host, turns, inlet, reader.cursor().clone()).run(),
-            );
+        let has_cursor = !is_narrow && history != History::Latest && !options.resumes_latest;
+        if has_cursor
+            && let Some(inlet) = inlet.upgrade()
+            && cx.registry.claim(&inlet)
+        {
+            for item in &items {
+                item.read(&mut reader);
+            }
+            tasks.spawn_background(cx.replays.follow(inlet, Some(reader.cursor().clone())));
         }
         beginning.begin_with(reports.into_iter().chain(items));
     }
@@ -207,10 +221,9 @@ impl Pending {
 /// Starts a follower for every subscription that has none, if the mesh has an archive. A follower reads from
 /// the archives what live delivery has missed.
 pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
-    let (host, turns) = (&cx.host, &cx.replay_turns);
-    if host.knows_archive(&Channels::All) {
+    if cx.host.knows_archive(&Channels::All) {
         for inlet in cx.registry.take_unfollowed() {
-            tasks.spawn_background(Follower::from_now(host.clone(), turns.clone(), inlet).run());
+            tasks.spawn_background(cx.replays.follow(inlet, None));
         }
     }
 }
@@ -218,22 +231,22 @@ pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
 /// Returns whether a replay task can stream this history. If not, the core gathers the history from the
 /// neighbors. Unlike a replay, gathering works with members of release 0.1.0, and needs no request for a
 /// history of zero messages.
-fn can_replay(cx: &Context, ReplayStart { channels, history, echo, .. }: &ReplayStart) -> bool {
+fn can_replay(cx: &Context, Pending { options, history, .. }: &Pending) -> bool {
     let host = &cx.host;
     let needs_replay = matches!(history, History::From(cursor)
         if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
-    let needs_replay = needs_replay || *echo || host.is_standalone();
+    let needs_replay = needs_replay || options.echo || host.is_standalone();
     // Only a replay brings the certificates of publishers that have left.
     let needs_replay = needs_replay || (host.trust().has_restricted() && *history != History::Last(0));
-    if needs_replay || channels.name().is_none() || host.knows_archive(&Channels::All) {
+    if needs_replay || options.channels.name().is_none() || host.knows_archive(&Channels::All) {
         return true;
     }
     *history != History::Last(0) && host.knows_members() && !cx.core.with(|core, _| core.has_legacy_member())
 }
 
 /// Returns whether a known stream uses a different Unicode spelling of the channel name.
-fn has_other_spelling(cx: &Context, ReplayStart { channels, name, .. }: &ReplayStart) -> bool {
-    cx.core.with(|core, _| core.positions(channels).any(|position| position.stream.channel != *name))
+fn has_other_spelling(cx: &Context, Pending { options, name, .. }: &Pending) -> bool {
+    cx.core.with(|core, _| core.positions(&options.channels).any(|position| position.stream.channel != *name))
 }
 
 fn to_incoming(cx: &Context, item: PastItem, attributes: Attributes) -> Incoming {
@@ -267,18 +280,20 @@ mod tests {
         let registry = Registry::new(limits, WallClock::default());
         let (channels, arrivals) = (Channels::One(channel(name)), Arc::default());
         let (beginning, inlet, _receiver) = registry.messages_after(&channels, usize::MAX, &arrivals);
-        let began = ReplayStart {
-            channels,
+        let options = Options::new(peerchannel_wire::NodeId::from_bytes([1; 32]), channels, 0);
+        let (output, _prelude) = prelude(usize::MAX);
+        Pending {
+            options,
             name: channel(name),
             history: History::Last(1),
-            resumes_latest: false,
-            echo: false,
-            grace: None,
-            wall_ms: 0,
             arrivals,
-        };
-        let (output, _prelude) = prelude(usize::MAX);
-        Pending { began, output, beginning, inlet, start: Arc::default(), reports: Vec::new(), past: None }
+            output,
+            beginning,
+            inlet,
+            start: Arc::default(),
+            reports: Vec::new(),
+            past: None,
+        }
     }
 
     #[test]

@@ -10,7 +10,6 @@ use peerchannel_security::{
     mesh_id,
 };
 use peerchannel_wire::{ArchiveScope, CredentialKind, GrantTerms, MemberName, MeshName, Right, Rights};
-use tokio::sync::Semaphore;
 use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
@@ -41,12 +40,9 @@ use crate::host::{Host, Journal, Mailbox, MeshInfo, SharedCore, Trust};
 use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, diagnostics};
 use crate::outbox::Outbox;
 use crate::platform::{Clock, KeyCache, addresses, blocking, unix_time, wall_ms};
+use crate::replay::Replays;
 use crate::sealing::{self, Keys};
 use crate::types::{Config, JoinError, StartError, StoreOptions, log_target};
-
-/// Maximum number of replays (reads of past messages) that this node runs against other members at once. Each
-/// replay opens at most two sessions per member.
-const REPLAYS_MAX: usize = 4;
 
 /// The validated options of a join.
 pub(crate) struct Plan {
@@ -325,9 +321,9 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
             info,
             registry,
             listeners,
+            replays: Replays::new(host.clone()),
             host,
             parts,
-            replay_turns: Arc::new(Semaphore::new(REPLAYS_MAX)),
         },
         inbox,
         tasks: Tasks::default(),

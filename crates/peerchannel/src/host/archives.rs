@@ -21,18 +21,26 @@ pub(crate) struct Archives {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Archive(MemberRecord);
+pub(crate) struct Archive {
+    record: MemberRecord,
+    status: MemberStatus,
+}
 
 impl Archives {
     pub(crate) fn of(core: &Node) -> Self {
         let mut archives = Self::default();
         for (node, status) in core.archives() {
             let Some(record) = core.record_of(node) else { continue };
-            let is_live = status == MemberStatus::Alive && !record.facts().suspended;
-            if is_live { &mut archives.live } else { &mut archives.absent }.push(Archive(record.clone()));
+            let archive = Archive { record: record.clone(), status };
+            if archive.is_live() {
+                archives.live.push(archive);
+            } else {
+                archives.absent.push(archive);
+            }
         }
         // Archives of release 0.2.0 name no store, so any of them stands in for another.
-        let own = core.own_record().filter(|record| record.is_archive()).cloned().map(Archive);
+        let own = core.own_record().filter(|record| record.is_archive());
+        let own = own.map(|record| Archive { record: record.clone(), status: MemberStatus::Alive });
         let stores: BTreeSet<_> = archives.live.iter().chain(&own).map(Archive::store).collect();
         archives.absent.retain(|archive| !stores.contains(&archive.store()));
         archives
@@ -64,24 +72,38 @@ impl Archives {
 }
 
 impl Archive {
+    pub(crate) fn describe(&self) -> peerchannel_catchup::Archive {
+        let mut described = peerchannel_catchup::Archive::default();
+        described.member = Some(self.node());
+        described.store = self.store();
+        described.channels = self.declared_channels().map(<[_]>::to_vec);
+        described.is_live = self.is_live();
+        described.has_left = self.status == MemberStatus::Left;
+        described
+    }
+
+    fn is_live(&self) -> bool {
+        self.status == MemberStatus::Alive && !self.record.facts().suspended
+    }
+
     pub(crate) fn may_store(&self, channels: &Channels) -> bool {
         self.declared_channels().is_none_or(|kept| kept.iter().any(|kept| kept.may_overlap(channels)))
     }
 
     /// Returns the channels that the archive stores, if its record lists them.
     pub(crate) fn declared_channels(&self) -> Option<&[Channels]> {
-        self.0.archive_scope().map(|scope| &scope.channels[..]).filter(|channels| !channels.is_empty())
+        self.record.archive_scope().map(|scope| &scope.channels[..]).filter(|channels| !channels.is_empty())
     }
 
     pub(crate) fn store(&self) -> Option<NonZeroU64> {
-        self.0.archive_scope().map(|scope| scope.store)
+        self.record.archive_scope().map(|scope| scope.store)
     }
 
     pub(crate) fn node(&self) -> NodeId {
-        self.0.facts().node
+        self.record.facts().node
     }
 
     pub(crate) fn epoch(&self) -> Epoch {
-        self.0.facts().epoch
+        self.record.facts().epoch
     }
 }

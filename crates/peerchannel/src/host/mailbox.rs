@@ -1,11 +1,11 @@
 //! The requests that layers below the driver send to it.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use peerchannel_catchup::Cut;
 use peerchannel_mesh::DirectError;
-use peerchannel_wire::{Channels, NodeId, Sequence, StreamId};
+use peerchannel_wire::{Channels, NodeId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::publish::PublishRequest;
@@ -22,7 +22,7 @@ pub(crate) enum Request {
     /// Lists the members.
     Members(oneshot::Sender<Vec<MemberInfo>>),
     /// Returns the positions of the streams in the given channels.
-    Positions { channels: Channels, reply: oneshot::Sender<HashMap<StreamId, Sequence>> },
+    Positions { channels: Channels, reply: oneshot::Sender<Cut> },
 }
 
 /// The driver's command channel, limited to [`Request`]s. They stay in order with the handles' commands.

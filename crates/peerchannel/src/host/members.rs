@@ -24,11 +24,6 @@ impl<'a> Members<'a> {
         self.read(|core, _| Archives::of(core))
     }
 
-    /// Returns whether the table has an archive that has not left the mesh, though it may have failed.
-    pub(crate) fn has_remaining_archive(&self) -> bool {
-        self.read(|core, _| core.archives().any(|(_, status)| status != MemberStatus::Left))
-    }
-
     pub(crate) fn neighbors(&self) -> Vec<NodeId> {
         self.read(|core, _| core.neighbors().map(|neighbor| neighbor.node).collect())
     }

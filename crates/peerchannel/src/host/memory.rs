@@ -1,8 +1,8 @@
 //! The streams and batches that the core holds in memory. As a [`Log`], they can be replayed like an archive.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use peerchannel_catchup::Cut;
 use peerchannel_mesh::{Retention, Verdict};
 use peerchannel_store::{Head, Log, Page, StoreError, ValueKey};
 use peerchannel_wire::{
@@ -37,13 +37,13 @@ impl<'a> Memory<'a> {
     }
 
     /// Returns the core's position in each stream of `channels`.
-    pub(crate) fn positions(&self, channels: &Channels) -> HashMap<StreamId, Sequence> {
+    pub(crate) fn positions(&self, channels: &Channels) -> Cut {
         self.core.with(|core, _| core.positions(channels).map(|at| (at.stream, at.contiguous)).collect())
     }
 
     /// Ends the history of a subscription at the core's positions, and returns those. With `since_ms`, the core
     /// first asks its neighbors for the streams from that time on.
-    pub(crate) fn cut(&self, inlet: &Inlet, since_ms: Option<u64>) -> HashMap<StreamId, Sequence> {
+    pub(crate) fn cut(&self, inlet: &Inlet, since_ms: Option<u64>) -> Cut {
         self.core.with(|core, now| {
             if let Some(since_ms) = since_ms {
                 core.want_since(now, inlet.channels().clone(), since_ms);
@@ -200,7 +200,7 @@ impl Log for Memory<'_> {
                 let value = LoggedBatch { stream: stream.clone(), batch: batch.clone(), stored_ms: 0 };
                 bytes += batch.encoded().len();
                 let is_full = bytes >= PAGE_BYTES || items.len() + 1 == PAGE_ENTRIES;
-                let next = if is_full { key_of(&value).map(|(key, _)| key) } else { None };
+                let next = if is_full { value.value_key().map(|(key, _)| key) } else { None };
                 items.push((value, record_of(core, stream.origin).or_else(|| self.former(stream))));
                 if next.is_some() {
                     return Page { items, next };
@@ -209,12 +209,4 @@ impl Log for Memory<'_> {
             Page { items, next: None }
         }))
     }
-}
-
-/// Returns the key and sequence number of the value in a batch. A batch that represents a value has exactly
-/// one message with a payload.
-pub(crate) fn key_of(value: &LoggedBatch) -> Option<(ValueKey, Sequence)> {
-    let (sequence, key) =
-        value.batch.keys().find(|(sequence, _)| value.batch.payload_of(*sequence).is_some())?;
-    Some(((value.stream.channel.clone(), key.clone()), sequence))
 }

@@ -21,16 +21,16 @@ mod shared;
 mod trust;
 mod watches;
 
-use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use peerchannel_catchup::Cut;
 use peerchannel_mesh::Config;
 use peerchannel_runtime::time::sleep;
 use peerchannel_store::Store;
-use peerchannel_wire::{ChannelName, Channels, NodeId, Rights, Sequence, StreamId, Watermark};
+use peerchannel_wire::{ChannelName, Channels, NodeId, Rights, Watermark};
 use tokio::sync::watch;
 
 pub(crate) use self::archives::{Archive, Archives, FEW_ARCHIVES};
@@ -40,7 +40,7 @@ pub(crate) use self::mailbox::{Mailbox, Request};
 pub(crate) use self::member::MemberSource;
 use self::member_link::connect_to_member;
 pub(crate) use self::members::{Members, record_of};
-pub(crate) use self::memory::{Memory, key_of};
+pub(crate) use self::memory::Memory;
 pub(crate) use self::publish::{Accepted, PublishLane, PublishRequest, WhenBusy};
 pub(crate) use self::receipt::{Promise, Receipt};
 pub(crate) use self::sender::PUBLISHERS_MAX;
@@ -108,7 +108,7 @@ impl Host {
 
     /// Returns this node's position in each stream of `channels`. When this method returns, all messages up
     /// to these positions have been passed to the subscriptions.
-    pub(crate) async fn delivered(&self, channels: &Channels) -> Result<HashMap<StreamId, Sequence>, Left> {
+    pub(crate) async fn delivered(&self, channels: &Channels) -> Result<Cut, Left> {
         self.mailbox.ask(|reply| Request::Positions { channels: channels.clone(), reply }).await
     }
 
@@ -163,18 +163,6 @@ impl Host {
     /// Returns whether any archive may store `channels`: this node, a live archive, or one that may return.
     pub(crate) fn knows_archive(&self, channels: &Channels) -> bool {
         self.keeps(channels) || self.members().archives().all(channels).next().is_some()
-    }
-
-    /// Returns whether this node or one of `archives` declares that it stores all of `channels`.
-    pub(crate) fn is_covered<'a>(
-        &self,
-        mut archives: impl Iterator<Item = &'a Archive>,
-        channels: &Channels,
-    ) -> bool {
-        self.archived().any(|kept| kept.covers(channels))
-            || archives.any(|archive| {
-                archive.declared_channels().into_iter().flatten().any(|kept| kept.covers(channels))
-            })
     }
 
     /// Returns whether this node archives any of `channels`.

@@ -3,10 +3,11 @@
 //! The view combines archives' receipts, the member table, the core's state and *surveys*. A survey asks
 //! archives and other members which messages of a publisher they hold.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use peerchannel_wire::{ChannelName, Channels, NodeId, ReplayQuery, Sequence, StreamId, StreamRange, Tier};
+use peerchannel_catchup::{Cut, Survey};
+use peerchannel_wire::{ChannelName, Channels, NodeId, ReplayQuery, StreamRange, Tier};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
@@ -14,7 +15,7 @@ use super::lineage::Lineage;
 use super::settlement::{Facts, Trace};
 use crate::archive::{Custody, Receipts};
 use crate::host::{Archives, Host};
-use crate::replay::Survey;
+use crate::replay;
 
 /// Maximum number of concurrent surveys, which ask other members which messages they hold.
 ///
@@ -68,7 +69,7 @@ impl Surveys {
             let survey = async move {
                 let channels = subject.1.clone().map_or(Channels::All, Channels::One);
                 let query = ReplayQuery { publisher: Some(subject.0), ..ReplayQuery::new(channels) };
-                (subject, Survey::take(&host, &query, |_| true).await)
+                (subject, replay::survey(host, query).await)
             };
             self.tasks.spawn(survey.in_current_span());
         }
@@ -87,7 +88,7 @@ pub(super) struct Inquiry<'a> {
     surveys: Option<&'a mut Surveys>,
     archives: Archives,
     /// The core's stream positions, loaded on first use.
-    positions: Option<HashMap<StreamId, Sequence>>,
+    positions: Option<Cut>,
 }
 
 impl<'a> Inquiry<'a> {

@@ -4,16 +4,17 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerchannel_catchup::Source;
 use peerchannel_runtime::time::{Instant, sleep, sleep_until};
 use peerchannel_store::SealedBatch;
-use peerchannel_wire::{ChannelName, Channels, Tier};
+use peerchannel_wire::{ChannelName, Channels};
 
 use super::inquiry::{Inquiry, Surveys};
 use super::settlement::{Action, Sent, Settlement};
 use super::{Outbox, pump};
 use crate::archive::{REFRESH, Receipts};
 use crate::host::{Archive, Host};
-use crate::replay::{Source, Verifier};
+use crate::replay::Verifier;
 use crate::types::{Left, StoreId};
 
 /// Delay between two checks of which sent batches can leave the outbox. The delay lets several removals share
@@ -154,11 +155,8 @@ impl Settler {
         let mut verifier = Verifier::default();
         sealed.publisher.clone().is_none_or(|publisher| verifier.learn(&self.host, publisher).is_ok())
             && verifier
-                .check(&self.host, Source { member: None, tier: Tier::Memory }, &sealed.logged)
-                .is_ok_and(|checked| {
-                    !checked.uncertified
-                        && checked.verdicts.iter().flatten().all(|verdict| verdict.propagates())
-                })
+                .check(&self.host, Source::memory(None), &sealed.logged)
+                .is_ok_and(|checked| checked.propagates())
     }
 
     async fn resend(&self, sent: &Sent) -> Result<(), Left> {

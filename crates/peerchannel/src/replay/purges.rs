@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use peerchannel_catchup::Source;
 use peerchannel_mesh::GapReason;
 use peerchannel_wire::{
     ChannelName, Channels, MemberName, ReplayQuery, ReplayReply, ReplayRequest, Scan, Sequence, StreamId,
 };
 
-use super::source::Source;
+use super::roster::archive_sources;
+use super::source::Reading;
 use crate::host::Host;
 use crate::types::Gap;
 
@@ -22,16 +24,19 @@ pub(crate) async fn purged(host: &Arc<Host>, channels: &Channels, since_ms: u64)
     if archives.all(channels).count() > archives.live(channels).count() {
         return None;
     }
-    let sources = Source::archives(host, &archives, channels);
+    let sources = archive_sources(host, &archives, channels);
     if purged_ms(host, &sources, channels).await? <= since_ms {
         return None;
     }
     let mut gone: BTreeMap<StreamId, Sequence> = BTreeMap::new();
     for source in &sources {
-        let mut reading = source
-            .ask(host, |tier| ReplayRequest::List(tier, ReplayQuery::new(channels.clone())))
-            .await
-            .ok()?;
+        let mut reading = Reading::open(
+            host,
+            *source,
+            ReplayRequest::List(source.tier, ReplayQuery::new(channels.clone())),
+        )
+        .await
+        .ok()?;
         while let ReplayReply::Listed(listed) = reading.next().await.ok()? {
             if gone.len() == STREAMS_MAX && !gone.contains_key(&listed.stream) {
                 tracing::warn!("cannot tell which jobs were purged: the archives have too many streams");
@@ -69,7 +74,9 @@ async fn purged_ms(host: &Arc<Host>, sources: &[Source], channels: &Channels) ->
     let mut latest_ms = 0;
     for source in sources {
         let mut reading =
-            source.ask(host, |tier| ReplayRequest::Scan(tier, Box::new(scan.clone()))).await.ok()?;
+            Reading::open(host, *source, ReplayRequest::Scan(source.tier, Box::new(scan.clone())))
+                .await
+                .ok()?;
         while let frame @ (ReplayReply::ScanEnd(_) | ReplayReply::Scanned(_)) = reading.next().await.ok()? {
             if let ReplayReply::ScanEnd(end) = frame {
                 latest_ms = latest_ms.max(end.purged_ms);

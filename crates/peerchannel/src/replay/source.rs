@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_runtime::time::timeout;
+use peerchannel_catchup::Source;
+use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_store::Answer;
-use peerchannel_wire::{Channels, NodeId, ReplayReply, ReplayRequest, Rights, Tier};
+use peerchannel_wire::{PublisherRecord, ReplayReply, ReplayRequest, Rights, Tier};
 
-use super::ledger::ARCHIVES_MAX;
 use super::session::{FrameReader, SessionError, connect_with};
 use super::unexpired::Unexpired;
-use crate::host::{Archive, Archives, FEW_ARCHIVES, Host};
+use crate::host::Host;
 use crate::net::MemberStream;
-use crate::platform::blocking_if;
+use crate::platform::{blocking_if, millis};
 use crate::types::Left;
 
 /// Timeout for opening a replay session, and for inactivity within one. It allows for NAT hole punching,
@@ -22,76 +22,8 @@ pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a source may take to find its next stream or value for a listing (a guess).
 pub(super) const SEARCH_MAX: Duration = Duration::from_secs(120);
 
-/// The memory or the archive of a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Source {
-    /// The member, or `None` for this node.
-    pub(crate) member: Option<NodeId>,
-    pub(crate) tier: Tier,
-}
-
-impl Source {
-    /// Returns the sources for `channels`, cheapest first.
-    pub(super) fn all(host: &Host, archives: &Archives, channels: &Channels) -> Vec<Self> {
-        let mut sources = vec![Self { member: None, tier: Tier::Memory }];
-        sources.extend(Self::archives(host, archives, channels));
-        let others = archives.live(&Channels::All).filter(|archive| !archive.may_store(channels));
-        sources
-            .extend(others.map(Self::of).take(FEW_ARCHIVES.saturating_sub(archives.live(channels).count())));
-        let mut members = host.members().neighbors();
-        if members.len() < host.config().neighbors_low && !host.knows_archive(channels) {
-            members.extend(host.members().older_than_neighbors());
-        }
-        sources.extend(members.into_iter().map(|node| Self { member: Some(node), tier: Tier::Memory }));
-        sources
-    }
-
-    /// Returns this node's archive and every live archive that may store `channels`.
-    pub(crate) fn archives(host: &Host, archives: &Archives, channels: &Channels) -> Vec<Self> {
-        let own = host.archive().map(|_| Self { member: None, tier: Tier::Archive });
-        own.into_iter().chain(archives.live(channels).map(Self::of)).collect()
-    }
-
-    pub(super) fn of(archive: &Archive) -> Self {
-        Self { member: Some(archive.node()), tier: Tier::Archive }
-    }
-
-    pub(super) fn is_neighbor(self) -> bool {
-        self.member.is_some() && self.tier == Tier::Memory
-    }
-
-    /// Sends a request to this source, and returns its replies. The closure `request` builds the request,
-    /// given whether the source is a member's memory or its archive.
-    pub(crate) async fn ask(
-        self,
-        host: &Arc<Host>,
-        request: impl FnOnce(Tier) -> ReplayRequest,
-    ) -> Result<Reading, SessionError> {
-        self.ask_when_open(host, |_| request(self.tier)).await
-    }
-
-    /// Opens a session, calls `request` with the measured round-trip time, and sends the result.
-    pub(super) async fn ask_when_open(
-        self,
-        host: &Arc<Host>,
-        request: impl FnOnce(Duration) -> ReplayRequest,
-    ) -> Result<Reading, SessionError> {
-        let Some(member) = self.member else {
-            let answer = LocalAnswer::new(host.clone(), request(Duration::ZERO), host.info().rights())?;
-            return Ok(Reading(Inner::Local(Box::new(answer), Vec::new().into_iter())));
-        };
-        let mut limit = SEARCH_MAX;
-        let encode = |round_trip| {
-            let request = request(round_trip);
-            if matches!(request, ReplayRequest::Read(..)) {
-                limit = SESSION_TIMEOUT;
-            }
-            request.encode()
-        };
-        let stream = timeout(SESSION_TIMEOUT, connect_with(host, member, encode)).await??;
-        Ok(Reading(Inner::Remote(Box::new(FrameReader::of_replies(stream)), limit)))
-    }
-}
+/// Maximum number of watermarks of other archives that an archive reports. A cursor holds no more.
+const COPIED_MAX: usize = 96;
 
 /// The reply stream of one request.
 pub(crate) struct Reading(Inner);
@@ -103,6 +35,42 @@ enum Inner {
 }
 
 impl Reading {
+    /// Sends a request to a source, and returns its replies.
+    ///
+    /// An archive measures the age in a scan from when it receives the request, so the time to open the session,
+    /// which can be seconds, is added to it.
+    pub(crate) async fn open(
+        host: &Arc<Host>,
+        source: Source,
+        mut request: ReplayRequest,
+    ) -> Result<Self, SessionError> {
+        let Some(member) = source.member else {
+            let answer = LocalAnswer::new(host.clone(), request, host.info().rights())?;
+            return Ok(Self(Inner::Local(Box::new(answer), Vec::new().into_iter())));
+        };
+        let limit = if matches!(request, ReplayRequest::Read(..)) { SESSION_TIMEOUT } else { SEARCH_MAX };
+        let began = Instant::now();
+        let encode = |round_trip| {
+            if let ReplayRequest::Scan(_, scan) = &mut request {
+                scan.age_ms =
+                    scan.age_ms.map(|age_ms| age_ms.saturating_add(millis(began.elapsed() + round_trip)));
+            }
+            request.encode()
+        };
+        let stream = timeout(SESSION_TIMEOUT, connect_with(host, member, encode)).await??;
+        Ok(Self(Inner::Remote(Box::new(FrameReader::of_replies(stream)), limit)))
+    }
+
+    /// Returns the next frame other than a publisher's record, and the record that precedes it.
+    pub(super) async fn next_with_publisher(
+        &mut self,
+    ) -> Result<(Option<PublisherRecord>, ReplayReply), SessionError> {
+        match self.next().await? {
+            ReplayReply::Publisher(publisher) => Ok((Some(publisher), self.next().await?)),
+            frame => Ok((None, frame)),
+        }
+    }
+
     /// Returns the next frame. [`ReplayReply::End`] is the last.
     pub(crate) async fn next(&mut self) -> Result<ReplayReply, SessionError> {
         // Yield to the executor: frames may be ready continuously, and each may cost a signature check.
@@ -141,7 +109,7 @@ impl LocalAnswer {
         {
             let copied = host.copied().borrow();
             let copied = copied.iter().filter(|(channels, _)| channels.covers(&scan.query.channels));
-            preamble.extend(copied.take(ARCHIVES_MAX).map(|(_, watermark)| ReplayReply::Copied(*watermark)));
+            preamble.extend(copied.take(COPIED_MAX).map(|(_, watermark)| ReplayReply::Copied(*watermark)));
         }
         let (tier, answer) = match request {
             ReplayRequest::List(tier, query) => (tier, Answer::list(query)),

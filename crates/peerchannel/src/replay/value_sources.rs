@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_catchup::Source;
 use peerchannel_runtime::time::{Instant, timeout, timeout_at};
 use peerchannel_wire::{Channels, ReplayQuery, Tier, Window};
 use tokio::task::JoinSet;
 
+use super::roster::archive_sources;
 use super::session::SessionError;
-use super::source::Source;
 use super::values::learn;
 use crate::host::Host;
 
@@ -26,13 +27,13 @@ const NEIGHBORS_MAX: usize = 2;
 
 /// Returns the reachable archives that may store `channels`, and a few neighbors, preferably custodians.
 pub(crate) fn value_sources(host: &Host, channels: &Channels) -> Vec<Source> {
-    let mut sources = Source::archives(host, &host.members().archives(), channels);
+    let mut sources = archive_sources(host, &host.members().archives(), channels);
     sources.retain(|source| if source.member.is_some() { host.is_online() } else { host.keeps(channels) });
     let is_custodian = |node: &_| host.members().is_custodian_neighbor(*node);
     let (custodians, others): (Vec<_>, Vec<_>) =
         host.members().neighbors().into_iter().partition(is_custodian);
     let neighbors = if custodians.is_empty() && sources.is_empty() { others } else { custodians };
-    let memory = |node| Source { member: Some(node), tier: Tier::Memory };
+    let memory = |node| Source::memory(Some(node));
     sources.extend(neighbors.into_iter().take(NEIGHBORS_MAX).map(memory));
     sources
 }

@@ -3,12 +3,11 @@
 
 use std::collections::HashMap;
 
-use peerchannel_mesh::Verdict;
+use peerchannel_catchup::{Checked, Source};
 use peerchannel_security::verify;
-use peerchannel_wire::{Channels, LoggedBatch, MemberName, NodeId, PublisherRecord};
+use peerchannel_wire::{Channels, LoggedBatch, NodeId, PublisherRecord};
 
 use super::session::SessionError;
-use super::source::Source;
 use crate::host::{Host, Trustworthiness};
 
 /// Maximum number of publisher records in the `Verifier`'s `current` map. When that map is full, it replaces
@@ -25,28 +24,6 @@ pub(crate) struct Verifier {
     previous: HashMap<NodeId, (PublisherRecord, Trustworthiness)>,
     /// Whether a batch without a publisher record is accepted on its signature alone.
     accepts_departed: bool,
-}
-
-/// The result of checking a batch that proved authentic.
-pub(crate) struct Checked {
-    pub(crate) publisher: Option<PublisherRecord>,
-    /// The filter's verdict for each message, or `None` if all pass.
-    pub(crate) verdicts: Option<Vec<Verdict>>,
-    /// Whether the publisher lacks a certificate that this node accepts.
-    pub(crate) uncertified: bool,
-    /// Whether it is uncertified only because of its source, so that an archive's copy would be accepted.
-    pub(super) needs_archive: bool,
-}
-
-impl Checked {
-    /// Returns whether this node may retain and serve the whole batch.
-    pub(super) fn propagates(&self) -> bool {
-        !self.uncertified && self.verdicts.iter().flatten().all(|verdict| verdict.propagates())
-    }
-
-    pub(crate) fn name(&self) -> MemberName {
-        self.publisher.as_ref().map(|publisher| publisher.record.facts().name.clone()).unwrap_or_default()
-    }
 }
 
 impl Verifier {
@@ -119,7 +96,13 @@ impl Verifier {
             // This node may retain the batch, and must then be able to serve the record. Its reader may ask for the rights.
             host.trust().former_records().insert(publisher.clone());
         }
-        Ok(Checked { publisher, verdicts, uncertified, needs_archive })
+        let mut checked = Checked::default();
+        checked.publisher = publisher;
+        checked.verdicts = verdicts;
+        checked.uncertified = uncertified;
+        checked.needs_archive = needs_archive;
+        checked.may_be_forged = uncertified && source.is_neighbor() && host.trust().has_restricted();
+        Ok(checked)
     }
 
     fn get(&self, node: NodeId) -> Option<&(PublisherRecord, Trustworthiness)> {

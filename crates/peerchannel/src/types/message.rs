@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use peerchannel_catchup::Baseline;
 use peerchannel_mesh::{Delivery, DeliveryLane, GapReason};
 use peerchannel_wire::{
     Attributes, ChannelName, Epoch, Headers, MemberName, MessageId, NodeId, Sequence, StreamId,
@@ -75,13 +76,6 @@ pub struct Message {
     pub(crate) listed: bool,
     // Set if the message only informs a resumed subscription of a key's latest value, and is not yielded.
     pub(crate) baseline: Option<Baseline>,
-}
-
-/// Whether the subscriber had already read a key's latest value when its cursor was saved.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Baseline {
-    Read,
-    Unread,
 }
 
 impl Message {

@@ -48,5 +48,4 @@ pub use self::status::{
 pub use self::store::{StoreId, StoreOptions, StoreStats, StoreStatus, StoredError};
 
 pub(crate) use self::message::Author;
-pub(crate) use self::message::Baseline;
 pub(crate) use self::pattern_hint::HintLog;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_catchup::Source;
 use peerchannel_mesh::Published;
 use peerchannel_runtime::time::{Instant, sleep, timeout};
 use peerchannel_store::ValueStamp;
@@ -15,7 +16,7 @@ use peerchannel_wire::{
 use super::precedence::{Dates, Precedence, Publication};
 use crate::host::Host;
 use crate::platform::millis;
-use crate::replay::{ANSWER_WAIT, SessionError, Source, Value, ask_all, learn, value_sources};
+use crate::replay::{ANSWER_WAIT, Reading, SessionError, Value, ask_all, learn, value_sources};
 
 /// The delays before successive attempts to read another member's clock.
 ///
@@ -163,7 +164,8 @@ async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option
             Scan::new(ReplayQuery { publisher: Some(own.stream.origin), ..ReplayQuery::new(channels) }, None);
         (scan.streams, scan.age_ms) = (vec![own.stream.clone()], Some(0));
         let asked = Instant::now();
-        let mut reading = source.ask(host, |tier| ReplayRequest::Scan(tier, Box::new(scan))).await.ok()?;
+        let mut reading =
+            Reading::open(host, source, ReplayRequest::Scan(source.tier, Box::new(scan))).await.ok()?;
         loop {
             match reading.next().await.ok()? {
                 ReplayReply::Scanned(_) => {}
@@ -174,12 +176,12 @@ async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option
         }
     }
     let range = StreamRange::new(own.stream.clone(), own.sequence, own.sequence)?;
-    let memory = Source { tier: Tier::Memory, ..source };
+    let memory = Source::memory(source.member);
     for delay in READING_DELAYS {
         sleep(delay).await;
         let asked = Instant::now();
         let mut reading =
-            memory.ask(host, |tier| ReplayRequest::Read(tier, vec![range.clone()])).await.ok()?;
+            Reading::open(host, memory, ReplayRequest::Read(memory.tier, vec![range.clone()])).await.ok()?;
         if let ReplayReply::Publisher(publisher) = reading.next().await.ok()? {
             return Some(ClockReading::taken(publisher.seen_ms, asked));
         }

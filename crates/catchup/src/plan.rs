@@ -1,9 +1,9 @@
-//! Replay planning: which messages of each stream to read, and from which source. No I/O.
+//! Replay planning: which messages of each stream to read, and from which source.
 //!
 //! The first plan converts the requested history into a cursor: stream positions and a start time. Later
 //! plans read a stream that has no position from that time on, except for messages that a watermark covers.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerchannel_mesh::{CLOCKS_DIFFER_MS, History, Reader};
 use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
@@ -12,18 +12,19 @@ use peerchannel_wire::{
     Window,
 };
 
-use super::awaited::Awaited;
-use super::draft::{CursorAdditions, Draft, Live};
-use super::inquiry::{Inquiry, Recall};
-use super::ledger::{Advance, Ledger, NAMED_MAX};
-use super::part::Part;
-use super::placement::{self, Resumption, begin, choose_leader, has_scans, live_after};
-use super::plain::Plain;
-use super::positions::Positions;
-use super::predecessors::{Now, Predecessors};
-use super::survey::{Offer, Survey};
-use crate::dispatch::{Checkpoint, Purge, Standing};
-use crate::platform::millis;
+use crate::awaited::Awaited;
+use crate::checkpoint::{Checkpoint, Purge};
+use crate::draft::{CursorAdditions, Draft, Live};
+use crate::env::{Cut, Standing};
+use crate::ledger::{Advance, Ledger, NAMED_MAX};
+use crate::part::Part;
+use crate::placement::{self, Resumption, begin, choose_leader, has_scans, live_after};
+use crate::plain::Plain;
+use crate::positions::Positions;
+use crate::predecessors::{Now, Predecessors};
+use crate::question::{GRACE, Question, Recall};
+use crate::survey::{Offer, Survey};
+use crate::time::millis;
 
 /// Number of stream positions above which a subscription without a cursor replaces them with watermarks.
 const PLAIN_NAMED_MAX: usize = 4096;
@@ -31,12 +32,9 @@ const PLAIN_NAMED_MAX: usize = 4096;
 /// Age at which a cursor may drop a stream that no source has (a guess: partitions heal sooner).
 const PURGE_AFTER_MS: u64 = 24 * 3600 * 1000;
 
-/// The core's position in each stream when live delivery to a subscription began. A replay reads up to it.
-pub(super) type Cut = HashMap<StreamId, Sequence>;
-
 /// The read state of one subscription's replay.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(crate) struct Planner {
     /// The history to fetch (last N messages, or since a time). `None` once planned, or if resuming a cursor.
     window: Option<Window>,
     positions: Positions,
@@ -59,9 +57,9 @@ pub(super) struct Progress {
     purge_above: usize,
 }
 
-impl Progress {
+impl Planner {
     /// Creates the state for the channel or pattern `name`. If resuming a cursor, skips messages by `silent`.
-    pub(super) fn new(name: ChannelName, history: History, now_ms: u64, silent: Option<NodeId>) -> Self {
+    pub(crate) fn new(name: ChannelName, history: History, now_ms: u64, silent: Option<NodeId>) -> Self {
         let new = Cursor { channel: name, since_ms: now_ms, positions: BTreeMap::new() };
         let (window, cursor) = match history {
             History::From(cursor) => (None, cursor),
@@ -70,7 +68,7 @@ impl Progress {
             History::Since(age) => (Some(Window::Since(now_ms.saturating_sub(millis(age)))), new),
         };
         Self {
-            silent: silent.filter(|_| window.is_none()),
+            silent: if window.is_none() { silent } else { None },
             began_ms: cursor.since_ms,
             window,
             ledger: Ledger::new(&cursor.coverage()),
@@ -86,14 +84,13 @@ impl Progress {
     }
 
     /// Creates the state of a subscription without history that began at the core's positions `start`.
-    pub(super) fn live(began_ms: u64, start: Cut) -> Self {
-        let name = ChannelName::new("#").expect("a valid name");
+    pub(crate) fn live(name: ChannelName, began_ms: u64, start: Cut) -> Self {
         let plain = Some(Plain::new(began_ms, start));
         Self { window: None, plain, ..Self::new(name, History::Last(0), began_ms, None) }
     }
 
     /// Recomputes the start time of a subscription without history, in case the wall clock has jumped.
-    pub(super) fn redate(&mut self, now_ms: u64, age_ms: u64) {
+    pub(crate) fn redate(&mut self, now_ms: u64, age_ms: u64) {
         if let Some(plain) = &mut self.plain {
             self.began_ms = now_ms.saturating_sub(age_ms);
             self.positions.cursor_mut().since_ms = plain.redate(self.began_ms);
@@ -101,32 +98,34 @@ impl Progress {
     }
 
     /// Makes a subscription without history skip the messages from before this node joined the mesh.
-    pub(super) fn note_history(&mut self, cut: &Cut, at_join: impl Fn(&StreamId) -> Sequence) {
+    pub(crate) fn note_history(&mut self, cut: &Cut, at_join: impl Fn(&StreamId) -> Sequence) {
         if let Some(plain) = &mut self.plain {
-            cut.keys().for_each(|stream| plain.note_history(stream, at_join(stream)));
+            for stream in cut.keys() {
+                plain.note_history(stream, at_join(stream));
+            }
         }
     }
 
     /// Builds the next query for the sources' stream listings. `age_ms` is the subscription's age.
-    pub(super) fn inquiry(&self, channels: &Channels, recall: Recall, age_ms: u64) -> Inquiry {
+    pub(crate) fn question(&self, channels: &Channels, recall: Recall, age_ms: u64) -> Question {
         let plain_age_ms = self.plain.as_ref().map(|plain| plain.age_ms(age_ms));
-        Inquiry {
+        Question {
             query: ReplayQuery { window: self.window(), ..ReplayQuery::new(channels.clone()) },
             scan_window: self.plain.as_ref().map_or(self.window(), |plain| Window::Since(plain.floor_ms())),
             recall,
-            grace: super::inquiry::GRACE,
+            grace: GRACE,
             watermarks: Some(self.ledger.scanned().clone()),
             known: self.plain.is_none().then(|| self.ledger.known().clone()),
             age_ms: plain_age_ms.or_else(|| self.is_open().then_some(CLOCKS_DIFFER_MS)),
         }
     }
 
-    pub(super) fn window(&self) -> Window {
+    pub(crate) fn window(&self) -> Window {
         self.window.or(self.unfilled).unwrap_or(Window::Since(self.unread_since_ms()))
     }
 
     /// Selects the messages that members list from memory: only recent ones, which archives may still lack.
-    pub(super) fn recent(&self) -> Recall {
+    pub(crate) fn recent(&self) -> Recall {
         Recall::Recent(self.window.unwrap_or(Window::Since(self.live_since_ms())))
     }
 
@@ -136,34 +135,34 @@ impl Progress {
     }
 
     /// Returns the time after which a stream with no position counts as unread, regardless of watermarks.
-    pub(super) fn live_since_ms(&self) -> u64 {
+    pub(crate) fn live_since_ms(&self) -> u64 {
         self.unread_since_ms().max(self.ledger.horizon_ms())
     }
 
-    pub(super) const fn horizon_ms(&self) -> u64 {
+    pub(crate) const fn horizon_ms(&self) -> u64 {
         self.ledger.horizon_ms()
     }
 
     /// Returns whether the requested history has yet to be converted into stream positions by a first plan.
-    pub(super) const fn is_open(&self) -> bool {
+    pub(crate) const fn is_open(&self) -> bool {
         self.window.is_some()
     }
 
-    pub(super) const fn has_cursor(&self) -> bool {
+    pub(crate) const fn has_cursor(&self) -> bool {
         self.plain.is_none()
     }
 
     /// Whether the cursor was last used with an archive.
-    pub(super) fn relies_on_archive(&self) -> bool {
+    pub(crate) fn relies_on_archive(&self) -> bool {
         self.positions.cursor().relies_on_archive()
     }
 
-    pub(super) fn rely_on_archive(&mut self) {
+    pub(crate) fn rely_on_archive(&mut self) {
         self.positions.cursor_mut().rely_on_archive();
     }
 
     /// Returns whether a listed stream may have unread messages.
-    pub(super) fn is_relevant(&self, listed: &Listed) -> bool {
+    pub(crate) fn is_relevant(&self, listed: &Listed) -> bool {
         match self.position(&listed.stream) {
             Some(read) => read < listed.end(),
             None => {
@@ -175,46 +174,46 @@ impl Progress {
 
     /// Returns the streams to ask every archive about: those that any archive's scan listed, and those with
     /// unread messages. `known` names further streams, each with its last sequence number.
-    pub(super) fn wanted(&self, survey: &Survey, known: &[&Cut]) -> Vec<StreamId> {
+    pub(crate) fn wanted(&self, survey: &Survey, known: &Cut) -> Vec<StreamId> {
         let is_unread = |stream: &StreamId, end: Sequence| self.position(stream) < Some(end);
         let listed = survey.streams.iter().filter(|(stream, offers)| {
             offers.iter().any(|offer| offer.growth.is_some() || is_unread(stream, offer.end()))
         });
-        let others = known.iter().copied().flatten().filter(|(stream, end)| is_unread(stream, **end));
+        let others = known.iter().filter(|(stream, end)| is_unread(stream, **end));
         let streams = listed.map(|(stream, _)| stream).chain(others.map(|(stream, _)| stream));
         let streams = streams.chain(self.predecessors.streams());
         let streams: BTreeSet<_> = streams.chain(self.unfinished().map(|(stream, ..)| stream)).collect();
         streams.into_iter().cloned().collect()
     }
 
-    pub(super) fn position(&self, stream: &StreamId) -> Option<Sequence> {
+    pub(crate) fn position(&self, stream: &StreamId) -> Option<Sequence> {
         self.positions.get(stream)
     }
 
     /// Returns whether a stream's read position is known without asking an archive for a dropped position.
-    pub(super) fn can_place(&self, stream: &StreamId) -> bool {
+    pub(crate) fn can_place(&self, stream: &StreamId) -> bool {
         stream.epoch.get() > self.horizon_ms() || self.position(stream).is_some()
     }
 
     /// Returns whether the archives have yet to be asked for a position that the cursor may have dropped.
-    pub(super) fn needs_lookup(&self, stream: &StreamId) -> bool {
+    pub(crate) fn needs_lookup(&self, stream: &StreamId) -> bool {
         !self.can_place(stream) && !self.predecessors.contains(stream)
     }
 
     /// Returns whether a stream has planned messages left to read, or holds an awaited predecessor.
-    pub(super) fn is_pending(&self, stream: &StreamId) -> bool {
+    pub(crate) fn is_pending(&self, stream: &StreamId) -> bool {
         self.is_unfinished(stream) || self.predecessors.contains(stream)
     }
 
     /// Records how far awaited predecessors were read, then removes the fully read streams from `survey`.
-    pub(super) fn limit_to_unfinished(&mut self, survey: &mut Survey) {
+    pub(crate) fn limit_to_unfinished(&mut self, survey: &mut Survey) {
         self.predecessors.note_lookups(survey, &self.positions);
         survey.streams.retain(|stream, _| self.is_unfinished(stream));
     }
 
     /// Returns the predecessor of a batch (its publisher's last message before a restart) if the subscription
     /// must read that message first. Later queries then ask the archives about the predecessor's stream.
-    pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
+    pub(crate) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
         let predecessor = logged.batch.follows()?;
         let stream = &predecessor.stream;
         let start_ms = self.predecessors.start_ms(logged, now.since(self.began_ms, self.has_cursor()));
@@ -229,32 +228,32 @@ impl Progress {
         Some(predecessor)
     }
 
-    pub(super) fn has_read(&self, Position { stream, contiguous }: &Position) -> bool {
+    pub(crate) fn has_read(&self, Position { stream, contiguous }: &Position) -> bool {
         self.position(stream).or_else(|| self.predecessors.dropped(stream)) >= Some(*contiguous)
     }
 
     /// Returns whether the current plan still has messages to read in a stream.
-    pub(super) fn is_unfinished(&self, stream: &StreamId) -> bool {
+    pub(crate) fn is_unfinished(&self, stream: &StreamId) -> bool {
         self.positions.end(stream).is_some()
     }
 
     /// Records that a message exists, as proven by its signature or an archive's listing.
-    pub(super) fn prove(&mut self, stream: &StreamId, sequence: Sequence) {
+    pub(crate) fn prove(&mut self, stream: &StreamId, sequence: Sequence) {
         self.positions.prove(stream, sequence);
     }
 
-    pub(super) fn advance(&mut self, stream: &StreamId, through: Sequence) {
+    pub(crate) fn advance(&mut self, stream: &StreamId, through: Sequence) {
         self.positions.advance(stream, through);
     }
 
     /// Returns each stream of the last plan that is not fully read, with its position and planned end.
-    pub(super) fn unfinished(&self) -> impl Iterator<Item = (&StreamId, Sequence, Sequence)> {
+    pub(crate) fn unfinished(&self) -> impl Iterator<Item = (&StreamId, Sequence, Sequence)> {
         self.positions.unfinished()
     }
 
     /// Records the sources' answers before a plan is drafted. `now_ms` is this node's clock. If this changes
     /// the [range of history](Self::window) to request, the caller must query the sources again.
-    pub(super) fn review(&mut self, survey: &Survey, now_ms: u64) {
+    pub(crate) fn review(&mut self, survey: &Survey, now_ms: u64) {
         let is_first = self.has_cursor() && self.ledger.scanned().is_empty() && !self.relies_on_archive();
         let is_expected = !survey.has_archive() && (survey.may_be_archived() || self.relies_on_archive());
         self.is_unsurveyed = is_expected && self.has_cursor() && self.ledger.scanned().is_empty();
@@ -273,7 +272,7 @@ impl Progress {
     }
 
     /// Replaces the requested history with the start time `since_ms`, so that it can be read page by page.
-    pub(super) fn begin_backlog(&mut self, since_ms: u64) {
+    pub(crate) fn begin_backlog(&mut self, since_ms: u64) {
         if self.window.take().is_some() {
             self.positions.cursor_mut().since_ms =
                 since_ms.min(self.began_ms).saturating_add(CLOCKS_DIFFER_MS);
@@ -285,10 +284,8 @@ impl Progress {
 
     /// Extends a request for the last N messages, so that messages published since the subscription began do
     /// not count towards N. Returns `true`, at most once, if the caller must query the sources again.
-    pub(super) fn widen(&mut self, survey: &Survey, cut: &Cut, arrivals: &Cut) -> bool {
-        let Some(Window::Last(count @ 1..)) = self.window.filter(|_| !self.is_widened) else {
-            return false;
-        };
+    pub(crate) fn widen(&mut self, survey: &Survey, cut: &Cut, arrivals: &Cut) -> bool {
+        let (Some(Window::Last(count @ 1..)), false) = (self.window, self.is_widened) else { return false };
         let live = survey.streams.iter().filter_map(|(stream, offers)| {
             offers.iter().map(Offer::end).max()?.get().checked_sub(live_after(stream, cut, arrivals)?.get())
         });
@@ -299,7 +296,7 @@ impl Progress {
 
     /// Drafts the ranges to read, oldest first. Changes no state, so it can be repeated with newer listings.
     /// `arrivals` holds the positions at which live delivery to the subscription began.
-    pub(super) fn draft(&self, survey: &mut Survey, cut: &Cut, arrivals: &Cut) -> Draft {
+    pub(crate) fn draft(&self, survey: &mut Survey, cut: &Cut, arrivals: &Cut) -> Draft {
         let mut draft = Draft::of(survey, &self.ledger, self.unread_since_ms());
         let mut streams = std::mem::take(&mut survey.streams);
         for stream in cut.keys().chain(arrivals.keys()).chain(self.unfinished().map(|(stream, ..)| stream)) {
@@ -329,23 +326,25 @@ impl Progress {
                     let is_arriving = known.is_some()
                         && survey.keeps(&stream.channel)
                         && !placement::has_settled(&offers, survey);
-                    let earliest = self
-                        .window
-                        .and_then(|window| placement::earliest(window, &stream, end, &offers))
-                        .filter(|_| leader.is_none() && (is_awaited || is_arriving));
+                    let earliest = match self.window {
+                        Some(window) if leader.is_none() && (is_awaited || is_arriving) => {
+                            placement::earliest(window, &stream, end, &offers)
+                        }
+                        _ => None,
+                    };
                     earliest.into_iter().chain(live_after).fold(windowed, Sequence::min)
                 }
             };
             tracing::trace!(?stream, ?known, %read, %end, ?offers, "history placed a stream");
             // An archive may also be ahead of the core with old messages.
-            let live_after = live_after.filter(|_| !survey.may_be_archived());
+            let live_after = if survey.may_be_archived() { None } else { live_after };
             draft.push(Part { live_after, ..Part::new(stream, read..end, known, offers, survey) });
         }
         draft.finish(since_ms)
     }
 
     /// Commits to a draft. Returns the ranges that remain to be read, and the streams to add to the cursor.
-    pub(super) fn adopt(&mut self, draft: Draft, cut: &Cut) -> (Vec<Part>, CursorAdditions) {
+    pub(crate) fn adopt(&mut self, draft: Draft, cut: &Cut) -> (Vec<Part>, CursorAdditions) {
         let (mut parts, since_ms, advance) = draft.into_parts();
         let is_first = self.is_open();
         if let Some(window @ Window::Last(_)) = self.window.take() {
@@ -386,22 +385,25 @@ impl Progress {
     }
 
     /// Returns the subscription's initial cursor state, from before any planned message is read.
-    pub(super) fn reader(&self, additions: &CursorAdditions) -> Reader {
+    pub(crate) fn reader(&self, additions: &CursorAdditions) -> Reader {
         additions.reader(&self.positions)
     }
 
     /// Returns the cursor update that adds the streams in `additions` to a cursor that is already in use.
-    pub(super) fn named(&self, additions: &CursorAdditions) -> Checkpoint {
+    pub(crate) fn named(&self, additions: &CursorAdditions) -> Checkpoint {
         additions.checkpoint(&self.positions)
     }
 
     /// Limits the history to the last N messages when an archive first answers after the replay has begun.
-    pub(super) fn fill_window(&mut self, survey: &Survey) {
-        if self.unfilled.is_some() && survey.more_since_ms().is_some() {
-            self.unfilled = None;
-            self.ledger.set_history_ms(self.began_ms);
+    pub(crate) fn fill_window(&mut self, survey: &Survey) {
+        if self.unfilled.is_none() {
+            return;
         }
-        for (stream, offers) in survey.streams.iter().filter(|_| self.unfilled.is_some()) {
+        if survey.more_since_ms().is_some() {
+            self.unfilled = None;
+            return self.ledger.set_history_ms(self.began_ms);
+        }
+        for (stream, offers) in &survey.streams {
             let newest_ms = offers.iter().map(|offer| offer.last_ms).fold(stream.epoch.get(), u64::max);
             if self.position(stream).is_none() && newest_ms.saturating_add(CLOCKS_DIFFER_MS) < self.began_ms {
                 let end = offers.iter().map(Offer::end).max().unwrap_or_default();
@@ -409,11 +411,13 @@ impl Progress {
                 self.positions.advance(stream, begin(offers, None, 0).unwrap_or(end).max(covered));
             }
         }
-        self.unfilled.take_if(|_| survey.is_archived());
+        if survey.is_archived() {
+            self.unfilled = None;
+        }
     }
 
     /// Drafts a plan for the messages that a running subscription has missed.
-    pub(super) fn missed(&self, survey: &mut Survey, live: &Live<'_>) -> Draft {
+    pub(crate) fn missed(&self, survey: &mut Survey, live: &Live<'_>) -> Draft {
         let mut draft = Draft::of(survey, &self.ledger, self.unread_since_ms());
         let (mut streams, holes) = (std::mem::take(&mut survey.streams), &live.standing.holes);
         streams.retain(|stream, _| live.silent != Some(stream.origin) || holes.contains_key(stream));
@@ -438,7 +442,7 @@ impl Progress {
                     (plain.position_at_start(&stream).max(dropped.unwrap_or_default()), None)
                 }
                 (Some(plain), _)
-                    if hole.is_none() && position.is_none_or(|_| plain.is_approaching(&stream)) =>
+                    if hole.is_none() && (position.is_none() || plain.is_approaching(&stream)) =>
                 {
                     // Only archives report when they received a batch.
                     let memory: Vec<_> =
@@ -447,7 +451,9 @@ impl Progress {
                     else {
                         continue;
                     };
-                    offers.extend(memory.into_iter().filter(|_| floor_ms.is_none()));
+                    if floor_ms.is_none() {
+                        offers.extend(memory);
+                    }
                     (start.max(placement::covered(&offers, self.horizon_ms() > 0)), floor_ms)
                 }
                 (Some(plain), Some(read)) if live.standing.undelivered.contains(&stream) && !is_awaited => {
@@ -484,7 +490,7 @@ impl Progress {
     }
 
     /// Advances the replay's stream positions to those that live delivery has reached.
-    pub(super) fn follow(&mut self, standing: &Standing) {
+    pub(crate) fn follow(&mut self, standing: &Standing) {
         if let Some(floor_ms) =
             self.plain.as_mut().and_then(|plain| plain.skip_forgotten(standing.forgotten_ms))
         {
@@ -499,14 +505,18 @@ impl Progress {
         for (stream, read) in &standing.read {
             tracing::trace!(?stream, %read, "live delivery reached a position");
             self.positions.follow(stream, *read);
-            self.plain.iter_mut().for_each(|plain| plain.note_delivery(stream));
+            if let Some(plain) = &mut self.plain {
+                plain.note_delivery(stream);
+            }
         }
     }
 
     /// Commits to a draft from [`missed`](Self::missed), and returns the ranges that remain to be read.
-    pub(super) fn adopt_missed(&mut self, draft: Draft) -> Vec<Part> {
+    pub(crate) fn adopt_missed(&mut self, draft: Draft) -> Vec<Part> {
         let (mut parts, _, advance) = draft.into_parts();
-        parts.iter().for_each(|part| self.positions.advance(&part.stream, part.read));
+        for part in &parts {
+            self.positions.advance(&part.stream, part.read);
+        }
         if let Some(plain) = &mut self.plain {
             plain.note_plan(&parts, |stream| self.positions.get(stream).is_some());
         }
@@ -525,14 +535,14 @@ impl Progress {
     }
 
     /// Stops waiting for an absent archive. Skips the old messages that only it could show to be unread.
-    pub(super) fn give_up(&mut self, draft: &Draft) {
+    pub(crate) fn give_up(&mut self, draft: &Draft) {
         let cursor = self.positions.cursor_mut();
         cursor.since_ms = cursor.since_ms.max(draft.doubt_ms().saturating_add(CLOCKS_DIFFER_MS + 1));
     }
 
     /// Returns a cursor update with the archives' new watermarks, and the stream positions that they replace.
     /// Returns `None` until all planned messages are read and an archive has been scanned.
-    pub(super) fn checkpoint(
+    pub(crate) fn checkpoint(
         &mut self,
         now_ms: u64,
         is_alive: impl Fn(NodeId) -> bool,
@@ -553,13 +563,13 @@ impl Progress {
     }
 
     /// Returns whether the cursor holds too many positions that no archive's watermark can replace.
-    pub(super) fn wants_purge(&self) -> bool {
+    pub(crate) fn wants_purge(&self) -> bool {
         self.positions.len().saturating_sub(self.ledger.streams().len()) > self.purge_above
     }
 
     /// Drops the positions of old streams that neither the core nor any source in `survey` has. The survey
     /// must be complete. The cursor's start time is unchanged, so no message is skipped.
-    pub(super) fn purge(&mut self, survey: &Survey, cut: &Cut, now_ms: u64) -> Checkpoint {
+    pub(crate) fn purge(&mut self, survey: &Survey, cut: &Cut, now_ms: u64) -> Checkpoint {
         let before_ms = now_ms.saturating_sub(PURGE_AFTER_MS);
         let unfinished = self.positions.unfinished().map(|(stream, ..)| stream);
         let streams = survey.streams.keys().chain(cut.keys()).chain(self.ledger.streams()).chain(unfinished);
@@ -577,12 +587,12 @@ impl Progress {
     }
 
     /// Returns the archives that must answer before a missing message is reported as a gap.
-    pub(super) fn awaited(&self, survey: &Survey) -> Awaited {
+    pub(crate) fn awaited(&self, survey: &Survey) -> Awaited {
         if self.misses_archive(survey) { Awaited::everything() } else { survey.unanswered().clone() }
     }
 
     /// Returns whether the cursor relies on an archive, but no archive of its channels has answered.
-    pub(super) fn misses_archive(&self, survey: &Survey) -> bool {
+    pub(crate) fn misses_archive(&self, survey: &Survey) -> bool {
         self.relies_on_archive() && !survey.is_archived()
     }
 

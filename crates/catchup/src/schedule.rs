@@ -1,11 +1,11 @@
 //! The timing of a running subscription's catch-up: when the next round starts, and when to stop waiting for
-//! an archive. No I/O.
+//! an archive.
 
 use std::time::Duration;
 
-use peerchannel_runtime::time::Instant;
+use peerchannel_mesh::Time;
 
-use super::read::Missing;
+use crate::read::Missing;
 
 /// Initial delay before the next catch-up round if messages or an archive's answer are still missing. The
 /// delay doubles up to [`BACKOFF_MAX`].
@@ -14,7 +14,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// How long catch-up waits for an absent archive before it reports the absence to the subscription. The delay
 /// avoids false reports after a partition, when an archive takes some seconds to be listed as alive again.
-pub(super) const REPORT_AFTER: Duration = Duration::from_secs(10);
+pub(crate) const REPORT_AFTER: Duration = Duration::from_secs(10);
 
 /// How long catch-up waits for an absent archive that may have missing messages, before it reports them as a
 /// gap. The value is about the duration of a reboot (a guess). The timeout does not apply if
@@ -27,32 +27,32 @@ const IDLE_ROUNDS_MAX: u32 = 3;
 
 /// The outcome of a catch-up round.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Round {
+pub(crate) struct Round {
     /// Whether an archive has more streams to list, so that another round is needed.
-    pub(super) has_more: bool,
+    pub(crate) has_more: bool,
     /// Whether the round filled at least part of a hole.
-    pub(super) progressed: bool,
+    pub(crate) progressed: bool,
     /// Whether messages are still known to be missing.
-    pub(super) has_holes: bool,
+    pub(crate) has_holes: bool,
     /// Whether an archive that may have the missing messages failed to answer.
-    pub(super) awaits_archive: bool,
+    pub(crate) awaits_archive: bool,
     /// Whether there are archived channels for which none of the archives answered.
-    pub(super) lacks_archive: bool,
+    pub(crate) lacks_archive: bool,
     /// Whether a live archive failed to answer.
-    pub(super) has_silent_archive: bool,
+    pub(crate) has_silent_archive: bool,
     /// Whether the archives have yet to be asked about a predecessor (a publisher's last message before a
     /// restart) for which a stream is waiting.
-    pub(super) needs_lookup: bool,
+    pub(crate) needs_lookup: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Schedule {
+pub(crate) struct Schedule {
     /// Whether catch-up waits indefinitely for an absent archive that may have missing messages. If so, the
     /// subscription's cursor never skips those messages.
     is_patient: bool,
     /// Whether this node was offline and no archive has answered since.
     was_offline: bool,
-    waiting_since: Option<Instant>,
+    waiting_since: Option<Time>,
     /// Whether the previous catch-up round ended with `Round::needs_lookup` set, that is, with a predecessor
     /// that the archives had yet to be asked about.
     needed_lookup: bool,
@@ -63,7 +63,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) const fn new(is_patient: bool) -> Self {
+    pub(crate) const fn new(is_patient: bool) -> Self {
         Self {
             is_patient,
             was_offline: false,
@@ -74,12 +74,12 @@ impl Schedule {
         }
     }
 
-    pub(super) const fn on_reconnect(&mut self) {
+    pub(crate) const fn on_reconnect(&mut self) {
         *self = Self { was_offline: true, ..Self::new(self.is_patient) };
     }
 
     /// Records a round, and returns the delay before the next one, or `None` if no work remains.
-    pub(super) fn on_round(&mut self, now: Instant, round: Round) -> Option<Duration> {
+    pub(crate) fn on_round(&mut self, now: Time, round: Round) -> Option<Duration> {
         self.was_offline &= round.lacks_archive;
         let waits = self.was_offline || (round.has_holes && round.awaits_archive);
         self.waiting_since = waits.then(|| self.waiting_since.unwrap_or(now));
@@ -96,7 +96,7 @@ impl Schedule {
     }
 
     /// Returns how the next round handles messages that no source has.
-    pub(super) fn missing(&self, now: Instant) -> Missing {
+    pub(crate) fn missing(&self, now: Time) -> Missing {
         if !self.is_patient && self.has_waited(now, ABANDON_AFTER) {
             Missing::Abandon
         } else if self.fruitless_rounds >= IDLE_ROUNDS_MAX {
@@ -106,16 +106,16 @@ impl Schedule {
         }
     }
 
-    pub(super) const fn is_waiting(&self) -> bool {
+    pub(crate) const fn is_waiting(&self) -> bool {
         self.waiting_since.is_some()
     }
 
     /// Returns whether it is time to report an unresponsive archive to the subscription.
-    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+    pub(crate) fn is_overdue(&self, now: Time) -> bool {
         self.has_waited(now, REPORT_AFTER)
     }
 
-    fn has_waited(&self, now: Instant, limit: Duration) -> bool {
+    fn has_waited(&self, now: Time, limit: Duration) -> bool {
         self.waiting_since.is_some_and(|since| now - since >= limit)
     }
 }
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn subscription_waits_for_an_absent_archive_after_the_node_reconnects() {
-        let (mut schedule, now) = (Schedule::new(true), Instant::now());
+        let (mut schedule, now) = (Schedule::new(true), Time::ZERO);
         let down = Round { lacks_archive: true, awaits_archive: true, ..Round::default() };
         assert_eq!(schedule.on_round(now, down), None);
         schedule.on_reconnect();
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn search_for_an_earlier_outbox_run_is_backed_off_only_when_repeated() {
-        let (mut schedule, now) = (Schedule::new(true), Instant::now());
+        let (mut schedule, now) = (Schedule::new(true), Time::ZERO);
         let silent = Round { has_silent_archive: true, ..Round::default() };
         assert_eq!([(); 10].map(|()| schedule.on_round(now, silent))[9], Some(BACKOFF_MAX));
         let deferred = Round { has_holes: true, needs_lookup: true, ..silent };
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn catch_up_stops_waiting_for_an_archive_unless_configured_to_wait_forever() {
         for (is_patient, expected) in [(true, Missing::Retry), (false, Missing::Abandon)] {
-            let (mut schedule, now) = (Schedule::new(is_patient), Instant::now());
+            let (mut schedule, now) = (Schedule::new(is_patient), Time::ZERO);
             for _ in 0..100 {
                 schedule.on_round(now, Round { has_holes: true, awaits_archive: true, ..Round::default() });
             }

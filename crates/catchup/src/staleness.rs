@@ -1,16 +1,15 @@
-//! Detection of when a subscription must fetch the latest values again. No I/O.
+//! Detection of when a subscription must fetch the latest values again.
 //!
 //! A subscription to latest values fetches the current value of each key, and skips the messages from before
 //! it began. An archive may receive one of those old messages only after the fetch. Without another fetch,
 //! the subscription would never get the value in that message.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use peerchannel_wire::{Growth, SequenceSet, StreamId};
 
-use super::plan::Cut;
-use super::source::Source;
-use super::survey::{Offer, Survey};
+use crate::env::{Cut, Source};
+use crate::survey::{Offer, Survey};
 
 /// Maximum number of archived streams whose holes are tracked in `Staleness::holes`. The map is cleared when
 /// it is full.
@@ -21,22 +20,22 @@ use super::survey::{Offer, Survey};
 const HOLES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct Staleness {
+pub(crate) struct Staleness {
     /// The core's stream positions when the subscription began.
     skipped: Cut,
     /// The sequence ranges that are missing from each archive's copy of a stream. When an archive fills such
     /// a hole, the stream's last sequence number stays the same. The change is therefore detected by
     /// comparing these ranges.
-    holes: HashMap<(Source, StreamId), SequenceSet>,
+    holes: BTreeMap<(Source, StreamId), SequenceSet>,
     is_stale: bool,
 }
 
 impl Staleness {
-    pub(super) fn note_start(&mut self, cut: &Cut) {
+    pub(crate) fn note_start(&mut self, cut: &Cut) {
         self.skipped.clone_from(cut);
     }
 
-    pub(super) fn note_survey(&mut self, survey: &Survey) {
+    pub(crate) fn note_survey(&mut self, survey: &Survey) {
         self.is_stale |= self.note_holes(survey);
         self.is_stale |= scanned(survey).any(|(stream, offer, growth)| {
             // A resumed, non-exhaustive page lists only the streams that received messages.
@@ -48,7 +47,7 @@ impl Staleness {
 
     /// Records the ranges that each archive lacks, and returns whether an archive may have filled such a
     /// range since the last call.
-    pub(super) fn note_holes(&mut self, survey: &Survey) -> bool {
+    pub(crate) fn note_holes(&mut self, survey: &Survey) -> bool {
         let mut is_filled = false;
         for (stream, offer, _) in scanned(survey) {
             let (key, holes) = ((survey.sources[offer.source].0, stream.clone()), holes_of(offer));
@@ -66,7 +65,7 @@ impl Staleness {
     }
 
     /// Returns whether the latest values have become stale since the last call, and must be fetched again.
-    pub(super) fn take(&mut self) -> bool {
+    pub(crate) fn take(&mut self) -> bool {
         std::mem::take(&mut self.is_stale)
     }
 
@@ -98,7 +97,7 @@ fn holes_of(offer: &Offer) -> SequenceSet {
 
 #[cfg(test)]
 mod tests {
-    use peerchannel_wire::{ChannelName, Epoch, Listed, NodeId, Sequence, Tier};
+    use peerchannel_wire::{ChannelName, Epoch, Listed, NodeId, Sequence};
 
     use super::*;
 
@@ -114,7 +113,7 @@ mod tests {
         listed.held = SequenceSet::from_bounds(held).unwrap();
         (growth.before, growth.through) = (Sequence::ZERO.plus(before), Sequence::ZERO.plus(through));
         growth.live_since = live_since.and_then(Sequence::new);
-        let mut survey = Survey::new(vec![Source { member: None, tier: Tier::Archive }], |_| false);
+        let mut survey = Survey::new(&[Source::archive(None).into()]);
         survey.add(0, listed, Some(growth), |_| true);
         survey
     }

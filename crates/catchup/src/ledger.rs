@@ -1,4 +1,4 @@
-//! Cursor compaction, which replaces stream positions with the archives' watermarks. No I/O.
+//! Cursor compaction, which replaces stream positions with the archives' watermarks.
 //!
 //! A watermark in a cursor means that the subscription has read everything that the archive had stored up to
 //! that point. Suppose that a stream was read as far as an archive had stored it at its watermark. The cursor
@@ -13,25 +13,22 @@
 //! * A single archive can therefore tell whether a message was read, provided that the message is newer than
 //!   the archive's blind time.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
 use peerchannel_wire::{Channels, Coverage, NodeId, Sequence, StreamId, Watermark};
 
-use super::survey::Survey;
+use crate::survey::{ARCHIVES_MAX, Survey};
 
 /// Maximum number of streams for which a cursor keeps every position, even those that watermarks could
 /// replace. Keeping them has the advantage that the cursor does not depend on any particular archive.
-pub(super) const NAMED_MAX: usize = 256;
+pub(crate) const NAMED_MAX: usize = 256;
 
 /// Maximum number of stream positions that a cursor keeps only because some archive has not stored the stream
 /// yet. Above this limit, the cursor drops a position as soon as any one archive has stored the stream.
 const UNSETTLED_MAX: usize = 1024;
-
-/// Maximum number of watermarks in a cursor. At this limit they take 7 kB.
-pub(super) const ARCHIVES_MAX: usize = 96;
 
 /// Minimum time in ms from a publisher's join to its newest message for its stream to count as long-lived. A
 /// cursor keeps the position of a long-lived stream while the publisher is alive.
@@ -47,7 +44,7 @@ const LOST: NonZeroU64 = NonZeroU64::MAX;
 type Marks = BTreeMap<NonZeroU64, (Watermark, u64)>;
 
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     /// The watermarks saved in the cursor, keyed by store id. Each comes with the time up to which that store
     /// cannot tell whether the subscription has read a message (its *blind time*).
     saved: Marks,
@@ -73,7 +70,7 @@ pub(super) struct Ledger {
     /// How far the archives had copied each other at their last scan. Each pair holds the id of the copying
     /// store, and the watermark that it has reached in the other store.
     copies: Vec<(NonZeroU64, Watermark)>,
-    streams: HashMap<StreamId, Ends>,
+    streams: BTreeMap<StreamId, Ends>,
     horizon_ms: u64,
     history_ms: u64,
     /// Whether an archive has too many streams to list them all.
@@ -96,7 +93,7 @@ struct Ends {
 /// The watermarks that the archives reported in one survey, and how far each archive had stored each stream
 /// at its watermark. The ledger applies this data only if the replay adopts the plan made from that survey.
 #[derive(Debug, Default)]
-pub(super) struct Advance {
+pub(crate) struct Advance {
     watermarks: Vec<Watermark>,
     copies: Vec<(NonZeroU64, Watermark)>,
     ends: Vec<(StreamId, NonZeroU64, Sequence, u64)>,
@@ -105,16 +102,16 @@ pub(super) struct Advance {
 /// A period for which it is unknown which messages the subscription has read. Only an archive that is
 /// currently absent could tell.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Doubt {
+pub(crate) struct Doubt {
     /// The end of the period in ms since 1970, or zero if there is no such period.
-    pub(super) until_ms: u64,
-    pub(super) outlook: Outlook,
+    pub(crate) until_ms: u64,
+    pub(crate) outlook: Outlook,
 }
 
 /// How likely an absent archive is to come back. This matters if only that archive knows which messages the
 /// subscription has read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Outlook {
+pub(crate) enum Outlook {
     /// The cursor's watermark for the archive can no longer be used. Either its store was restored from a
     /// backup, or its node runs a release that does not support scans.
     #[default]
@@ -127,7 +124,7 @@ pub(super) enum Outlook {
 }
 
 impl Ledger {
-    pub(super) fn new(coverage: &Coverage) -> Self {
+    pub(crate) fn new(coverage: &Coverage) -> Self {
         Self {
             saved: coverage.archives.iter().map(|mark| (mark.0.store, *mark)).collect(),
             scanned: coverage.archives.iter().map(|(watermark, _)| (watermark.store, *watermark)).collect(),
@@ -139,7 +136,7 @@ impl Ledger {
 
     /// Records which archives answered in `survey`. If an archive could not resume its scan from the cursor's
     /// watermark, discards that watermark.
-    pub(super) fn review(&mut self, survey: &Survey) {
+    pub(crate) fn review(&mut self, survey: &Survey) {
         self.answering.clear();
         for page in survey.pages() {
             let store = page.watermark.store;
@@ -155,7 +152,7 @@ impl Ledger {
 
     /// Returns the time range in which none of the answering archives can tell which messages the
     /// subscription has read. Call [`review`](Self::review) with the survey first.
-    pub(super) fn doubt(&self, survey: &Survey) -> Doubt {
+    pub(crate) fn doubt(&self, survey: &Survey) -> Doubt {
         let knows_any = self.saved.keys().any(|store| self.answering.contains_key(store));
         let outlook = |store: &NonZeroU64| match *store {
             LOST => Outlook::Lost,
@@ -171,11 +168,11 @@ impl Ledger {
     }
 
     /// Returns the time up to which a store cannot determine which messages the subscription has read.
-    pub(super) fn blind_ms(&self, store: NonZeroU64) -> u64 {
+    pub(crate) fn blind_ms(&self, store: NonZeroU64) -> u64 {
         self.saved.get(&store).map_or(self.horizon_ms, |(_, blind_ms)| *blind_ms)
     }
 
-    pub(super) fn advance_of(survey: &Survey) -> Advance {
+    pub(crate) fn advance_of(survey: &Survey) -> Advance {
         let mut advance = Advance {
             watermarks: survey.pages().map(|page| page.watermark).collect(),
             copies: survey.copies().collect(),
@@ -195,7 +192,7 @@ impl Ledger {
     /// has stored each stream for which `has_position` returns `true`.
     ///
     /// Call this only when every message that the archives listed has been read or is planned to be read.
-    pub(super) fn adopt(&mut self, advance: Advance, has_position: impl Fn(&StreamId) -> bool) {
+    pub(crate) fn adopt(&mut self, advance: Advance, has_position: impl Fn(&StreamId) -> bool) {
         self.copies = advance.copies;
         for watermark in advance.watermarks {
             self.scanned.insert(watermark.store, watermark);
@@ -217,7 +214,7 @@ impl Ledger {
     ///
     /// Call this only when all planned messages have been read. No position is dropped unless more than
     /// `named_max` streams are tracked. `now_ms` is this node's clock.
-    pub(super) fn commit(
+    pub(crate) fn commit(
         &mut self,
         position: impl Fn(&StreamId) -> Option<Sequence>,
         is_alive: impl Fn(NodeId) -> bool,
@@ -325,41 +322,41 @@ impl Ledger {
 
     /// Records that the cursor may have dropped the positions of streams as recent as `time_ms`. Call this
     /// after dropping positions that a watermark may not cover.
-    pub(super) fn raise_horizon(&mut self, time_ms: u64) {
+    pub(crate) fn raise_horizon(&mut self, time_ms: u64) {
         self.horizon_ms = self.horizon_ms.max(time_ms);
     }
 
     /// Sets the subscription's start time while its history is read in several pages. Messages that had
     /// expired by then are not reported as gaps. See [`Coverage::history_ms`].
-    pub(super) const fn set_history_ms(&mut self, time_ms: u64) {
+    pub(crate) const fn set_history_ms(&mut self, time_ms: u64) {
         self.history_ms = time_ms;
     }
 
-    pub(super) fn coverage(&self) -> Coverage {
+    pub(crate) fn coverage(&self) -> Coverage {
         let mut coverage = Coverage::default();
         coverage.archives = self.saved.values().copied().collect();
         (coverage.horizon_ms, coverage.history_ms) = (self.horizon_ms, self.history_ms);
         coverage
     }
 
-    pub(super) const fn scanned(&self) -> &BTreeMap<NonZeroU64, Watermark> {
+    pub(crate) const fn scanned(&self) -> &BTreeMap<NonZeroU64, Watermark> {
         &self.scanned
     }
 
-    pub(super) const fn known(&self) -> &BTreeSet<NonZeroU64> {
+    pub(crate) const fn known(&self) -> &BTreeSet<NonZeroU64> {
         &self.known
     }
 
     /// Returns the streams that appeared in an archive's scan and whose positions the cursor still keeps.
-    pub(super) fn streams(&self) -> impl ExactSizeIterator<Item = &StreamId> {
+    pub(crate) fn streams(&self) -> impl ExactSizeIterator<Item = &StreamId> {
         self.streams.keys()
     }
 
-    pub(super) const fn horizon_ms(&self) -> u64 {
+    pub(crate) const fn horizon_ms(&self) -> u64 {
         self.horizon_ms
     }
 
-    pub(super) const fn history_ms(&self) -> u64 {
+    pub(crate) const fn history_ms(&self) -> u64 {
         self.history_ms
     }
 }

@@ -1,41 +1,40 @@
-//! A subscription's read position in each stream, and the position up to which the current plan reads. No
-//! I/O.
+//! A subscription's read position in each stream, and the position up to which the current plan reads.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerchannel_wire::{Cursor, Sequence, StreamId};
 
-use super::part::Part;
-use crate::dispatch::{Checkpoint, CursorKey};
+use crate::checkpoint::{Checkpoint, CursorKey};
+use crate::part::Part;
 
 #[derive(Debug)]
-pub(super) struct Positions {
+pub(crate) struct Positions {
     /// The cursor that the subscription began with. If the subscription is to a pattern, the cursor
     /// identifies its streams only by hashes.
     cursor: Cursor,
-    read: HashMap<StreamId, Sequence>,
+    read: BTreeMap<StreamId, Sequence>,
     /// The sequence number up to which the current plan reads each stream. An entry stays even if the sources
     /// that listed those messages are gone.
-    ends: HashMap<StreamId, Sequence>,
+    ends: BTreeMap<StreamId, Sequence>,
     /// For each stream, the highest sequence number that is proven to exist. A stream has an entry only if a
     /// plan has relied on a neighbor's listing of it, which cannot be verified.
-    certain: HashMap<StreamId, Sequence>,
+    certain: BTreeMap<StreamId, Sequence>,
 }
 
 impl Positions {
-    pub(super) fn new(cursor: Cursor) -> Self {
-        Self { cursor, read: HashMap::new(), ends: HashMap::new(), certain: HashMap::new() }
+    pub(crate) fn new(cursor: Cursor) -> Self {
+        Self { cursor, read: BTreeMap::new(), ends: BTreeMap::new(), certain: BTreeMap::new() }
     }
 
-    pub(super) fn get(&self, stream: &StreamId) -> Option<Sequence> {
+    pub(crate) fn get(&self, stream: &StreamId) -> Option<Sequence> {
         self.read.get(stream).or_else(|| self.cursor.positions.get(&self.key(stream))).copied()
     }
 
-    pub(super) fn key(&self, stream: &StreamId) -> CursorKey {
+    pub(crate) fn key(&self, stream: &StreamId) -> CursorKey {
         (self.cursor.author(stream.origin, &stream.channel), stream.epoch)
     }
 
-    pub(super) fn advance(&mut self, stream: &StreamId, through: Sequence) {
+    pub(crate) fn advance(&mut self, stream: &StreamId, through: Sequence) {
         self.read.insert(stream.clone(), through);
     }
 
@@ -43,7 +42,7 @@ impl Positions {
     ///
     /// First rolls back any part of the position that rests only on a neighbor's unverified listing.
     /// Otherwise a neighbor that listed nonexistent messages could make catch-up overlook later holes.
-    pub(super) fn follow(&mut self, stream: &StreamId, delivered: Sequence) {
+    pub(crate) fn follow(&mut self, stream: &StreamId, delivered: Sequence) {
         let position = self.get(stream).unwrap_or_default();
         self.advance(
             stream,
@@ -52,48 +51,50 @@ impl Positions {
     }
 
     /// Records that a message exists, as proven by its signature or an archive's listing.
-    pub(super) fn prove(&mut self, stream: &StreamId, sequence: Sequence) {
-        self.certain.get_mut(stream).into_iter().for_each(|certain| *certain = sequence.max(*certain));
+    pub(crate) fn prove(&mut self, stream: &StreamId, sequence: Sequence) {
+        if let Some(certain) = self.certain.get_mut(stream) {
+            *certain = sequence.max(*certain);
+        }
     }
 
     /// Marks further progress in a stream as unverified, because it rests only on a neighbor's listing.
-    pub(super) fn distrust(&mut self, stream: &StreamId) {
+    pub(crate) fn distrust(&mut self, stream: &StreamId) {
         let before = self.get(stream).unwrap_or_default();
         self.certain.entry(stream.clone()).or_insert(before);
     }
 
-    pub(super) fn certain(&self, stream: &StreamId) -> Option<Sequence> {
+    pub(crate) fn certain(&self, stream: &StreamId) -> Option<Sequence> {
         self.certain.get(stream).copied()
     }
 
     /// Records the sequence number up to which the new plan, `parts`, reads each stream. Discards those of
     /// the previous plan.
-    pub(super) fn set_ends(&mut self, parts: &[Part]) {
+    pub(crate) fn set_ends(&mut self, parts: &[Part]) {
         self.ends = parts.iter().map(|part| (part.stream.clone(), part.end)).collect();
     }
 
     /// Returns the sequence number up to which the current plan reads a stream, or `None` if nothing is left
     /// to read.
-    pub(super) fn end(&self, stream: &StreamId) -> Option<Sequence> {
+    pub(crate) fn end(&self, stream: &StreamId) -> Option<Sequence> {
         self.ends.get(stream).copied().filter(|end| self.get(stream) < Some(*end))
     }
 
     /// Returns each stream of the last plan that is not fully read, with its position and planned end.
-    pub(super) fn unfinished(&self) -> impl Iterator<Item = (&StreamId, Sequence, Sequence)> {
+    pub(crate) fn unfinished(&self) -> impl Iterator<Item = (&StreamId, Sequence, Sequence)> {
         let streams = self.ends.iter().filter_map(|(stream, end)| Some((stream, self.get(stream)?, *end)));
         streams.filter(|(_, read, end)| read < end)
     }
 
     /// Drops the same positions that a checkpoint drops from the subscription's cursor.
-    pub(super) fn apply(&mut self, checkpoint: &Checkpoint) {
+    pub(crate) fn apply(&mut self, checkpoint: &Checkpoint) {
         if checkpoint.covered.is_empty() && checkpoint.purge.is_none() {
             return;
         }
         let cursor = &self.cursor;
         let key = |stream: &StreamId| (cursor.author(stream.origin, &stream.channel), stream.epoch);
-        let dropped: HashSet<_> = self
+        let dropped: BTreeSet<_> = self
             .read
-            .extract_if(|stream, read| checkpoint.drops(&key(stream), *read))
+            .extract_if(.., |stream, read| checkpoint.drops(&key(stream), *read))
             .map(|(stream, _)| stream)
             .collect();
         self.certain.retain(|stream, _| !dropped.contains(stream));
@@ -103,7 +104,7 @@ impl Positions {
 
     /// Drops the positions recorded since the subscription began. Keeps those of streams in which planned
     /// messages remain to be read.
-    pub(super) fn drop_finished(&mut self) {
+    pub(crate) fn drop_finished(&mut self) {
         self.read = self.unfinished().map(|(stream, read, _)| (stream.clone(), read)).collect();
         self.certain.retain(|stream, _| self.read.contains_key(stream));
         self.ends.retain(|stream, _| self.read.contains_key(stream));
@@ -111,15 +112,15 @@ impl Positions {
 
     /// Returns the number of streams with a known position. This is an estimate: the number recorded since
     /// the subscription began, or the number in its initial cursor if that is larger.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.read.len().max(self.cursor.positions.len())
     }
 
-    pub(super) const fn cursor(&self) -> &Cursor {
+    pub(crate) const fn cursor(&self) -> &Cursor {
         &self.cursor
     }
 
-    pub(super) const fn cursor_mut(&mut self) -> &mut Cursor {
+    pub(crate) const fn cursor_mut(&mut self) -> &mut Cursor {
         &mut self.cursor
     }
 }

@@ -1,6 +1,6 @@
 //! Cursor updates that take effect once all preceding items have been read.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerchannel_mesh::Reader;
 use peerchannel_wire::{Coverage, Epoch, NodeId, Sequence};
@@ -8,8 +8,9 @@ use peerchannel_wire::{Coverage, Epoch, NodeId, Sequence};
 /// The key of a stream in a cursor.
 pub(crate) type CursorKey = (NodeId, Epoch);
 
+/// An update of a subscription's cursor.
 #[derive(Debug, Default)]
-pub(crate) struct Checkpoint {
+pub struct Checkpoint {
     /// The cursor's new archive watermarks, and its new start time in ms since 1970.
     pub(crate) coverage: Option<(Coverage, u64)>,
     /// Stream positions to add to the cursor. They are needed because live delivery may repeat messages of
@@ -17,20 +18,21 @@ pub(crate) struct Checkpoint {
     pub(crate) named: Vec<(CursorKey, Sequence)>,
     /// The stream positions that the new watermarks make redundant. The cursor drops each of these streams,
     /// unless the application has since read past the position given here.
-    pub(crate) covered: HashMap<CursorKey, Sequence>,
+    pub(crate) covered: BTreeMap<CursorKey, Sequence>,
     pub(crate) purge: Option<Purge>,
 }
 
 /// A request to remove old streams from a cursor if no source has their messages anymore.
 #[derive(Debug)]
 pub(crate) struct Purge {
-    pub(crate) available: HashSet<CursorKey>,
+    pub(crate) available: BTreeSet<CursorKey>,
     /// Only streams with an epoch before this time are removed.
     pub(crate) before_ms: u64,
 }
 
 impl Checkpoint {
-    pub(crate) fn apply(&self, reader: &mut Reader) {
+    /// Updates the cursor of `reader`, which has read all items that precede this checkpoint.
+    pub fn apply(&self, reader: &mut Reader) {
         for ((author, epoch), position) in &self.named {
             reader.read(*author, *epoch, *position, epoch.get());
         }
@@ -48,9 +50,13 @@ impl Checkpoint {
             || self.purge.as_ref().is_some_and(is_purged)
     }
 
-    /// Returns whether this checkpoint only updates the archives' watermarks. A later checkpoint can replace
-    /// such a checkpoint.
-    pub(super) fn is_replaceable(&self) -> bool {
-        self.named.is_empty() && self.covered.is_empty() && self.purge.is_none()
+    /// Returns whether this checkpoint makes an earlier one unnecessary, because that only updates the archives'
+    /// watermarks.
+    #[must_use]
+    pub fn replaces(&self, earlier: &Self) -> bool {
+        self.coverage.is_some()
+            && earlier.named.is_empty()
+            && earlier.covered.is_empty()
+            && earlier.purge.is_none()
     }
 }

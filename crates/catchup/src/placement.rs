@@ -1,35 +1,35 @@
-//! The rules for where a replay starts reading a stream that has no position in the cursor. No I/O.
+//! The rules for where a replay starts reading a stream that has no position in the cursor.
 //!
 //! The archives' watermarks show which messages were already read. Any other message is skipped only if both
 //! of these hold:
 //! * The clocks of its publisher and of every archive date it before the subscription began.
 //! * No archive has received it live since the subscription began.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
 use peerchannel_wire::{Growth, Sequence, StreamId, Window};
 
-use super::plan::Cut;
-use super::survey::{Offer, Survey};
+use crate::env::Cut;
+use crate::survey::{Offer, Survey};
 
 /// The inputs that decide where a subscription starts reading a stream that is missing from its cursor.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Resumption {
+pub(crate) struct Resumption {
     /// The time from which the subscription wants messages, in ms since 1970.
-    pub(super) floor_ms: u64,
+    pub(crate) floor_ms: u64,
     /// The subscription's start time in ms since 1970 while its history is read in several pages, and
     /// otherwise zero. See [`Coverage::history_ms`](peerchannel_wire::Coverage::history_ms).
-    pub(super) history_ms: u64,
+    pub(crate) history_ms: u64,
     /// Whether the cursor has dropped positions. A watermark may then be the only record of how far a stream
     /// was read.
-    pub(super) is_compacted: bool,
+    pub(crate) is_compacted: bool,
 }
 
 impl Resumption {
     /// Returns the sequence number after which to start reading a stream that has no position in the cursor.
     /// `offers` holds the sources' listings of the stream.
-    pub(super) fn position(self, stream: &StreamId, offers: &[Offer]) -> Sequence {
+    pub(crate) fn position(self, stream: &StreamId, offers: &[Offer]) -> Sequence {
         let listed = || offers.iter().map(Offer::end).max().unwrap_or_default();
         let unwanted = self.unwanted(stream, offers).unwrap_or_else(listed);
         unwanted.max(covered(offers, self.is_compacted)).max(self.before_history(stream, offers))
@@ -78,7 +78,7 @@ impl Resumption {
 
 /// Returns `began_ms`, the start time of a new cursor, corrected for the skew between this node's clock and
 /// an archive's. `now_ms` and `archive_ms` are current readings of the two clocks.
-pub(super) const fn calibrated(began_ms: u64, now_ms: u64, archive_ms: u64) -> u64 {
+pub(crate) const fn calibrated(began_ms: u64, now_ms: u64, archive_ms: u64) -> u64 {
     if began_ms > now_ms.saturating_add(CLOCKS_DIFFER_MS) {
         // The clock was set back after the cursor was created, so any message may be new.
         0
@@ -91,22 +91,24 @@ pub(super) const fn calibrated(began_ms: u64, now_ms: u64, archive_ms: u64) -> u
 
 /// Returns the sequence number up to which the cursor's watermarks show that the subscription has already
 /// read or deliberately skipped a stream.
-pub(super) fn covered(offers: &[Offer], is_compacted: bool) -> Sequence {
+pub(crate) fn covered(offers: &[Offer], is_compacted: bool) -> Sequence {
     let covered = growths(offers).map(|growth| growth.before).max().unwrap_or_default();
     // Skewed clocks may have caused another archive's copy to be skipped as old.
-    let live = growths(offers).filter_map(|growth| growth.live_since).min().filter(|_| !is_compacted);
-    live.map_or(covered, |live| covered.min(live.previous()))
+    match growths(offers).filter_map(|growth| growth.live_since).min() {
+        Some(live) if !is_compacted => covered.min(live.previous()),
+        _ => covered,
+    }
 }
 
 /// Returns whether the archive that sent `offer` cannot tell how far the subscription has read the stream.
 /// That happens if the archive has expired messages of the stream, and no longer knows how much of the stream
 /// it had stored at the cursor's watermark.
-pub(super) fn is_forgotten(offer: &Offer) -> bool {
+pub(crate) fn is_forgotten(offer: &Offer) -> bool {
     offer.expired > Sequence::ZERO && offer.growth.is_some_and(|growth| growth.before == Sequence::ZERO)
 }
 
 /// Returns whether the message after position `read` may have been published at or before `time_ms`.
-pub(super) fn may_predate(stream: &StreamId, read: Sequence, offers: &[Offer], time_ms: u64) -> bool {
+pub(crate) fn may_predate(stream: &StreamId, read: Sequence, offers: &[Offer], time_ms: u64) -> bool {
     let is_newer = |offer: &Offer| {
         offer.growth.is_some_and(|growth| growth.before == read && growth.first_ms > time_ms)
             || offer.start.is_some_and(|(first, start_ms)| first <= read.next() && start_ms > time_ms)
@@ -121,7 +123,7 @@ pub(super) fn may_predate(stream: &StreamId, read: Sequence, offers: &[Offer], t
 /// * An archive received it live after the subscription began.
 /// * It has a timestamp after the subscription began, and an archive also stored it after that moment.
 /// * It has a timestamp after the subscription began, and the stream's last timestamp is not in the future.
-pub(super) fn before_start(
+pub(crate) fn before_start(
     offers: &[Offer],
     survey: &Survey,
     (began_ms, age_ms): (u64, u64),
@@ -138,7 +140,7 @@ pub(super) fn before_start(
         let fits_archive = floor_ms.is_some_and(|floor_ms| offer.last_ms >= floor_ms);
         let dated = offer.start.filter(|(_, start_ms)| *start_ms >= began_ms).map(|(first, _)| first);
         let fetched = growth.stored_since.zip(dated.or(fits_archive.then_some(Sequence::ZERO)));
-        let plausible = dated.filter(|_| offer.last_ms <= began_ms.saturating_add(age_ms));
+        let plausible = if offer.last_ms <= began_ms.saturating_add(age_ms) { dated } else { None };
         [fetched.map(|(stored, dated)| stored.max(dated)), growth.live_since, plausible]
             .into_iter()
             .flatten()
@@ -151,7 +153,7 @@ pub(super) fn before_start(
 ///
 /// An archive that stored its earliest message of the stream within the last `Scan::age_ms` may still be
 /// fetching older ones. Such an archive does not count.
-pub(super) fn has_settled(offers: &[Offer], survey: &Survey) -> bool {
+pub(crate) fn has_settled(offers: &[Offer], survey: &Survey) -> bool {
     let is_settled =
         |offer: &Offer| offer.growth.is_none_or(|growth| growth.stored_since != offer.held.first());
     offers.iter().any(|offer| survey.is_archive(offer.source) && is_settled(offer))
@@ -162,8 +164,8 @@ pub(super) fn has_settled(offers: &[Offer], survey: &Survey) -> bool {
 ///
 /// Returns the source's index and the publish time of the oldest message that it selected. The index is
 /// `None` if no source has `count` messages.
-pub(super) fn choose_leader(
-    streams: &HashMap<StreamId, Vec<Offer>>,
+pub(crate) fn choose_leader(
+    streams: &BTreeMap<StreamId, Vec<Offer>>,
     sources: usize,
     count: u32,
 ) -> (Option<usize>, u64) {
@@ -188,7 +190,7 @@ pub(super) fn choose_leader(
 
 /// Returns the position just before a stream's first message in the requested history, or `None` if it has no
 /// such message. If the source with index `leader` lists the stream, only that listing is used.
-pub(super) fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> Option<Sequence> {
+pub(crate) fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> Option<Sequence> {
     if let Some(offer) = offers.iter().find(|offer| Some(offer.source) == leader) {
         return Some(offer.start.map_or(offer.end(), |(first, _)| first.previous()));
     }
@@ -198,7 +200,7 @@ pub(super) fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> O
 
 /// Returns a lower bound on the position at which the requested history starts in a stream. The bound holds
 /// even if an archive offers more messages later.
-pub(super) fn earliest(
+pub(crate) fn earliest(
     window: Window,
     stream: &StreamId,
     end: Sequence,
@@ -213,19 +215,22 @@ pub(super) fn earliest(
 
 /// Returns the sequence number up to which a stream has expired in every archive. A new subscription's
 /// history begins after it, even if members still have older messages in memory.
-pub(super) fn expired(offers: &[Offer], survey: &Survey) -> Sequence {
+pub(crate) fn expired(offers: &[Offer], survey: &Survey) -> Sequence {
+    if survey.has_silent_archive() {
+        return Sequence::ZERO;
+    }
     let stored = offers.iter().filter(|offer| survey.is_archive(offer.source));
-    stored.map(|offer| offer.expired).min().filter(|_| !survey.has_silent_archive()).unwrap_or_default()
+    stored.map(|offer| offer.expired).min().unwrap_or_default()
 }
 
 /// Returns whether all archives that list a stream did so in reply to a scan. Unlike a plain listing, a scan
 /// reports how the stream has grown.
-pub(super) fn has_scans(offers: &[Offer], survey: &Survey) -> bool {
+pub(crate) fn has_scans(offers: &[Offer], survey: &Survey) -> bool {
     offers.iter().all(|offer| offer.growth.is_some() || !survey.is_archive(offer.source))
 }
 
 /// Returns the position in a stream at which live delivery to the subscription began.
-pub(super) fn live_after(stream: &StreamId, cut: &Cut, arrivals: &Cut) -> Option<Sequence> {
+pub(crate) fn live_after(stream: &StreamId, cut: &Cut, arrivals: &Cut) -> Option<Sequence> {
     cut.get(stream).into_iter().chain(arrivals.get(stream)).min().copied()
 }
 

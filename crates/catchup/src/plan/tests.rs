@@ -7,8 +7,8 @@ use std::time::Duration;
 use peerchannel_wire::{Epoch, Growth, ReplayEnd, ScanEnd, SequenceSet, Tier, UnsignedBatch, Watermark};
 
 use super::*;
-use crate::replay::part::prefer_certain;
-use crate::replay::source::Source;
+use crate::env::Source;
+use crate::part::prefer_certain;
 
 const NOW_MS: u64 = 1_000_000;
 
@@ -25,8 +25,8 @@ fn stream(origin: u8) -> StreamId {
 /// of the requested history. Message `n` is published at `1000 * n` ms.
 type Row<'a> = (usize, u8, &'a [u64], Option<u64>);
 
-fn draft(progress: &Progress, rows: &[Row<'_>], cut: &Cut) -> Draft {
-    progress.draft(&mut survey(rows), cut, &Cut::new())
+fn draft(planner: &Planner, rows: &[Row<'_>], cut: &Cut) -> Draft {
+    planner.draft(&mut survey(rows), cut, &Cut::new())
 }
 
 fn survey(rows: &[Row<'_>]) -> Survey {
@@ -46,10 +46,10 @@ fn survey(rows: &[Row<'_>]) -> Survey {
 
 /// Makes the first plan. Returns its ranges as `(publisher, first, last)`, and the starting cursor.
 fn plan(history: History, rows: &[Row<'_>], cut: &[(u8, u64)]) -> (Vec<(u8, u64, u64)>, Cursor) {
-    let mut progress = Progress::new(stream(0).channel, history, NOW_MS, None);
+    let mut planner = Planner::new(stream(0).channel, history, NOW_MS, None);
     let cut = cut.iter().map(|(origin, at)| (stream(*origin), seq(*at))).collect();
-    let (parts, additions) = progress.adopt(draft(&progress, rows, &cut), &cut);
-    let reader = progress.reader(&additions);
+    let (parts, additions) = planner.adopt(draft(&planner, rows, &cut), &cut);
+    let reader = planner.reader(&additions);
     let range = |part: &Part| (part.stream.origin.as_bytes()[0], part.read.get() + 1, part.end.get());
     (parts.iter().map(range).collect(), reader.cursor().clone())
 }
@@ -84,22 +84,22 @@ fn replay_from_a_cursor_includes_the_unread_messages_of_every_stream() {
 
 #[test]
 fn replay_of_zero_messages_still_fetches_those_published_after_subscribing() {
-    let progress = Progress::new(stream(0).channel, History::Last(0), NOW_MS, None);
+    let planner = Planner::new(stream(0).channel, History::Last(0), NOW_MS, None);
     let (cut, arrivals) = ([(stream(1), seq(8))].into(), [(stream(1), seq(5))].into());
-    let part = &progress.draft(&mut Survey::default(), &cut, &arrivals).into_parts().0[0];
+    let part = &planner.draft(&mut Survey::default(), &cut, &arrivals).into_parts().0[0];
     assert_eq!((part.read, part.end), (seq(5), seq(8)));
 }
 
 #[test]
 fn unread_range_stays_planned_when_no_source_lists_it() {
-    let (mut progress, cut) =
-        (Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None), Cut::new());
+    let (mut planner, cut) =
+        (Planner::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None), Cut::new());
     let rows: [Row<'_>; 2] = [(0, 1, &[1, 9], Some(1)), (0, 2, &[1, 9], Some(1))];
-    progress.adopt(draft(&progress, &rows, &cut), &cut);
-    progress.advance(&stream(1), seq(3));
-    progress.advance(&stream(2), seq(9));
+    planner.adopt(draft(&planner, &rows, &cut), &cut);
+    planner.advance(&stream(1), seq(3));
+    planner.advance(&stream(2), seq(9));
     for rows in [&[][..], &[], &rows] {
-        let (parts, _) = progress.adopt(draft(&progress, rows, &cut), &cut);
+        let (parts, _) = planner.adopt(draft(&planner, rows, &cut), &cut);
         assert_eq!(parts.iter().map(|part| (part.read, part.end)).collect::<Vec<_>>(), [(seq(3), seq(9))]);
     }
 }
@@ -130,9 +130,9 @@ fn incomplete_range_is_read_from_source_that_has_it_intact() {
 
 #[test]
 fn only_ranges_missing_from_all_sources_are_holes() {
-    let progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
+    let planner = Planner::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
     let rows: [Row<'_>; 2] = [(0, 1, &[1, 3, 7, 9], Some(1)), (1, 1, &[3, 6], Some(3))];
-    let draft = draft(&progress, &rows, &Cut::new());
+    let draft = draft(&planner, &rows, &Cut::new());
     assert!(draft.holes().is_empty());
     let mut part = draft.into_parts().0.remove(0);
     assert_eq!((part.run_of(0), part.run_of(1), part.hole()), (Some(seq(3)), None, None));
@@ -145,16 +145,16 @@ fn only_ranges_missing_from_all_sources_are_holes() {
 }
 
 /// Returns the `(first, last)` ranges that catch-up plans for a running subscription if no source answers.
-fn missed(progress: &mut Progress, standing: &Standing) -> Vec<(u64, u64)> {
-    progress.follow(standing);
-    let draft = progress
-        .missed(&mut Survey::default(), &Live { cut: &Cut::new(), standing, silent: None, age_ms: 0 });
+fn missed(planner: &mut Planner, standing: &Standing) -> Vec<(u64, u64)> {
+    planner.follow(standing);
+    let draft =
+        planner.missed(&mut Survey::default(), &Live { cut: &Cut::new(), standing, silent: None, age_ms: 0 });
     draft.into_parts().0.iter().map(|part| (part.read.get() + 1, part.end.get())).collect()
 }
 
 #[test]
 fn catch_up_still_fetches_missing_messages_after_a_source_overstates_a_stream() {
-    let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(0), NOW_MS, None), Cut::new());
+    let (mut planner, cut) = (Planner::new(stream(0).channel, History::Last(0), NOW_MS, None), Cut::new());
     let mut survey = Survey::default();
     survey.sources = vec![(Source { member: None, tier: Tier::Memory }, None)];
     survey.add(
@@ -163,32 +163,29 @@ fn catch_up_still_fetches_missing_messages_after_a_source_overstates_a_stream() 
         None,
         |_| true,
     );
-    progress.adopt(progress.draft(&mut survey, &cut, &cut), &cut);
+    planner.adopt(planner.draft(&mut survey, &cut, &cut), &cut);
     let (read, holes) = ([(stream(1), seq(3))].into(), [(stream(1), seq(5))].into());
-    assert_eq!(missed(&mut progress, &Standing { read, holes, ..Standing::default() }), [(4, 5)]);
+    assert_eq!(missed(&mut planner, &Standing { read, holes, ..Standing::default() }), [(4, 5)]);
 }
 
 #[test]
 fn unread_messages_stay_in_the_plan_when_idle_streams_are_evicted() {
-    let mut progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
-    progress.adopt(draft(&progress, &[(0, 1, &[1, 9], Some(1))], &Cut::new()), &Cut::new());
-    assert_eq!(missed(&mut progress, &Standing { forgotten_ms: NOW_MS, ..Standing::default() }), [(1, 9)]);
+    let mut planner = Planner::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
+    planner.adopt(draft(&planner, &[(0, 1, &[1, 9], Some(1))], &Cut::new()), &Cut::new());
+    assert_eq!(missed(&mut planner, &Standing { forgotten_ms: NOW_MS, ..Standing::default() }), [(1, 9)]);
 }
 
 #[test]
 fn archive_that_answers_late_supplies_only_last_n_messages() {
-    let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(3), NOW_MS, None), Cut::new());
-    progress.adopt(draft(&progress, &[], &cut), &cut);
-    assert_eq!(progress.window(), Window::Last(3));
-    progress.fill_window(&survey(&[
+    let (mut planner, cut) = (Planner::new(stream(0).channel, History::Last(3), NOW_MS, None), Cut::new());
+    planner.adopt(draft(&planner, &[], &cut), &cut);
+    assert_eq!(planner.window(), Window::Last(3));
+    planner.fill_window(&survey(&[
         (0, 1, &[1, 9], Some(7)),
         (0, 2, &[1, 5], None),
         (0, 3, &[1, 1001], None),
     ]));
-    assert_eq!(
-        [1, 2, 3].map(|origin| progress.position(&stream(origin))),
-        [Some(seq(6)), Some(seq(5)), None]
-    );
+    assert_eq!([1, 2, 3].map(|origin| planner.position(&stream(origin))), [Some(seq(6)), Some(seq(5)), None]);
 }
 
 /// Returns the stream of an outbox run that began at `epoch_ms`, which also determines the publisher's key.
@@ -198,67 +195,68 @@ fn run(epoch_ms: u64) -> StreamId {
 
 /// Returns whether, at `now_ms`, a message of one outbox run waits for the run before it. `runs` holds the
 /// start times of the earlier and the later run.
-fn awaits(progress: &mut Progress, runs: (u64, u64), now_ms: u64) -> bool {
-    awaits_at(progress, runs, Now { wall_ms: now_ms, age_ms: now_ms - NOW_MS })
+fn awaits(planner: &mut Planner, runs: (u64, u64), now_ms: u64) -> bool {
+    awaits_at(planner, runs, Now { wall_ms: now_ms, age_ms: now_ms - NOW_MS })
 }
 
-fn awaits_at(progress: &mut Progress, (earlier_ms, later_ms): (u64, u64), now: Now) -> bool {
+fn awaits_at(planner: &mut Planner, (earlier_ms, later_ms): (u64, u64), now: Now) -> bool {
     let predecessor = Position { stream: run(earlier_ms), contiguous: seq(1) };
     let batch = UnsignedBatch::new(seq(1), later_ms, vec!["x".into()]).unwrap().following(Some(&predecessor));
     let logged = LoggedBatch { stream: run(later_ms), batch: Arc::new(batch.sign(None)), stored_ms: 0 };
-    progress.await_predecessor(&logged, now).is_some()
+    planner.await_predecessor(&logged, now).is_some()
 }
 
 #[test]
 fn clock_jump_does_not_change_which_outbox_runs_the_reader_waits_for() {
     for wall_ms in [0, 2 * NOW_MS] {
-        let (mut progress, now) = (Progress::live(NOW_MS, Cut::new()), Now { wall_ms, age_ms: 25_000 });
+        let (mut planner, now) =
+            (Planner::live(stream(0).channel, NOW_MS, Cut::new()), Now { wall_ms, age_ms: 25_000 });
         let runs = [(500_000, 510_000), (480_000, 510_000)];
-        assert_eq!(runs.map(|runs| awaits_at(&mut progress, runs, now)), [true, false]);
+        assert_eq!(runs.map(|runs| awaits_at(&mut planner, runs, now)), [true, false]);
     }
 }
 
 #[test]
 fn reader_waits_only_for_recent_outbox_runs_if_publisher_clock_is_slow() {
-    let mut progress = Progress::live(NOW_MS, Cut::new());
+    let mut planner = Planner::live(stream(0).channel, NOW_MS, Cut::new());
     let runs = [(500_000, 510_000), (490_000, 500_000), (480_000, 490_000)];
-    assert_eq!(runs.map(|runs| awaits(&mut progress, runs, NOW_MS + 25_000)), [true, true, false]);
+    assert_eq!(runs.map(|runs| awaits(&mut planner, runs, NOW_MS + 25_000)), [true, true, false]);
 }
 
 #[test]
 fn reader_stops_waiting_for_an_outbox_run_that_predates_the_subscription() {
     let (earlier, standing) = (run(500_000), Standing::default());
-    let mut progress = Progress::live(NOW_MS, [(earlier.clone(), seq(1))].into());
-    assert!(awaits(&mut progress, (500_000, 510_000), NOW_MS + 25_000));
+    let mut planner = Planner::live(stream(0).channel, NOW_MS, [(earlier.clone(), seq(1))].into());
+    assert!(awaits(&mut planner, (500_000, 510_000), NOW_MS + 25_000));
     let mut survey = survey(&[]);
     let listed = Listed { held: SequenceSet::from_bounds(&[1, 1]).unwrap(), ..Listed::new(earlier) };
     survey.add(0, listed, Some(Growth::default()), |_| true);
     let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 25_000 };
-    assert!(progress.adopt_missed(progress.missed(&mut survey, &live)).is_empty());
-    assert!(!awaits(&mut progress, (500_000, 510_000), NOW_MS + 25_000));
+    assert!(planner.adopt_missed(planner.missed(&mut survey, &live)).is_empty());
+    assert!(!awaits(&mut planner, (500_000, 510_000), NOW_MS + 25_000));
 }
 
 #[test]
 fn reader_waits_for_an_old_outbox_run_while_an_archive_is_absent() {
-    let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(9), NOW_MS, None), Cut::new());
-    progress.adopt(draft(&progress, &[], &cut), &cut);
+    let (mut planner, cut) = (Planner::new(stream(0).channel, History::Last(9), NOW_MS, None), Cut::new());
+    planner.adopt(draft(&planner, &[], &cut), &cut);
     let mut survey = survey(&[]);
-    progress.review(&survey, NOW_MS);
-    assert!(!awaits(&mut progress, (500_000, 900_000), NOW_MS), "no archive is expected");
+    planner.review(&survey, NOW_MS);
+    assert!(!awaits(&mut planner, (500_000, 900_000), NOW_MS), "no archive is expected");
     survey.note_archive(survey.sources[0].0, None, None, &Channels::All);
-    progress.review(&survey, NOW_MS);
-    assert!(awaits(&mut progress, (500_000, 900_000), NOW_MS));
+    planner.review(&survey, NOW_MS);
+    assert!(awaits(&mut planner, (500_000, 900_000), NOW_MS));
 }
 
 /// Returns the first message that catch-up reads at `now_ms` from an archive with messages 1 to 9. The
 /// subscription began at 5 s and requested no history.
 fn plain_start(growth: Growth, start: Option<u64>, standing: &Standing, now_ms: u64) -> Option<u64> {
-    let (mut progress, mut survey) = (Progress::live(5000, Cut::new()), survey(&[]));
+    let (mut planner, mut survey) = (Planner::live(stream(0).channel, 5000, Cut::new()), survey(&[]));
     let (held, start) = ([(seq(1), seq(9))].into_iter().collect(), start.map(|at| (seq(at), 1000 * at)));
     survey.add(0, Listed { held, start, last_ms: 9000, ..Listed::new(stream(1)) }, Some(growth), |_| true);
-    progress.follow(standing);
+    planner.follow(standing);
     let live = Live { cut: &Cut::new(), standing, silent: None, age_ms: now_ms - 5000 };
-    progress.adopt_missed(progress.missed(&mut survey, &live)).first().map(|part| part.read.get() + 1)
+    planner.adopt_missed(planner.missed(&mut survey, &live)).first().map(|part| part.read.get() + 1)
 }
 
 #[test]
@@ -291,15 +289,15 @@ fn catch_up_skips_messages_that_were_archived_before_the_subscription_began() {
     let (read, holes) = ([(stream(1), seq(3))].into(), [(stream(1), seq(6))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
     let unread = |through_ms| {
-        let (mut progress, mut survey) = (Progress::live(30_000, Cut::new()), survey(&[]));
+        let (mut planner, mut survey) = (Planner::live(stream(0).channel, 30_000, Cut::new()), survey(&[]));
         let (held, mut growth) = ([(seq(1), seq(6))].into_iter().collect(), Growth::default());
         (growth.before, growth.through, growth.through_ms) = (seq(6), seq(6), through_ms);
         survey.add(0, Listed { held, last_ms: 12_000, ..Listed::new(stream(1)) }, Some(growth), |_| true);
         survey.note_page(0, ScanEnd::new(Watermark::new(NonZeroU64::MIN, 1, 1), 55_000));
         survey.note_end(0, ReplayEnd::default());
-        progress.follow(&standing);
+        planner.follow(&standing);
         let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 25_000 };
-        progress.adopt_missed(progress.missed(&mut survey, &live)).len()
+        planner.adopt_missed(planner.missed(&mut survey, &live)).len()
     };
     assert_eq!([12_000, 31_000].map(unread), [0, 1]);
 }
@@ -308,7 +306,7 @@ fn catch_up_skips_messages_that_were_archived_before_the_subscription_began() {
 fn catch_up_still_fetches_a_missed_message_after_the_clocks_jump_ahead() {
     let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(1))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
-    let mut progress = Progress::live(30_000, Cut::new());
+    let mut planner = Planner::live(stream(0).channel, 30_000, Cut::new());
     let mut unread = |before, live_since, now_ms| {
         let (mut survey, mut growth) = (survey(&[]), Growth::default());
         (growth.before, growth.through, growth.through_ms) = (before, seq(1), 31_000);
@@ -317,10 +315,10 @@ fn catch_up_still_fetches_a_missed_message_after_the_clocks_jump_ahead() {
         survey.add(0, Listed { held, last_ms: 31_000, ..Listed::new(stream(1)) }, Some(growth), |_| true);
         survey.note_page(0, ScanEnd::new(Watermark::new(NonZeroU64::MIN, 1, 1), now_ms));
         survey.note_end(0, ReplayEnd::default());
-        progress.redate(now_ms, 25_000);
-        progress.follow(&standing);
+        planner.redate(now_ms, 25_000);
+        planner.follow(&standing);
         let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 25_000 };
-        progress.adopt_missed(progress.missed(&mut survey, &live)).len()
+        planner.adopt_missed(planner.missed(&mut survey, &live)).len()
     };
     assert_eq!(unread(seq(0), Some(seq(1)), 55_000), 1);
     assert_eq!(unread(seq(1), None, NOW_MS), 1, "the read failed, and both clocks stepped ahead");
@@ -330,50 +328,51 @@ fn catch_up_still_fetches_a_missed_message_after_the_clocks_jump_ahead() {
 fn catch_up_does_not_skip_the_start_of_a_stream_that_the_archive_lacks() {
     let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(9))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
-    let (mut progress, mut survey) = (Progress::live(500, Cut::new()), survey(&[]));
+    let (mut planner, mut survey) = (Planner::live(stream(0).channel, 500, Cut::new()), survey(&[]));
     let (held, mut growth) = ([(seq(6), seq(9))].into_iter().collect(), Growth::default());
     growth.stored_since = Some(seq(6));
     let listed = Listed { held, start: Some((seq(6), 6000)), last_ms: 9000, ..Listed::new(stream(1)) };
     survey.add(0, listed, Some(growth), |_| true);
-    progress.follow(&standing);
+    planner.follow(&standing);
     let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 9000 };
-    assert_eq!(progress.adopt_missed(progress.missed(&mut survey, &live))[0].read, seq(0));
+    assert_eq!(planner.adopt_missed(planner.missed(&mut survey, &live))[0].read, seq(0));
 }
 
 #[test]
 fn messages_evicted_by_archive_are_read_from_memory() {
-    let (progress, mut survey) = (Progress::live(0, Cut::new()), survey(&[(1, 1, &[1, 9], Some(1))]));
+    let (planner, mut survey) =
+        (Planner::live(stream(0).channel, 0, Cut::new()), survey(&[(1, 1, &[1, 9], Some(1))]));
     survey.sources[1].0.tier = Tier::Memory;
     let (held, start) = ([(seq(6), seq(9))].into_iter().collect(), Some((seq(6), 6000)));
     let listed = Listed { expired: seq(5), held, start, last_ms: 9000, ..Listed::new(stream(1)) };
     survey.add(0, listed, Some(Growth::default()), |_| true);
     let live = Live { cut: &Cut::new(), standing: &Standing::default(), silent: None, age_ms: 9000 };
-    let part = progress.missed(&mut survey, &live).into_parts().0.remove(0);
+    let part = planner.missed(&mut survey, &live).into_parts().0.remove(0);
     assert_eq!((part.read, part.hole()), (seq(0), None));
 }
 
 /// Returns the state of a resumed cursor that has dropped the positions of streams from the first 600 s.
-fn compacted() -> Progress {
+fn compacted() -> Planner {
     let mut cursor = Cursor { channel: stream(0).channel, since_ms: 100_000, positions: BTreeMap::new() };
     let mut coverage = cursor.coverage();
     coverage.horizon_ms = 600_000;
     cursor.set_coverage(&coverage);
-    Progress::new(stream(0).channel, History::From(cursor), NOW_MS, None)
+    Planner::new(stream(0).channel, History::From(cursor), NOW_MS, None)
 }
 
 #[test]
 fn reader_waits_for_an_outbox_run_missing_from_its_cursor_only_if_it_is_unread() {
     for (before, is_unread) in [(seq(1), false), (Sequence::ZERO, true)] {
-        let mut progress = compacted();
-        assert!(awaits(&mut progress, (500_000, 900_000), NOW_MS));
+        let mut planner = compacted();
+        assert!(awaits(&mut planner, (500_000, 900_000), NOW_MS));
         let mut survey = survey(&[]);
-        assert_eq!(progress.wanted(&survey, &[]), [run(500_000)]);
+        assert_eq!(planner.wanted(&survey, &Cut::new()), [run(500_000)]);
 
         let listed = Listed { held: SequenceSet::from_bounds(&[1, 1]).unwrap(), ..Listed::new(run(500_000)) };
         let mut growth = Growth::default();
         (growth.before, growth.through) = (before, seq(1));
         survey.add(0, listed, Some(growth), |_| true);
-        progress.adopt(progress.draft(&mut survey, &Cut::new(), &Cut::new()), &Cut::new());
-        assert_eq!(awaits(&mut progress, (500_000, 900_000), NOW_MS), is_unread);
+        planner.adopt(planner.draft(&mut survey, &Cut::new(), &Cut::new()), &Cut::new());
+        assert_eq!(awaits(&mut planner, (500_000, 900_000), NOW_MS), is_unread);
     }
 }

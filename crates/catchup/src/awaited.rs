@@ -1,5 +1,5 @@
 //! The archives that did not answer a replay's query. A missing message is not reported as lost while one of
-//! them may have it. No I/O.
+//! them may have it.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -10,16 +10,16 @@ use peerchannel_wire::{ChannelName, Channels, DamagedBatch, Sequence};
 /// The archives that did not answer a replay's query. Each entry holds channels that an archive stores, and
 /// the id of its store (`None` if unknown).
 #[derive(Debug, Clone, Default)]
-pub(super) struct Awaited(Vec<(Channels, Option<NonZeroU64>)>);
+pub(crate) struct Awaited(Vec<(Channels, Option<NonZeroU64>)>);
 
 impl Awaited {
     /// Returns a set with one unidentified archive that stores all channels. With this set, a replay assumes
     /// that any missing message may still be available.
-    pub(super) fn everything() -> Self {
+    pub(crate) fn everything() -> Self {
         Self(vec![(Channels::All, None)])
     }
 
-    pub(super) fn add(&mut self, store: Option<NonZeroU64>, kept: Vec<Channels>) {
+    pub(crate) fn add(&mut self, store: Option<NonZeroU64>, kept: Vec<Channels>) {
         self.0.extend(kept.into_iter().map(|channels| (channels, store)));
     }
 
@@ -27,20 +27,20 @@ impl Awaited {
     /// of the hole.
     ///
     /// A message is certainly lost if `damage` shows that every archive that did not answer lacks it too.
-    pub(super) fn lost_through(&self, channel: &ChannelName, damage: &Damage, last: Sequence) -> Sequence {
+    pub(crate) fn lost_through(&self, channel: &ChannelName, damage: &Damage, last: Sequence) -> Sequence {
         let lacks_through = |store: Option<NonZeroU64>| damage.stores.get(&store?).copied();
         self.stores(channel).map(|store| lacks_through(store).unwrap_or_default()).fold(last, Sequence::min)
     }
 
-    pub(super) fn contains(&self, channel: &ChannelName) -> bool {
+    pub(crate) fn contains(&self, channel: &ChannelName) -> bool {
         self.stores(channel).next().is_some()
     }
 
-    pub(super) fn channels(&self) -> impl Iterator<Item = &Channels> {
+    pub(crate) fn channels(&self) -> impl Iterator<Item = &Channels> {
         self.0.iter().map(|(channels, _)| channels)
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -52,7 +52,7 @@ impl Awaited {
 /// The messages that archives report as lost to disk damage. Only the contiguous range that directly follows
 /// a stream's read position is tracked.
 #[derive(Debug, Default)]
-pub(super) struct Damage {
+pub(crate) struct Damage {
     last: Sequence,
     /// For each store id, the last sequence number of the contiguous range of messages that the store has
     /// lost to damage.
@@ -62,7 +62,7 @@ pub(super) struct Damage {
 impl Damage {
     /// Records an archive's report of a damaged batch, and returns whether it was recorded. The report is
     /// ignored unless its range adjoins or overlaps the messages up to `read` or the damage already recorded.
-    pub(super) fn extend(
+    pub(crate) fn extend(
         &mut self,
         read: Sequence,
         DamagedBatch { range, stores, .. }: &DamagedBatch,
@@ -85,7 +85,7 @@ impl Damage {
     }
 
     /// Returns the last sequence reported as damaged.
-    pub(super) const fn last(&self) -> Sequence {
+    pub(crate) const fn last(&self) -> Sequence {
         self.last
     }
 }

@@ -1,30 +1,30 @@
-//! The rules for where catch-up starts in each stream, for a subscription that requested no history. No I/O.
+//! The rules for where catch-up starts in each stream, for a subscription that requested no history.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
 use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
 use peerchannel_wire::{Sequence, StreamId};
 
-use super::draft::Live;
-use super::part::Part;
-use super::placement::{before_start, begin};
-use super::plan::Cut;
-use super::survey::{Offer, Survey};
+use crate::draft::Live;
+use crate::env::Cut;
+use crate::part::Part;
+use crate::placement::{before_start, begin};
+use crate::survey::{Offer, Survey};
 
 #[derive(Debug)]
-pub(super) struct Plain {
+pub(crate) struct Plain {
     began_ms: u64,
     /// The time from which catch-up reads a stream whose position is unknown, in ms since 1970.
     floor_ms: u64,
     /// The streams in which catch-up may still be skipping batches older than `floor_ms`.
-    approaching: HashSet<StreamId>,
+    approaching: BTreeSet<StreamId>,
     /// The streams with a hole that is known to be newer than the subscription, and that catch-up must
     /// therefore not skip as history.
     ///
     /// A hole is known to be newer if an archive received its first message live after the subscription
     /// began. The archive reports this in only one scan, so the result is remembered here.
-    dated: HashSet<StreamId>,
+    dated: BTreeSet<StreamId>,
     /// The core's position in each stream when the subscription began, if known. Catch-up may skip messages
     /// up to these positions. It cannot use the core's later positions in this way, because the core may have
     /// reached them by skipping new messages.
@@ -32,8 +32,8 @@ pub(super) struct Plain {
 }
 
 impl Plain {
-    pub(super) fn new(began_ms: u64, start: Cut) -> Self {
-        Self { began_ms, floor_ms: began_ms, approaching: HashSet::new(), dated: HashSet::new(), start }
+    pub(crate) fn new(began_ms: u64, start: Cut) -> Self {
+        Self { began_ms, floor_ms: began_ms, approaching: BTreeSet::new(), dated: BTreeSet::new(), start }
     }
 
     /// Returns the position after which catch-up reads a stream that live delivery has not supplied yet.
@@ -41,7 +41,7 @@ impl Plain {
     ///
     /// If an archive does not support scans, the position comes with a time in ms since 1970. The caller must
     /// then skip batches older than that time.
-    pub(super) fn start(
+    pub(crate) fn start(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
         position: Option<Sequence>,
@@ -67,7 +67,7 @@ impl Plain {
     ///
     /// A hole can contain such old messages because the core treats a message as new if its neighbors learned
     /// of it late.
-    pub(super) fn skip_history(
+    pub(crate) fn skip_history(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
         read: Sequence,
@@ -100,7 +100,7 @@ impl Plain {
     ///
     /// Catch-up then skips these messages, even if an archive received them after the join. That can happen
     /// if the archive was paused.
-    pub(super) fn note_history(&mut self, stream: &StreamId, through: Sequence) {
+    pub(crate) fn note_history(&mut self, stream: &StreamId, through: Sequence) {
         if through > self.position_at_start(stream) && self.start.len() < WIDE_CURSOR_STREAMS_MAX {
             self.start.insert(stream.clone(), through);
         }
@@ -108,19 +108,19 @@ impl Plain {
 
     /// Sets the subscription's start time to `began_ms` after this node's clock has jumped. Shifts
     /// `floor_ms`, the time from which catch-up reads, by the same amount, and returns its new value.
-    pub(super) const fn redate(&mut self, began_ms: u64) -> u64 {
+    pub(crate) const fn redate(&mut self, began_ms: u64) -> u64 {
         self.floor_ms = began_ms.saturating_add(self.floor_ms.saturating_sub(self.began_ms));
         self.began_ms = began_ms;
         self.floor_ms
     }
 
-    pub(super) const fn floor_ms(&self) -> u64 {
+    pub(crate) const fn floor_ms(&self) -> u64 {
         self.floor_ms
     }
 
     /// Returns the ms elapsed since `floor_ms`, the time from which catch-up reads. `age_ms` is the age of
     /// the subscription.
-    pub(super) const fn age_ms(&self, age_ms: u64) -> u64 {
+    pub(crate) const fn age_ms(&self, age_ms: u64) -> u64 {
         age_ms.saturating_sub(self.floor_ms.saturating_sub(self.began_ms))
     }
 
@@ -130,7 +130,7 @@ impl Plain {
     /// The subscription's duplicate filter (the gate) has evicted the positions of streams that were last
     /// active at or before `forgotten_ms`. Catch-up must start later than that, or it would deliver those
     /// streams again.
-    pub(super) fn skip_forgotten(&mut self, forgotten_ms: u64) -> Option<u64> {
+    pub(crate) fn skip_forgotten(&mut self, forgotten_ms: u64) -> Option<u64> {
         // An archive stores a message a little after its delivery.
         let floor_ms = forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);
         (forgotten_ms > 0 && floor_ms > self.floor_ms).then(|| {
@@ -140,7 +140,7 @@ impl Plain {
         })
     }
 
-    pub(super) fn note_plan(&mut self, parts: &[Part], has_position: impl Fn(&StreamId) -> bool) {
+    pub(crate) fn note_plan(&mut self, parts: &[Part], has_position: impl Fn(&StreamId) -> bool) {
         self.dated.retain(&has_position);
         let is_dated = |part: &&Part| {
             let mut arrivals = part.offers.iter().filter_map(|offer| offer.growth?.live_since);
@@ -153,15 +153,15 @@ impl Plain {
     }
 
     /// Returns the core's position in a stream when the subscription began.
-    pub(super) fn position_at_start(&self, stream: &StreamId) -> Sequence {
+    pub(crate) fn position_at_start(&self, stream: &StreamId) -> Sequence {
         self.start.get(stream).copied().unwrap_or_default()
     }
 
-    pub(super) fn note_delivery(&mut self, stream: &StreamId) {
+    pub(crate) fn note_delivery(&mut self, stream: &StreamId) {
         self.approaching.remove(stream);
     }
 
-    pub(super) fn is_approaching(&self, stream: &StreamId) -> bool {
+    pub(crate) fn is_approaching(&self, stream: &StreamId) -> bool {
         self.approaching.contains(stream)
     }
 }

@@ -1,6 +1,6 @@
-//! The result of asking all sources which streams they hold. No I/O.
+//! The result of asking all sources which streams they hold.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
@@ -9,23 +9,24 @@ use peerchannel_wire::{
     Watermark,
 };
 
-use super::awaited::Awaited;
-use super::ledger::ARCHIVES_MAX;
-use super::source::Source;
-use crate::host::Members;
+use crate::awaited::Awaited;
+use crate::env::{Candidate, Source};
+
+/// Maximum number of watermarks in a cursor. At this limit they take 7 kB.
+pub(crate) const ARCHIVES_MAX: usize = 96;
 
 /// Maximum number of sequence ranges in one survey. At this limit they take 32 MiB.
 const RANGES_MAX: usize = 1 << 21;
 
 /// The combined listings of all sources.
 #[derive(Debug, Default)]
-pub(crate) struct Survey {
+pub struct Survey {
     /// Each queried source, with the `End` frame of its reply. The frame is `None` if the source did not
     /// reply completely.
-    pub(super) sources: Vec<(Source, Option<ReplayEnd>)>,
-    pub(super) streams: HashMap<StreamId, Vec<Offer>>,
+    pub(crate) sources: Vec<(Source, Option<ReplayEnd>)>,
+    pub(crate) streams: BTreeMap<StreamId, Vec<Offer>>,
     /// Whether the survey reached its size limit and left out streams that may have unread messages.
-    pub(super) truncated: bool,
+    pub(crate) truncated: bool,
     /// The final frame of each archive's scan reply, keyed by source index. It carries the watermark at which
     /// the next scan resumes.
     pages: BTreeMap<usize, ScanEnd>,
@@ -51,72 +52,70 @@ pub(crate) struct Survey {
 
 /// The ranges of one stream that one source holds.
 #[derive(Debug)]
-pub(super) struct Offer {
+pub(crate) struct Offer {
     /// The source's index in `Survey::sources`.
-    pub(super) source: usize,
-    pub(super) expired: Sequence,
-    pub(super) held: SequenceSet,
+    pub(crate) source: usize,
+    pub(crate) expired: Sequence,
+    pub(crate) held: SequenceSet,
     /// The ranges of `held` in which the source may lack messages, for example because of damage.
-    pub(super) doubtful: SequenceSet,
-    pub(super) last_ms: u64,
-    pub(super) start: Option<(Sequence, u64)>,
+    pub(crate) doubtful: SequenceSet,
+    pub(crate) last_ms: u64,
+    pub(crate) start: Option<(Sequence, u64)>,
     /// How the stream has grown in the archive since the watermark in the query. `None` unless this listing
     /// comes from an archive's scan.
-    pub(super) growth: Option<Growth>,
+    pub(crate) growth: Option<Growth>,
     /// Whether the archive listed this stream only when asked for it by name, and not in its scan reply.
-    pub(super) is_lookup: bool,
+    pub(crate) is_lookup: bool,
 }
 
 impl Offer {
-    pub(super) fn end(&self) -> Sequence {
+    pub(crate) fn end(&self) -> Sequence {
         self.held.last().unwrap_or(self.expired)
     }
 }
 
 impl Survey {
-    pub(super) fn new(sources: Vec<Source>, is_custodian: impl Fn(&Source) -> bool) -> Self {
+    pub(crate) fn new(candidates: &[Candidate]) -> Self {
+        let indices = |select: fn(&Candidate) -> bool| {
+            (0..candidates.len()).filter(|index| select(&candidates[*index])).collect()
+        };
         Self {
-            custodians: (0..sources.len()).filter(|index| is_custodian(&sources[*index])).collect(),
-            sources: sources.into_iter().map(|source| (source, None)).collect(),
+            sources: candidates.iter().map(|candidate| (candidate.source, None)).collect(),
+            custodians: indices(|candidate| candidate.is_custodian),
+            seniors: indices(|candidate| candidate.is_senior),
             ..Self::default()
         }
     }
 
-    /// Requires an answer from one of the members that joined before all custodians, if there are any.
-    pub(super) fn await_seniors(&mut self, members: &Members<'_>) {
-        let custodians: Vec<_> =
-            self.custodians.iter().filter_map(|index| self.sources[*index].0.member).collect();
-        let older = members.older_than(&custodians);
-        let is_senior =
-            |source: Source| source.is_neighbor() && older.iter().any(|node| source.member == Some(*node));
-        self.seniors = (0..self.sources.len()).filter(|index| is_senior(self.sources[*index].0)).collect();
-    }
-
     /// Records the final frame of an archive's scan reply. Only the first such frame is kept, because later
     /// ones answer requests for specific streams.
-    pub(super) fn note_page(&mut self, source: usize, page: ScanEnd) {
+    pub(crate) fn note_page(&mut self, source: usize, page: ScanEnd) {
         if self.is_archive(source) {
             self.pages.entry(source).or_insert(page);
         }
     }
 
-    pub(super) fn note_copied(&mut self, source: usize, watermark: Watermark) {
+    pub(crate) fn note_copied(&mut self, source: usize, watermark: Watermark) {
         let copied = self.copied.entry(source).or_default();
-        copied.extend((copied.len() < ARCHIVES_MAX).then_some(watermark));
+        if copied.len() < ARCHIVES_MAX {
+            copied.push(watermark);
+        }
     }
 
-    pub(super) fn note_end(&mut self, source: usize, mut end: ReplayEnd) {
-        end.archived &= self.is_archive(source);
-        end.store = end.store.filter(|_| self.is_archive(source));
+    pub(crate) fn note_end(&mut self, source: usize, mut end: ReplayEnd) {
+        if !self.is_archive(source) {
+            end.archived = false;
+            end.store = None;
+        }
         self.sources[source].1 = Some(end);
     }
 
-    pub(super) fn note_refusal(&mut self, source: usize) {
+    pub(crate) fn note_refusal(&mut self, source: usize) {
         self.is_refused |= self.custodians.contains(&source);
     }
 
     /// Records an archive from the member table, with its advertised store and channels.
-    pub(super) fn note_archive(
+    pub(crate) fn note_archive(
         &mut self,
         source: Source,
         store: Option<NonZeroU64>,
@@ -149,7 +148,7 @@ impl Survey {
     }
 
     /// Adds a source's listing of one stream. `is_relevant` selects the streams to keep when there are too many.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         source: usize,
         listed: Listed,
@@ -170,7 +169,9 @@ impl Survey {
         let (expired, mut growth) =
             if self.is_archive(source) { (expired, growth) } else { (Sequence::ZERO, None) };
         let page = self.pages.get(&source);
-        if let Some(growth) = growth.as_mut().filter(|_| page.is_some_and(|page| !page.is_resumed)) {
+        if page.is_some_and(|page| !page.is_resumed)
+            && let Some(growth) = &mut growth
+        {
             // A first page omits messages older than its window, and those may be unread.
             growth.before = Sequence::ZERO;
         }
@@ -193,10 +194,11 @@ impl Survey {
     /// messages in the order in which the archives stored them.
     ///
     /// Streams for which `is_exempt` returns `true` are left unchanged.
-    pub(super) fn clip(&mut self, is_exempt: impl Fn(&StreamId) -> bool) {
+    pub(crate) fn clip(&mut self, is_exempt: impl Fn(&StreamId) -> bool) {
         let partial =
             |offer: &&Offer| self.pages.get(&offer.source).is_some_and(|page| page.more_since_ms.is_some());
-        let paged = |offer: &Offer| offer.growth.filter(|_| !offer.is_lookup).map(|growth| growth.through);
+        let paged =
+            |offer: &Offer| if offer.is_lookup { None } else { offer.growth.map(|growth| growth.through) };
         self.streams.retain(|stream, offers| {
             let Some(through) = offers.iter().filter_map(paged).max() else { return is_exempt(stream) };
             if !is_exempt(stream) && offers.iter().any(|offer| partial(&offer)) {
@@ -210,50 +212,50 @@ impl Survey {
     }
 
     /// Returns the final frame of a source's scan reply, if the source answered completely.
-    pub(super) fn page(&self, source: usize) -> Option<&ScanEnd> {
-        self.pages.get(&source).filter(|_| self.sources[source].1.is_some())
+    pub(crate) fn page(&self, source: usize) -> Option<&ScanEnd> {
+        self.sources[source].1.and(self.pages.get(&source))
     }
 
-    pub(super) fn pages(&self) -> impl Iterator<Item = &ScanEnd> {
+    pub(crate) fn pages(&self) -> impl Iterator<Item = &ScanEnd> {
         self.pages.keys().filter_map(|source| self.page(*source))
     }
 
     /// Returns the time in ms since 1970 from which an archive's listing continues in a further page. With
     /// several such archives, returns the earliest time. Returns `None` if every archive has completed its
     /// listing.
-    pub(super) fn more_since_ms(&self) -> Option<u64> {
+    pub(crate) fn more_since_ms(&self) -> Option<u64> {
         self.pages().filter_map(|page| page.more_since_ms).min()
     }
 
     /// Returns whether streams are missing from the survey. Either it reached its size limit, or an archive
     /// has lost track of streams.
-    pub(super) fn is_truncated(&self) -> bool {
+    pub(crate) fn is_truncated(&self) -> bool {
         self.truncated || self.pages().any(|page| page.is_truncated)
     }
 
     /// Whether every source has answered, and no archive is missing.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         !self.truncated && self.unanswered.is_empty() && self.sources.iter().all(|(_, end)| end.is_some())
     }
 
-    pub(super) fn unscanned(&self) -> &[Channels] {
+    pub(crate) fn unscanned(&self) -> &[Channels] {
         &self.unscanned
     }
 
     /// Returns whether the archive with this store id has answered, whether or not it supports scans.
-    pub(super) fn has_listed(&self, store: NonZeroU64) -> bool {
+    pub(crate) fn has_listed(&self, store: NonZeroU64) -> bool {
         self.sources.iter().any(|(_, end)| end.is_some_and(|end| end.store == Some(store)))
     }
 
     /// Whether any archive has answered.
-    pub(super) fn has_archive(&self) -> bool {
+    pub(crate) fn has_archive(&self) -> bool {
         self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_some())
     }
 
     /// Returns how far the archives have copied each other. Each pair holds the id of the copying store, and
     /// the watermark that it has reached in the other store. An archive is included only if it has no more
     /// streams to list.
-    pub(super) fn copies(&self) -> impl Iterator<Item = (NonZeroU64, Watermark)> {
+    pub(crate) fn copies(&self) -> impl Iterator<Item = (NonZeroU64, Watermark)> {
         let complete = |source| self.page(source).filter(|page| page.more_since_ms.is_none());
         let copies = self
             .copied
@@ -263,56 +265,59 @@ impl Survey {
     }
 
     /// Returns the channels that a store archives, if it is in the member table.
-    pub(super) fn kept_by(&self, store: NonZeroU64) -> Option<&[Channels]> {
+    pub(crate) fn kept_by(&self, store: NonZeroU64) -> Option<&[Channels]> {
         self.stores.get(&store).map(Vec::as_slice)
     }
 
-    pub(super) fn is_archive(&self, source: usize) -> bool {
+    pub(crate) fn is_archive(&self, source: usize) -> bool {
         self.sources[source].0.tier == Tier::Archive
     }
 
-    pub(super) fn has_offer(&self, source: usize, stream: &StreamId) -> bool {
+    pub(crate) fn has_offer(&self, source: usize, stream: &StreamId) -> bool {
         self.streams.get(stream).is_some_and(|offers| offers.iter().any(|offer| offer.source == source))
     }
 
     /// Returns whether the survey has an answer from an archive that stores all of the queried channels.
-    pub(crate) fn is_archived(&self) -> bool {
+    #[must_use]
+    pub fn is_archived(&self) -> bool {
         self.sources.iter().any(|(_, end)| end.is_some_and(|end| end.archived))
     }
 
     /// Returns whether a custodian (a neighbor that retains messages for others) has answered.
-    pub(crate) fn has_custodian(&self) -> bool {
+    #[must_use]
+    pub fn has_custodian(&self) -> bool {
         self.custodians.iter().any(|index| self.sources[*index].1.is_some())
     }
 
     /// Returns whether members joined before all custodians, and none of them has answered.
-    pub(super) fn lacks_senior(&self) -> bool {
+    pub(crate) fn lacks_senior(&self) -> bool {
         !self.seniors.is_empty() && self.seniors.iter().all(|index| self.sources[*index].1.is_none())
     }
 
     /// Returns whether any archive stores some of the queried channels. An archive that has not answered
     /// counts if it may store them.
-    pub(crate) const fn may_be_archived(&self) -> bool {
+    #[must_use]
+    pub const fn may_be_archived(&self) -> bool {
         !self.answered.is_empty() || !self.unanswered.is_empty()
     }
 
     /// Returns whether an archive that answered stores a channel.
-    pub(super) fn keeps(&self, channel: &ChannelName) -> bool {
+    pub(crate) fn keeps(&self, channel: &ChannelName) -> bool {
         self.answered.iter().any(|kept| kept.contains(channel))
     }
 
     /// Returns the archives that did not answer and may have a missing message.
-    pub(super) const fn unanswered(&self) -> &Awaited {
+    pub(crate) const fn unanswered(&self) -> &Awaited {
         &self.unanswered
     }
 
     /// Whether a live archive did not answer.
-    pub(super) fn has_silent_archive(&self) -> bool {
+    pub(crate) fn has_silent_archive(&self) -> bool {
         self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_none())
     }
 
     /// Returns whether there are archived channels for which none of the archives answered.
-    pub(super) fn lacks_archive(&self) -> bool {
+    pub(crate) fn lacks_archive(&self) -> bool {
         let is_covered = |channels| self.answered.iter().any(|kept| kept.covers(channels));
         !self.is_archived() && !self.unanswered.channels().all(is_covered)
     }
@@ -320,7 +325,7 @@ impl Survey {
     /// Returns whether a subscription's history may be incomplete because the most reliable sources did not
     /// answer. Those sources are the archives or, if there are no archives, the custodians and the members
     /// that joined before them.
-    pub(super) fn is_unanswered(&self) -> bool {
+    pub(crate) fn is_unanswered(&self) -> bool {
         // Transient neighbors that hold no messages know no more than this node.
         let has_neighbors = self.sources.iter().any(|(source, _)| source.member.is_some());
         let needs_custodian = !self.custodians.is_empty() || (has_neighbors && self.streams.is_empty());
@@ -332,7 +337,8 @@ impl Survey {
     }
 
     /// Returns whether any source in `tier` (memory or archive) holds a message, or held it until it expired.
-    pub(crate) fn has(&self, tier: Tier, stream: &StreamId, sequence: Sequence) -> bool {
+    #[must_use]
+    pub fn has(&self, tier: Tier, stream: &StreamId, sequence: Sequence) -> bool {
         let holds = |offer: &Offer| offer.held.contains(sequence) && !offer.doubtful.contains(sequence);
         let has = |offer: &Offer| {
             self.sources[offer.source].0.tier == tier && (sequence <= offer.expired || holds(offer))
@@ -351,7 +357,7 @@ mod tests {
     /// store id `silent_store`, and the archive that did answer has the store id 1.
     fn awaits(silent_store: u64) -> bool {
         let archive = |id| Source { member: Some(NodeId::from_bytes([id; 32])), tier: Tier::Archive };
-        let mut survey = Survey::new(vec![archive(1), archive(2)], |_| false);
+        let mut survey = Survey::new(&[archive(1).into(), archive(2).into()]);
         survey.note_end(0, ReplayEnd { store: NonZeroU64::new(1), archived: true, ..ReplayEnd::default() });
         survey.note_archive(archive(2), NonZeroU64::new(silent_store), None, &Channels::All);
         survey.note_archive(archive(1), NonZeroU64::new(1), None, &Channels::All);

@@ -1,41 +1,40 @@
 //! A tentative plan of which messages a replay reads. The replay may discard it and query the sources again.
-//! No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerchannel_mesh::Reader;
 use peerchannel_wire::{NodeId, Sequence, StreamId};
 
-use super::ledger::{Advance, Ledger, Outlook};
-use super::part::Part;
-use super::placement;
-use super::plan::Cut;
-use super::positions::Positions;
-use super::survey::{Offer, Survey};
-use crate::dispatch::{Checkpoint, Standing};
+use crate::checkpoint::Checkpoint;
+use crate::env::{Cut, Standing};
+use crate::ledger::{Advance, Ledger, Outlook};
+use crate::part::Part;
+use crate::placement;
+use crate::positions::Positions;
+use crate::survey::{Offer, Survey};
 
 /// The state of a running subscription. Catch-up compares it with the sources' listings to find missed
 /// messages.
-pub(super) struct Live<'a> {
+pub(crate) struct Live<'a> {
     /// The core's position in each stream, recorded just before the `standing` field was captured.
-    pub(super) cut: &'a Cut,
-    pub(super) standing: &'a Standing,
+    pub(crate) cut: &'a Cut,
+    pub(crate) standing: &'a Standing,
     /// This node's id if `echo` is off, so that catch-up skips the node's own messages. Otherwise `None`.
-    pub(super) silent: Option<NodeId>,
+    pub(crate) silent: Option<NodeId>,
     /// The age of the subscription.
-    pub(super) age_ms: u64,
+    pub(crate) age_ms: u64,
 }
 
 /// The stream positions that a replay plan adds to the subscription's cursor. Each entry holds a stream, its
 /// position, and a flag. The flag is set if the position is unverified because the core does not know the
 /// stream.
 #[derive(Debug, Default)]
-pub(super) struct CursorAdditions {
-    pub(super) streams: Vec<(StreamId, Sequence, bool)>,
+pub(crate) struct CursorAdditions {
+    pub(crate) streams: Vec<(StreamId, Sequence, bool)>,
 }
 
 impl CursorAdditions {
-    pub(super) fn reader(&self, positions: &Positions) -> Reader {
+    pub(crate) fn reader(&self, positions: &Positions) -> Reader {
         let mut cursor = positions.cursor().clone();
         cursor.positions.extend(self.streams.iter().map(|(stream, read, _)| (positions.key(stream), *read)));
         let mut reader = Reader::wide(cursor, &BTreeMap::new());
@@ -46,7 +45,7 @@ impl CursorAdditions {
         reader
     }
 
-    pub(super) fn checkpoint(&self, positions: &Positions) -> Checkpoint {
+    pub(crate) fn checkpoint(&self, positions: &Positions) -> Checkpoint {
         let certain = self.streams.iter().filter(|(.., is_doubted)| !is_doubted);
         let named = certain.map(|(stream, read, _)| (positions.key(stream), *read)).collect();
         Checkpoint { named, ..Checkpoint::default() }
@@ -54,9 +53,9 @@ impl CursorAdditions {
 }
 
 /// A proposed plan of which messages a replay reads. It has no effect on the subscription's read positions
-/// until `Progress` adopts it.
+/// until `Planner` adopts it.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(crate) struct Draft {
     parts: Vec<Part>,
     /// The publish time at which the requested history starts, in ms since 1970.
     since_ms: u64,
@@ -76,7 +75,7 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    pub(super) fn of(survey: &Survey, ledger: &Ledger, floor_ms: u64) -> Self {
+    pub(crate) fn of(survey: &Survey, ledger: &Ledger, floor_ms: u64) -> Self {
         let doubt = ledger.doubt(survey);
         let blind_ms = |source| {
             let blind_ms =
@@ -97,7 +96,7 @@ impl Draft {
     /// Returns whether the plan must omit a stream that has no position in the cursor. The stream is omitted
     /// if the available archives cannot tell whether the subscription has already read the message after
     /// `read`.
-    pub(super) fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
+    pub(crate) fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
         let mut is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
         if !is_doubted && offers.iter().any(|offer| placement::is_forgotten(offer) && offer.expired > read) {
             // To decide, an archive must still hold the message, and the message must be newer than its
@@ -115,12 +114,12 @@ impl Draft {
         is_doubted
     }
 
-    pub(super) fn push(&mut self, part: Part) {
+    pub(crate) fn push(&mut self, part: Part) {
         self.parts.push(part);
     }
 
     /// Sorts the streams to read, oldest first, and records that the requested history starts at `since_ms`.
-    pub(super) fn finish(mut self, since_ms: u64) -> Self {
+    pub(crate) fn finish(mut self, since_ms: u64) -> Self {
         self.since_ms = since_ms;
         let start_ms =
             |part: &Part| part.offers.iter().filter_map(|offer| offer.start).map(|start| start.1).min();
@@ -129,33 +128,33 @@ impl Draft {
     }
 
     /// Returns the ranges to read, the start time of the requested history, and the archives' new watermarks.
-    pub(super) fn into_parts(self) -> (Vec<Part>, u64, Option<Advance>) {
+    pub(crate) fn into_parts(self) -> (Vec<Part>, u64, Option<Advance>) {
         (self.parts, self.since_ms, self.advance)
     }
 
-    pub(super) const fn doubt_ms(&self) -> u64 {
+    pub(crate) const fn doubt_ms(&self) -> u64 {
         self.doubt_ms
     }
 
     /// Returns how likely an absent archive is to come back, if the plan omits streams because of its
     /// absence. Returns `None` if the plan omits no stream for that reason.
-    pub(super) fn doubt(&self) -> Option<Outlook> {
+    pub(crate) fn doubt(&self) -> Option<Outlook> {
         self.is_doubted.then_some(self.outlook)
     }
 
     /// Keeps the archives' watermarks unchanged, so that the next scans list the same streams again.
-    pub(super) fn repeat_page(&mut self) {
+    pub(crate) fn repeat_page(&mut self) {
         self.advance = None;
     }
 
     /// Returns whether adopting this plan advances the archives' watermarks.
-    pub(super) const fn advances(&self) -> bool {
+    pub(crate) const fn advances(&self) -> bool {
         self.advance.is_some()
     }
 
     /// Returns the publishers of the messages that the plan needs but no source holds. Such messages may
     /// still be in flight. Messages that an archive has expired are not counted.
-    pub(super) fn holes(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn holes(&self) -> BTreeSet<NodeId> {
         self.missing_after(|part| {
             part.offers.iter().map(|offer| offer.expired).fold(part.read, Sequence::max)
         })
@@ -164,7 +163,7 @@ impl Draft {
     /// Returns the publishers of the messages that the plan needs but no queried source holds. Unlike
     /// [`holes`](Self::holes), this counts messages that archives have expired, because members may still
     /// have them in memory.
-    pub(super) fn unavailable(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn unavailable(&self) -> BTreeSet<NodeId> {
         self.missing_after(|part| part.read)
     }
 

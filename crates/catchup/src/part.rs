@@ -1,37 +1,37 @@
-//! The part of a plan that concerns one stream: what is left to read, and which sources have it. No I/O.
+//! The part of a plan that concerns one stream: what is left to read, and which sources have it.
 
 use std::ops::Range;
 
 use peerchannel_wire::{LoggedBatch, Sequence, SequenceSet, StreamId, Tier};
 
-use super::awaited::Damage;
-use super::survey::{Offer, Survey};
+use crate::awaited::Damage;
+use crate::survey::{Offer, Survey};
 
 /// The unread range of one stream, and the sources that offer it.
 #[derive(Debug)]
-pub(super) struct Part {
-    pub(super) stream: StreamId,
-    pub(super) read: Sequence,
-    pub(super) end: Sequence,
+pub(crate) struct Part {
+    pub(crate) stream: StreamId,
+    pub(crate) read: Sequence,
+    pub(crate) end: Sequence,
     /// The highest sequence number that is known to exist in the stream. An archive's listing counts as
     /// proof, but a neighbor's does not.
-    pub(super) proven: Sequence,
-    pub(super) offers: Vec<Offer>,
+    pub(crate) proven: Sequence,
+    pub(crate) offers: Vec<Offer>,
     /// The time before which the replay skips this stream's batches, in ms since 1970. Reset to `None` once a
     /// newer batch is read.
-    pub(super) floor_ms: Option<u64>,
+    pub(crate) floor_ms: Option<u64>,
     /// Messages after this sequence are not marked as history.
-    pub(super) live_after: Option<Sequence>,
+    pub(crate) live_after: Option<Sequence>,
     /// Whether live delivery has skipped the stream's next unread message. If so, the stream cannot continue
     /// until catch-up fetches that message.
-    pub(super) is_blocked: bool,
-    pub(super) damage: Damage,
+    pub(crate) is_blocked: bool,
+    pub(crate) damage: Damage,
 }
 
 impl Part {
     /// Creates a part that reads the messages after `span.start`, up to and including `span.end`. `known` is
     /// the last sequence that is known to exist.
-    pub(super) fn new(
+    pub(crate) fn new(
         stream: StreamId,
         span: Range<Sequence>,
         known: Option<Sequence>,
@@ -57,7 +57,7 @@ impl Part {
     /// Returns whether to skip a batch because it is older than `floor_ms`. A batch is skipped only if both
     /// its storage time and its publish time are older. If the publish time is in the future, the storage
     /// time alone decides.
-    pub(super) fn skips(&mut self, logged: &LoggedBatch, now_ms: u64) -> bool {
+    pub(crate) fn skips(&mut self, logged: &LoggedBatch, now_ms: u64) -> bool {
         let is_old = |floor: &u64| {
             logged.stored_ms < *floor && !(*floor..=now_ms).contains(&logged.batch.published_ms())
         };
@@ -67,25 +67,25 @@ impl Part {
 
     /// Returns the last sequence number that a source can supply without a hole, starting at the stream's
     /// next unread message. Returns `None` if the source lacks that message.
-    pub(super) fn run_of(&self, source: usize) -> Option<Sequence> {
+    pub(crate) fn run_of(&self, source: usize) -> Option<Sequence> {
         self.run(self.offers.iter().position(|offer| offer.source == source)?, self.read)
     }
 
-    pub(super) fn run(&self, offer: usize, after: Sequence) -> Option<Sequence> {
+    pub(crate) fn run(&self, offer: usize, after: Sequence) -> Option<Sequence> {
         let (first, last) = self.offers[offer].held.run_from(after.next())?;
         (first == after.next() && after < self.end).then(|| last.min(self.end))
     }
 
     /// If no source has the stream's next unread message, returns the last sequence number of the missing
     /// range that begins with it.
-    pub(super) fn hole(&self) -> Option<Sequence> {
+    pub(crate) fn hole(&self) -> Option<Sequence> {
         let next = self.offers.iter().filter_map(|offer| offer.held.run_from(self.read.next())).min();
         let last = next.map_or(self.end, |(first, _)| first.previous().min(self.end));
         (last > self.read).then_some(last)
     }
 
     /// Removes the messages up to `through` from a source's offer, after the source failed to supply them.
-    pub(super) fn withdraw(&mut self, source: usize, through: Sequence) {
+    pub(crate) fn withdraw(&mut self, source: usize, through: Sequence) {
         for offer in self.offers.iter_mut().filter(|offer| offer.source == source) {
             offer.held.remove(Sequence::ZERO, through);
         }
@@ -94,7 +94,7 @@ impl Part {
 
 /// Makes the replay prefer intact copies. If a source reports a range as possibly incomplete and another
 /// source has it intact, removes the range from the first source's offer.
-pub(super) fn prefer_certain(offers: &mut [Offer]) {
+pub(crate) fn prefer_certain(offers: &mut [Offer]) {
     if offers.iter().any(|offer| offer.doubtful.first().is_some()) {
         let certain: SequenceSet = offers
             .iter()

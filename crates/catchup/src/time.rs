@@ -1,0 +1,8 @@
+//! Conversions between the two clocks' units.
+
+use std::time::Duration;
+
+/// Converts a duration to whole milliseconds, saturating.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
