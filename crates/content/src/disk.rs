@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::info::{Info, Kind};
 use crate::names::numbered;
-use crate::permissions::{Umask, mode_of};
+use crate::permissions::{Class, MODE_BITS, SHARED_BITS, Umask, mode_of};
 
 /// Maximum number of numbered names (`a (2).txt`, `a (3).txt`, …) to try for a received file (a guess). If
 /// all of these names are taken, this node refuses the offer.
@@ -47,13 +47,13 @@ impl Attributes {
                 // Errors are ignored: some file systems support no modes or times, and the content matters
                 // more.
                 self.set_modified(&file);
-                umask.apply(&file, kind, self);
+                umask.apply(&file, Class::of(kind, self.executable), self.mode);
                 sync(&file)
             }
             Kind::Folder => {
                 let opened = open_folder(path).inspect(|folder| {
                     self.set_modified(folder);
-                    umask.apply(folder, kind, self);
+                    umask.apply(folder, Class::of(kind, self.executable), self.mode);
                 });
                 match opened {
                     // The handle has no write access, which Windows needs to sync.
@@ -382,4 +382,23 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let _ = rename(&file.path().with_extension("other"), file.path());
     }
+}
+
+/// Measures the umask with an empty file in a private folder, which it creates at `scratch` and removes.
+///
+/// `umask(2)` would change the value for all threads while reading it, and ignore a default ACL.
+pub(crate) fn probe_umask(scratch: &Path) -> io::Result<Umask> {
+    if cfg!(not(unix)) {
+        return Ok(Umask::default());
+    }
+    remove_tree(scratch);
+    create_folder(scratch)?;
+    let measure = || {
+        let is_private = mode_of(&fs::metadata(scratch)?).is_some_and(|mode| mode & SHARED_BITS == 0);
+        let granted = mode_of(&create_file_with(&scratch.join("file"), MODE_BITS)?.metadata()?);
+        Ok(if is_private { Umask::granting(granted) } else { Umask::default() })
+    };
+    let umask = measure();
+    remove_tree(scratch);
+    umask
 }

@@ -10,8 +10,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use crate::disk::{self, Attributes};
 use crate::info::{Info, Kind, ObjectId, PIECE, PIECES_MAX};
 use crate::names::Original;
-use crate::offer::{Offer, OfferId, Receipt};
+use crate::offer::{Offer, Receipt};
 use crate::permissions::{MODE_BITS, Modes};
+use crate::stamp::OfferId;
 
 /// Maximum size of a stream frame: a piece with its proof, or a bitmap of all pieces.
 const FRAME_MAX: usize = PIECE as usize + 64 * 1024;

@@ -18,10 +18,11 @@ use tokio::time::Instant;
 use crate::ContentOptions;
 use crate::info::{Info, Key};
 use crate::object::Object;
-use crate::offer::{Author, Offer, OfferId, Receipt};
+use crate::offer::{Author, Offer, Receipt};
 use crate::recent::Recent;
 use crate::refusal::Refusal;
 use crate::stall::Stall;
+use crate::stamp::OfferId;
 use crate::versions::Version;
 
 /// Maximum number of concurrent downloads (a guess).

@@ -11,7 +11,7 @@ use crate::disk::Attributes;
 use crate::info::Info;
 use crate::names::Original;
 use crate::permissions::{Class, Modes};
-use crate::stamp::Stamp;
+use crate::stamp::{OfferId, Stamp};
 use crate::versions::Version;
 
 const SECOND: i64 = 1_000_000_000;
@@ -23,9 +23,6 @@ const AHEAD_MAX: i64 = 86_400 * SECOND;
 /// The same limit for a modification time that stands in for the time of an offer. It covers only clock skew,
 /// because a file can have any modification time.
 const MODIFIED_AHEAD_MAX: i64 = 5 * SECOND;
-
-/// Identifies one call of `offer` or `offer_to`.
-pub(crate) type OfferId = u64;
 
 /// The node id and epoch of a notice's publisher.
 pub(crate) type Author = (NodeId, u64);

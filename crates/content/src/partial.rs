@@ -33,7 +33,7 @@ impl Partial {
         // The name includes the size as well as the hash, so an offer with a wrong size gets separate files.
         let path = |extension| folder.join(format!(".{}-{}.{extension}", info.id, info.size));
         let lock = Mutex::new(Some(Lock::acquire(path("lock"))?));
-        let umask = Umask::probe(&path("probe"))?;
+        let umask = disk::probe_umask(&path("probe"))?;
         Ok(Self { folder: folder.to_owned(), file: path("part"), notes: path("notes"), umask, lock })
     }
 

@@ -5,11 +5,8 @@
 //! umask, which lets a receiver recognize its own copy, and resume a download that version 0.2.0 began.
 
 use std::fs::{self, File, Metadata};
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
-use crate::disk::{self, Attributes};
 use crate::info::Kind;
 
 /// The read, write and execute bits. The setuid, setgid and sticky bits are neither sent nor accepted.
@@ -124,30 +121,15 @@ impl Modes {
 pub(crate) struct Umask(Option<u32>);
 
 impl Umask {
-    /// Measures the umask with an empty file in a private folder, which it creates at `scratch` and removes.
-    ///
-    /// `umask(2)` would change the value for all threads while reading it, and ignore a default ACL.
-    pub(crate) fn probe(scratch: &Path) -> io::Result<Self> {
-        if cfg!(not(unix)) {
-            return Ok(Self(None));
-        }
-        disk::remove_tree(scratch);
-        disk::create_folder(scratch)?;
-        let measure = || {
-            let is_private = mode_of(&fs::metadata(scratch)?).is_some_and(|mode| mode & SHARED_BITS == 0);
-            let granted = mode_of(&disk::create_file_with(&scratch.join("file"), MODE_BITS)?.metadata()?);
-            Ok(Self(granted.filter(|_| is_private).map(|granted| !granted & MODE_BITS)))
-        };
-        let umask = measure();
-        disk::remove_tree(scratch);
-        umask
+    /// Returns the umask under which a file that asks for all permissions gets the mode `granted`.
+    pub(crate) fn granting(granted: Option<u32>) -> Self {
+        Self(granted.map(|granted| !granted & MODE_BITS))
     }
 
     /// Gives a private file or folder its final mode. If that fails, it stays private.
-    pub(crate) fn apply(self, file: &File, kind: Kind, attributes: Attributes) {
+    pub(crate) fn apply(self, file: &File, class: Class, offered: Option<u32>) {
         let Some(umask) = self.0 else { return };
-        let unreported = Class::of(kind, attributes.executable).default_mode();
-        set_mode(file, attributes.mode.unwrap_or(unreported) & !umask);
+        set_mode(file, offered.unwrap_or(class.default_mode()) & !umask);
     }
 
     /// Returns whether a local copy has the mode that a download would get.

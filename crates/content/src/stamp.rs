@@ -7,8 +7,10 @@
 use bao_tree::blake3::Hasher;
 
 use crate::info::Info;
-use crate::offer::OfferId;
 use crate::permissions::SHARED_BITS;
+
+/// Identifies one call of `offer` or `offer_to`.
+pub(crate) type OfferId = u64;
 
 /// The resolution of a stamp's time, in nanoseconds.
 pub(crate) const RESOLUTION: i64 = 10_000_000;
