@@ -13,7 +13,7 @@ pub(crate) struct Oracle {
     published: Cut,
     /// How far each stream was yielded or reported, in all runs of the reader.
     read: Cut,
-    /// How far each stream may have expired before the first history began. That is no loss.
+    /// How far each stream precedes the first history, or had expired when that began. That is no loss.
     unwanted: Cut,
     /// Whether the subscription began with latest values, and therefore anywhere in a stream.
     wants_values: bool,
@@ -47,8 +47,10 @@ impl Oracle {
         self.initial_keys.clear();
     }
 
-    pub(crate) fn excuse(&mut self, expired: impl Fn(&StreamId) -> Sequence) {
-        self.unwanted = self.published.keys().map(|stream| (stream.clone(), expired(stream))).collect();
+    /// Records how far the first history may skip each stream, given its last message so far.
+    pub(crate) fn excuse(&mut self, unwanted: impl Fn(&StreamId, Sequence) -> Sequence) {
+        self.unwanted =
+            self.published.iter().map(|(stream, last)| (stream.clone(), unwanted(stream, *last))).collect();
     }
 
     pub(crate) fn on_value(&mut self, logged: &LoggedBatch, sequence: Sequence) {

@@ -26,6 +26,8 @@ const QUIET_MS: u64 = 70_000;
 pub(crate) enum Scenario {
     /// The archives keep everything, so nothing may be lost.
     Archived,
+    /// Like `Archived`, but the reader wants only what follows its first cursor.
+    FromNow,
     /// The archives keep messages for some seconds.
     Expiring,
     /// The reader subscribes to latest values.
@@ -103,7 +105,7 @@ impl World {
             Member::new(2, Tier::Archive, keeps()),
             Member::new(3, Tier::Memory, Some(Duration::from_secs(2))),
         ];
-        let behind_ms = if scenario == Scenario::Archived { 600_000 } else { 0 };
+        let behind_ms = if matches!(scenario, Scenario::Archived | Scenario::FromNow) { 600_000 } else { 0 };
         Self {
             scenario,
             publishers: [
@@ -121,10 +123,10 @@ impl World {
                 rng,
             },
             run: None,
-            history: if scenario == Scenario::Values {
-                History::Latest
-            } else {
-                History::Since(Duration::MAX)
+            history: match scenario {
+                Scenario::Archived | Scenario::Expiring => History::Since(Duration::MAX),
+                Scenario::FromNow => History::Last(0),
+                Scenario::Values => History::Latest,
             },
             oracle: Oracle::new(scenario == Scenario::Values, scenario == Scenario::Archived),
         }
@@ -222,7 +224,9 @@ impl World {
             && self.mesh.now_ms < end_ms
         {
             if run.cursor().is_none() {
-                self.oracle.excuse(|stream| self.mesh.expired(stream));
+                self.oracle.excuse(|stream, last| {
+                    if self.scenario == Scenario::FromNow { last } else { self.mesh.expired(stream) }
+                });
             }
             self.mesh.now_ms = run.advance(&mut self.mesh, &mut self.oracle).min(end_ms);
         }
