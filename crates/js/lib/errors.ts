@@ -5,6 +5,8 @@ import type { Failure } from "./protocol.js";
 /** The base class of this package's errors. */
 export class PeerChannelError extends Error {
   override name = "PeerChannelError";
+  /** The stable code of the cause, as in Rust, Python and the JSON of the command. */
+  code = "other";
 }
 
 /** Why a node is not in its mesh. */
@@ -20,6 +22,7 @@ export class JoinError extends PeerChannelError {
 /** The node has left the mesh, or the object was closed. */
 export class ClosedError extends PeerChannelError {
   override name = "ClosedError";
+  override code = "left";
 }
 
 /** The Worker did not load or has crashed. The node is gone; join again. */
@@ -35,11 +38,13 @@ export class PublishError extends PeerChannelError {
 /** Too many calls are waiting. Await earlier ones before making more. */
 export class BusyError extends PeerChannelError {
   override name = "BusyError";
+  override code = "busy";
 }
 
 /** A `timeout` has expired. */
 export class TimeoutError extends PeerChannelError {
   override name = "TimeoutError";
+  override code = "timed_out";
 }
 
 /** A ticket cannot be created or revoked. */

@@ -52,6 +52,7 @@ impl From<LeaveError> for Failure {
 
 impl From<JoinError> for Failure {
     fn from(error: JoinError) -> Self {
+        let code = error.code();
         // Replace the messages that name Rust methods.
         let message = match error {
             JoinError::NoCredential { mesh } => format!(
@@ -65,7 +66,7 @@ impl From<JoinError> for Failure {
                  random words, or `allowWeakPassword: true`"
             ),
             ref error => {
-                return Self::new("JoinError", error).with(
+                return Self::new("JoinError", error).with("code", code).with(
                     "reason",
                     if matches!(error, JoinError::TicketExpired | JoinError::Enroll(_)) {
                         "ticket"
@@ -75,7 +76,7 @@ impl From<JoinError> for Failure {
                 );
             }
         };
-        Self::new("JoinError", message).with("reason", "credential")
+        Self::new("JoinError", message).with("code", code).with("reason", "credential")
     }
 }
 
@@ -84,7 +85,7 @@ impl From<PublishError> for Failure {
         match error {
             PublishError::Left(_) | PublishError::Rejected(PublishRejectReason::Leaving) => Left.into(),
             PublishError::Header(error) => Self::invalid(error),
-            error => Self::new("PublishError", error),
+            error => Self::new("PublishError", &error).with("code", error.code()),
         }
     }
 }
@@ -92,28 +93,18 @@ impl From<PublishError> for Failure {
 impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         // Replace the messages that name Rust methods.
-        let (reason, message) = match &error {
+        let message = match &error {
             RequestError::Left(_) | RequestError::Absent(DirectFailureReason::Leaving) => return Left.into(),
             RequestError::TooLarge { size, limit } => {
                 return Self::invalid(format!("the request has {size} bytes, the limit is {limit}"));
             }
-            RequestError::Nobody => ("nobody", Some("no other member was found")),
-            RequestError::NotTaken => {
-                ("not_served", Some("no member that was asked serves requests in this channel"))
-            }
-            RequestError::Absent(_) => ("absent", None),
-            RequestError::Unreachable(_) => ("unreachable", None),
-            RequestError::Unsupported => ("unsupported", None),
-            RequestError::Busy => ("busy", None),
-            RequestError::Gone(_) => ("gone", None),
-            RequestError::TimedOut(_) => ("timed_out", None),
-            RequestError::Unanswered => ("unanswered", None),
-            RequestError::Failed(_) => ("failed", None),
-            RequestError::Forbidden(_) => ("forbidden", None),
-            _ => ("other", None),
+            RequestError::Nobody => "no other member was found".to_owned(),
+            RequestError::NotTaken => "no member that was asked serves requests in this channel".to_owned(),
+            error => error.to_string(),
         };
-        Self::new("RequestError", message.map_or_else(|| error.to_string(), str::to_owned))
-            .with("reason", reason)
+        Self::new("RequestError", message)
+            .with("code", error.code())
+            .with("reason", error.code())
             .with("mayHaveArrived", error.may_have_arrived())
     }
 }
@@ -123,7 +114,7 @@ impl From<StoredError> for Failure {
         match error {
             StoredError::Left(left) => left.into(),
             StoredError::TimedOut { .. } => Self::new("TimeoutError", error),
-            error => Self::new("PublishError", error),
+            error => Self::new("PublishError", &error).with("code", error.code()),
         }
     }
 }
@@ -133,7 +124,7 @@ macro_rules! throws {
     ($($error:ident => $class:literal),* $(,)?) => {$(
         impl From<$error> for Failure {
             fn from(error: $error) -> Self {
-                if matches!(error, $error::Left(_)) { Left.into() } else { Self::new($class, error) }
+                if matches!(error, $error::Left(_)) { Left.into() } else { Self::new($class, &error).with("code", error.code()) }
             }
         }
     )*};

@@ -64,13 +64,7 @@ pub(crate) fn loss_report(item: &Incoming) -> Value {
             "untrusted": gap.untrusted,
             "damaged": gap.damaged,
             "undecryptable": gap.undecryptable,
-            "reason": match gap.reason {
-                GapReason::Gone => "gone",
-                GapReason::Filtered => "filtered",
-                GapReason::TimedOut => "timed_out",
-                GapReason::TooLarge => "too_large",
-                GapReason::TooMuch => "too_much",
-            },
+            "reason": gap.reason.code(),
         }),
         Incoming::Lagged(count) => json!({ "type": "lagged", "count": count }),
         Incoming::Incomplete(report) => json!({

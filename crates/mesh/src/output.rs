@@ -232,6 +232,20 @@ pub enum GapReason {
     TooMuch,
 }
 
+impl GapReason {
+    /// Returns the stable code of this reason, which the command, Python and JavaScript use.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Gone => "gone",
+            Self::Filtered => "filtered",
+            Self::TimedOut => "timed_out",
+            Self::TooLarge => "too_large",
+            Self::TooMuch => "too_much",
+        }
+    }
+}
+
 /// The reason why a member is no longer in the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberLoss {

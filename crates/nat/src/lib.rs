@@ -80,6 +80,8 @@ mod session;
 #[cfg_attr(target_family = "wasm", path = "tls_identity/browser.rs")]
 mod tls_identity;
 mod traversal;
+#[cfg(not(target_family = "wasm"))]
+mod upgrade;
 #[cfg_attr(target_family = "wasm", path = "websocket/browser.rs")]
 #[cfg_attr(all(peerchannel_omit = "websocket", not(target_family = "wasm")), path = "websocket/omitted.rs")]
 mod websocket;
@@ -96,6 +98,9 @@ pub use relay::{Relay, RelayLimits, RelayMetrics};
 pub use session::{RelaySession, SessionError, WeakRelaySession};
 pub use tls_identity::TlsIdentity;
 pub use traversal::{PeerPath, ReachError, Traversal};
+#[cfg(not(target_family = "wasm"))]
+#[doc(hidden)]
+pub use upgrade::UpgradeRequest;
 pub use websocket::WebSocketListener;
 pub use websocket_config::{
     HttpConnection, HttpHandler, WebSocketConfig, WebSocketMetrics, WebSocketProtocols,

@@ -21,7 +21,8 @@ const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\n";
 
 /// Requests an upgrade from the server `authority`, which is `HOST:PORT`, and checks its response.
-pub(super) async fn request(
+#[cfg_attr(peerchannel_omit = "websocket", expect(dead_code, reason = "nothing dials then"))]
+pub(crate) async fn request(
     socket: &mut (impl AsyncBufRead + AsyncWrite + Unpin),
     authority: &str,
     path: &str,
@@ -35,56 +36,74 @@ pub(super) async fn request(
     check_response(&read_head(socket).await?, &key)
 }
 
-/// Returns whether the head of a request asks for an upgrade, which may still be invalid.
-pub(super) fn wants_upgrade(head: &[u8]) -> bool {
-    let mut headers = [EMPTY_HEADER; HEADERS_MAX];
-    let mut request = Request::new(&mut headers);
-    request.parse(head).is_ok() && last_field(request.headers, "sec-websocket-version").is_some()
+/// The head of a request that a server has read, which may ask for an upgrade.
+#[derive(Debug)]
+pub struct UpgradeRequest {
+    head: Vec<u8>,
 }
 
-/// Answers an upgrade request for any path. Returns the request's last `X-Forwarded-For` line, which is the
-/// one that the nearest proxy wrote.
-pub(super) async fn answer(
-    socket: &mut (impl AsyncWrite + Unpin),
-    head: &[u8],
-) -> io::Result<Option<Vec<u8>>> {
-    match parse_request(head) {
-        Ok(Upgrade { proof, forwarded_for }) => {
-            let response =
-                format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}Sec-WebSocket-Accept: {proof}\r\n\r\n");
-            send(socket, &response).await?;
-            Ok(forwarded_for)
-        }
-        Err(error) => {
-            send(socket, "HTTP/1.1 400 Bad Request\r\n\r\n").await?;
-            Err(error)
-        }
+impl UpgradeRequest {
+    /// Reads the head of a request, for any path.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidData`] if the peer does not speak HTTP, or the head is incomplete or too long.
+    pub async fn read(socket: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Self> {
+        Ok(Self { head: read_head(socket).await? })
     }
-}
 
-/// What a server needs from a valid request.
-struct Upgrade {
-    /// The value for `Sec-WebSocket-Accept`.
-    proof: String,
-    forwarded_for: Option<Vec<u8>>,
-}
+    /// Returns the last value of a header field, which is the one that the nearest proxy wrote.
+    #[must_use]
+    pub fn field(&self, name: &str) -> Option<&[u8]> {
+        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
+        let mut request = Request::new(&mut headers);
+        request.parse(&self.head).ok()?;
+        last_field(request.headers, name)
+    }
 
-fn parse_request(head: &[u8]) -> io::Result<Upgrade> {
-    let mut headers = [EMPTY_HEADER; HEADERS_MAX];
-    let mut request = Request::new(&mut headers);
-    if request.parse(head).map_err(invalid)?.is_partial() {
-        return Err(invalid("the request is incomplete"));
+    /// Returns whether the comma-separated list in a header field has `token`, in any case.
+    #[must_use]
+    pub fn lists(&self, name: &str, token: &str) -> bool {
+        let mut tokens = self.field(name).unwrap_or_default().split(|&byte| byte == b',');
+        tokens.any(|given| given.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
     }
-    let field = |name| last_field(request.headers, name);
-    let required = [("upgrade", "websocket"), ("connection", "upgrade"), ("sec-websocket-version", "13")];
-    for (name, token) in required {
-        let mut tokens = field(name).unwrap_or_default().split(|&byte| byte == b',');
-        if !tokens.any(|given| given.trim_ascii().eq_ignore_ascii_case(token.as_bytes())) {
-            return Err(invalid(format!("the request lacks `{name}: {token}`")));
-        }
+
+    /// Upgrades the connection, and selects a subprotocol if one is given.
+    ///
+    /// # Errors
+    /// Those of the socket, and [`io::ErrorKind::InvalidData`] after it has refused an invalid request.
+    pub async fn accept(
+        &self,
+        socket: &mut (impl AsyncWrite + Unpin),
+        protocol: Option<&str>,
+    ) -> io::Result<()> {
+        let (Some(key), true) = (self.field("sec-websocket-key"), self.lists("sec-websocket-version", "13"))
+        else {
+            return Err(Self::refuse(
+                socket,
+                "the request lacks `sec-websocket-key` or `sec-websocket-version: 13`",
+            )
+            .await);
+        };
+        let proof = proof_of(key);
+        let protocol = protocol.map(|name| format!("Sec-WebSocket-Protocol: {name}\r\n")).unwrap_or_default();
+        let response = format!(
+            "HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}Sec-WebSocket-Accept: {proof}\r\n{protocol}\r\n"
+        );
+        send(socket, &response).await
     }
-    let key = field("sec-websocket-key").ok_or_else(|| invalid("the request lacks `sec-websocket-key`"))?;
-    Ok(Upgrade { proof: proof_of(key), forwarded_for: field("x-forwarded-for").map(<[u8]>::to_vec) })
+
+    /// Answers with status 400, and returns an error with the text `why`.
+    pub async fn refuse(socket: &mut (impl AsyncWrite + Unpin), why: &str) -> io::Error {
+        // The connection is closed either way.
+        let _ = send(socket, "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n").await;
+        invalid(why)
+    }
+
+    /// Returns the bytes that were read, for a server of other requests.
+    #[must_use]
+    pub fn into_head(self) -> Vec<u8> {
+        self.head
+    }
 }
 
 fn check_response(head: &[u8], key: &str) -> io::Result<()> {
@@ -113,8 +132,18 @@ fn proof_of(key: &[u8]) -> String {
 }
 
 /// Reads up to the first empty line, and leaves any frames after it in the socket.
-pub(super) async fn read_head(socket: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u8>> {
-    let (mut socket, mut head) = (socket.take(HEAD_BYTES_MAX), Vec::new());
+async fn read_head(socket: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u8>> {
+    // A binary protocol, such as TLS or MQTT, may never send a line break.
+    if socket
+        .fill_buf()
+        .await?
+        .first()
+        .is_some_and(|byte| !byte.is_ascii_graphic() && !byte.is_ascii_whitespace())
+    {
+        return Err(invalid("the peer does not speak HTTP"));
+    }
+    let mut socket = socket.take(HEAD_BYTES_MAX);
+    let mut head = Vec::new();
     while socket.read_until(b'\n', &mut head).await? > 0 {
         if head.ends_with(b"\n\r\n") || head.ends_with(b"\n\n") {
             return Ok(head);
@@ -133,20 +162,22 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(peerchannel_omit = "websocket")))]
 mod tests {
     use tokio::io::{BufReader, duplex, join};
     use tokio_websockets::{ClientBuilder, ServerBuilder};
 
     use super::*;
-    use crate::websocket::PATH;
+
+    const PATH: &str = "/peerchannel";
 
     const FIELDS: &str = "Upgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
                           Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: a\r\n";
 
     async fn accept(socket: &mut (impl AsyncBufRead + AsyncWrite + Unpin)) -> io::Result<Option<Vec<u8>>> {
-        let head = read_head(socket).await?;
-        answer(socket, &head).await
+        let request = UpgradeRequest::read(socket).await?;
+        request.accept(socket, None).await?;
+        Ok(request.field("x-forwarded-for").map(<[u8]>::to_vec))
     }
 
     #[tokio::test]
@@ -175,6 +206,7 @@ mod tests {
             (format!("GET / HTTP/1.1\r\n{}\r\n", FIELDS.replace("Key", "Other")), "HTTP/1.1 400"),
             (format!("GET / HTTP/1.1\r\n{FIELDS}{}\r\n", "A: b\r\n".repeat(HEADERS_MAX)), "HTTP/1.1 400"),
             ("\r\n\r\n".to_owned(), "HTTP/1.1 400"),
+            ("\x16\x03\x01\r\n\r\n".to_owned(), ""),
             (format!("GET / HTTP/1.1\r\n{FIELDS}A: {}\r\n\r\n", "b".repeat(20_000)), ""),
             (format!("GET / HTTP/1.1\r\n{FIELDS}"), ""),
         ] {

@@ -6,7 +6,6 @@
 //! client does not verify its certificate.
 
 mod client;
-mod handshake;
 mod listener;
 mod tcp;
 

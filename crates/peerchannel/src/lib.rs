@@ -199,6 +199,8 @@ pub mod membership {
 ///
 /// Start with [`Join::identity`], [`Mesh::invite`], [`Join::certificate`] or [`Mesh::invite_member`].
 pub mod security {
+    #[doc(hidden)]
+    pub use peerchannel_security::AtomicFile;
     pub use peerchannel_security::{
         Applicant, CertificateFault, Identity, Invitee, MemberCredential, RESTRICTED_USAGE_OID, RIGHTS_OID,
         Text, TextEncoding, X509File, exposed_mode, rights_extension,
@@ -213,6 +215,9 @@ pub mod security {
 /// Protocol and transport settings, for [`Config`] and [`NodeOptions`], and parsers for settings in text form.
 pub mod options {
     pub use peerchannel_mesh::Config as MeshConfig;
+    #[cfg(not(target_family = "wasm"))]
+    #[doc(hidden)]
+    pub use peerchannel_nat::UpgradeRequest;
     pub use peerchannel_nat::{HttpConnection, TrustedProxy};
     #[cfg(not(target_family = "wasm"))]
     pub use peerchannel_transport::bind_tcp;

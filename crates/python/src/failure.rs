@@ -19,8 +19,8 @@ static EXITING: OnceLock<ThreadId> = OnceLock::new();
 /// A Python exception in a form that can be constructed without the GIL.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// A class of `peerchannel._errors` that takes only a message.
-    Named { class: &'static str, message: String },
+    /// A class of `peerchannel._errors`, and a code if it is more specific than that of the class.
+    Named { class: &'static str, message: String, code: Option<&'static str> },
     /// `ValueError`.
     Invalid(String),
     /// `RequestError`, or `RequestTimedOut`.
@@ -31,7 +31,11 @@ pub(crate) enum Failure {
 
 impl Failure {
     pub(crate) fn new(class: &'static str, message: impl Display) -> Self {
-        Self::Named { class, message: message.to_string() }
+        Self::Named { class, message: message.to_string(), code: None }
+    }
+
+    pub(crate) fn coded(class: &'static str, code: &'static str, message: impl Display) -> Self {
+        Self::Named { class, message: message.to_string(), code: Some(code) }
     }
 
     pub(crate) fn invalid(message: impl Display) -> Self {
@@ -44,12 +48,19 @@ impl Failure {
             Self::Left | Self::Request { .. } if is_exiting_elsewhere() => {
                 return Ok(PySystemExit::new_err(()));
             }
-            Self::Named { class: name, message } => class(name)?.call1((message,))?,
+            Self::Named { class: name, message, code } => {
+                let exception = class(name)?.call1((message,))?;
+                if let Some(code) = code {
+                    exception.setattr("code", code)?;
+                }
+                exception
+            }
             Self::Invalid(message) => return Ok(PyValueError::new_err(message)),
             Self::Request { message, reason, may_have_arrived } => {
                 let name = if reason == "timed_out" { "RequestTimedOut" } else { "RequestError" };
                 let exception = class(name)?.call1((message,))?;
                 exception.setattr("reason", reason)?;
+                exception.setattr("code", reason)?;
                 exception.setattr("may_have_arrived", may_have_arrived)?;
                 exception
             }
@@ -93,6 +104,7 @@ impl From<tokio::task::JoinError> for Failure {
 
 impl From<JoinError> for Failure {
     fn from(error: JoinError) -> Self {
+        let code = error.code();
         // Replace the library's messages that name Rust methods or do not name the Python argument.
         let message = match error {
             JoinError::NoCredential { mesh } => format!(
@@ -111,7 +123,7 @@ impl From<JoinError> for Failure {
             ),
             error => with_causes(&error),
         };
-        Self::new("JoinError", message)
+        Self::coded("JoinError", code, message)
     }
 }
 
@@ -129,7 +141,7 @@ impl From<PublishError> for Failure {
         match error {
             PublishError::Left(_) | PublishError::Rejected(PublishRejectReason::Leaving) => Self::Left,
             PublishError::Header(error) => Self::invalid(error),
-            error => Self::new("PublishError", error),
+            error => Self::coded("PublishError", error.code(), error),
         }
     }
 }
@@ -138,7 +150,7 @@ impl From<DirectError> for Failure {
     fn from(error: DirectError) -> Self {
         match error {
             DirectError::Left(_) | DirectError::Failed(DirectFailureReason::Leaving) => Self::Left,
-            error => Self::new("DirectError", error),
+            error => Self::coded("DirectError", error.code(), error),
         }
     }
 }
@@ -160,7 +172,7 @@ impl From<StoredError> for Failure {
         match error {
             StoredError::Left(_) => Self::Left,
             StoredError::TimedOut { .. } => Self::new("TimedOut", error),
-            error => Self::new("StoreError", error),
+            error => Self::coded("StoreError", error.code(), error),
         }
     }
 }
@@ -184,9 +196,9 @@ macro_rules! raises {
 }
 
 raises! {
-    DeliveryError => |error| Failure::new("Error", error),
-    InviteError => |error| Failure::new("TicketError", error),
-    RevokeError => |error| Failure::new("TicketError", error),
+    DeliveryError => |error: DeliveryError| Failure::coded("Error", error.code(), error),
+    InviteError => |error: InviteError| Failure::coded("TicketError", error.code(), error),
+    RevokeError => |error: RevokeError| Failure::coded("TicketError", error.code(), error),
     HistoryError => Failure::invalid,
     MetadataError => Failure::invalid,
 }

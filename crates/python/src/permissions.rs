@@ -86,7 +86,7 @@ impl Invitation {
 fn failure(error: &InviteMemberError) -> Failure {
     match error {
         InviteMemberError::Left(_) => Failure::Left,
-        error => Failure::new("TicketError", error),
+        error => Failure::coded("TicketError", error.code(), error),
     }
 }
 
@@ -95,7 +95,7 @@ impl From<ExpelError> for Failure {
         match error {
             ExpelError::Left(_) => Self::Left,
             ExpelError::Name(_) | ExpelError::Nameless => Self::invalid(error),
-            error => Self::new("ExpelError", error),
+            error => Self::coded("ExpelError", error.code(), error),
         }
     }
 }

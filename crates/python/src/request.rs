@@ -117,28 +117,15 @@ pub(crate) fn failure(error: RequestError, limit: Duration) -> Failure {
 impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         // Where the library's text names Rust methods, it is replaced.
-        let (reason, message) = match &error {
+        let message = match &error {
             RequestError::Left(_) | RequestError::Absent(DirectFailureReason::Leaving) => return Self::Left,
             RequestError::TooLarge { size, limit } => {
                 return Self::invalid(format!("the request has {size} bytes, the limit is {limit}"));
             }
-            RequestError::Nobody => ("nobody", Some("no other member was found")),
-            RequestError::NotTaken => {
-                ("not_served", Some("no member that was asked serves requests in this channel"))
-            }
-            RequestError::Absent(_) => ("absent", None),
-            RequestError::Unreachable(_) => ("unreachable", None),
-            RequestError::Unsupported => ("unsupported", None),
-            RequestError::Busy => ("busy", None),
-            RequestError::Gone(_) => ("gone", None),
-            RequestError::TimedOut(_) => ("timed_out", None),
-            RequestError::Unanswered => ("unanswered", None),
-            RequestError::Forbidden(_) => ("forbidden", None),
-            RequestError::Failed(_) => ("failed", None),
-            RequestError::NoQuorum { .. } => ("no_quorum", None),
-            _ => ("other", None),
+            RequestError::Nobody => "no other member was found".to_owned(),
+            RequestError::NotTaken => "no member that was asked serves requests in this channel".to_owned(),
+            error => error.to_string(),
         };
-        let message = message.map_or_else(|| error.to_string(), str::to_owned);
-        Self::Request { message, reason, may_have_arrived: error.may_have_arrived() }
+        Self::Request { message, reason: error.code(), may_have_arrived: error.may_have_arrived() }
     }
 }

@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 
 use peerchannel::{
-    Bytes, GapReason, Incoming, IncomingDirect, MemberInfo, MemberLoss, MemberStatus, MeshEvent,
-    NeighborInfo, Reached, Reply, ResolverInfo, Status, StoreUsage, neighbor_loss_text,
+    Bytes, Incoming, IncomingDirect, MemberInfo, MemberLoss, MemberStatus, MeshEvent, NeighborInfo, Reached,
+    Reply, ResolverInfo, Status, StoreUsage, neighbor_loss_text,
 };
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
@@ -110,13 +110,7 @@ impl ToPython for Incoming {
                     untrusted: gap.untrusted,
                     damaged: gap.damaged,
                     undecryptable: gap.undecryptable,
-                    reason: match gap.reason {
-                        GapReason::Gone => "gone",
-                        GapReason::Filtered => "filtered",
-                        GapReason::TimedOut => "timed_out",
-                        GapReason::TooLarge => "too_large",
-                        GapReason::TooMuch => "too_much",
-                    },
+                    reason: gap.reason.code(),
                 }
             ),
             Self::Lagged(count) => report!(py, Lagged { description: self.to_string(), count: count }),

@@ -6,24 +6,50 @@ use std::path::{Path, PathBuf};
 
 use crate::text::Text;
 
-/// Atomically and durably replaces `path` with `content`: writes a temporary file, fsyncs, renames, and
-/// fsyncs the directory. The caller must hold the lock that excludes other writers. The file is readable only
-/// by its owner.
-pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let temporary = beside(path, "tmp");
-    // Discard a temporary file left by a crash.
-    remove_if_exists(&temporary)?;
-    write_new(&temporary, content)?;
-    fs::rename(&temporary, path)?;
-    sync_parent(path)
+const OWNER_ONLY: u32 = 0o600;
+
+/// A small file that is replaced atomically and durably. By default only its owner can read it.
+#[derive(Debug, Clone, Copy)]
+pub struct AtomicFile<'a> {
+    path: &'a Path,
+    mode: u32,
+    is_locked: bool,
 }
 
-/// Like [`replace`], for a file that several processes may write at once.
-pub(crate) fn replace_unlocked(path: &Path, content: &[u8]) -> io::Result<()> {
-    let temporary = beside(path, &format!("tmp-{:016x}", rand::random::<u64>()));
-    write_new(&temporary, content)?;
-    fs::rename(&temporary, path).inspect_err(|_| _ = fs::remove_file(&temporary))?;
-    sync_parent(path)
+impl<'a> AtomicFile<'a> {
+    /// Refers to a file that several processes may write at once.
+    #[must_use]
+    pub const fn new(path: &'a Path) -> Self {
+        Self { path, mode: OWNER_ONLY, is_locked: false }
+    }
+
+    /// Refers to a file whose other writers the caller has locked out. Crashes then leave at most one temporary file.
+    #[must_use]
+    pub const fn locked(path: &'a Path) -> Self {
+        Self { is_locked: true, ..Self::new(path) }
+    }
+
+    /// Lets all users read the file.
+    #[must_use]
+    pub const fn readable_by_all(self) -> Self {
+        Self { mode: 0o644, ..self }
+    }
+
+    /// Writes a temporary file, syncs it, renames it, and syncs the folder.
+    ///
+    /// # Errors
+    /// Those of the file system. The file then has either its old content or the new.
+    pub fn replace(self, content: &[u8]) -> io::Result<()> {
+        let temporary = if self.is_locked { beside(self.path, "tmp") } else { unique_beside(self.path) };
+        // Discard a temporary file left by a crash.
+        remove_if_exists(&temporary)?;
+        write_new(&temporary, content, self.mode)?;
+        if let Err(error) = fs::rename(&temporary, self.path) {
+            let _ = fs::remove_file(&temporary);
+            return Err(error);
+        }
+        sync_parent(self.path)
+    }
 }
 
 /// Durably creates a folder, unless it exists.
@@ -41,16 +67,15 @@ pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
 /// # Errors
 /// [`io::ErrorKind::AlreadyExists`] if the file exists, in which case it is untouched.
 pub(crate) fn create(path: &Path, content: &[u8]) -> io::Result<()> {
-    // A random name keeps concurrent processes from overwriting each other's temporary file.
-    let temporary = beside(path, &format!("tmp-{:016x}", rand::random::<u64>()));
-    write_new(&temporary, content)?;
+    let temporary = unique_beside(path);
+    write_new(&temporary, content, OWNER_ONLY)?;
     // A hard link, unlike a rename, fails where there is a file already.
     let linked = match fs::hard_link(&temporary, path) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(error),
         // A file system without hard links: create the file itself. A crash in between
         // leaves an incomplete one, which the reader reports as such.
-        Err(_) => write_new(path, content),
+        Err(_) => write_new(path, content, OWNER_ONLY),
     };
     remove_if_exists(&temporary)?;
     linked?;
@@ -70,11 +95,17 @@ pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
+/// Returns a random name, which keeps concurrent processes from overwriting each other's temporary file.
+fn unique_beside(path: &Path) -> PathBuf {
+    beside(path, &format!("tmp-{:016x}", rand::random::<u64>()))
+}
+
+#[cfg_attr(not(unix), expect(unused_variables, reason = "only Unix has modes"))]
+fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
     let mut file = options.open(path)?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
     if written.is_err() {
@@ -124,8 +155,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         fs::write(beside(&path, "tmp"), "half").unwrap();
-        replace(&path, b"one").unwrap();
-        replace(&path, b"two").unwrap();
+        AtomicFile::locked(&path).replace(b"one").unwrap();
+        AtomicFile::locked(&path).replace(b"two").unwrap();
         assert_eq!(read(&path, 100).unwrap(), "two");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     }
@@ -147,7 +178,7 @@ mod tests {
         let path = directory.path().join("file");
         create(&path, b"x").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        replace(&path, b"y").unwrap();
+        AtomicFile::locked(&path).replace(b"y").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     }
 }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use peerchannel_wire::{Epoch, MeshId};
 
-use crate::durable;
+use crate::durable::{self, AtomicFile};
 use crate::epoch::{Epochs, MESHES_MAX, NoEpoch};
 use crate::identity::{Fault, Identity, IdentityError, lines, unhex};
 
@@ -152,7 +152,7 @@ impl IdentityFile {
     pub fn write_beside(&self, name: &str, text: &str) -> io::Result<()> {
         self.state
             .iter()
-            .try_for_each(|state| durable::replace(&durable::beside(state, name), text.as_bytes()))
+            .try_for_each(|state| AtomicFile::locked(&durable::beside(state, name)).replace(text.as_bytes()))
     }
 }
 

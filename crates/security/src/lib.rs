@@ -133,6 +133,8 @@ pub use certificate::{
     CredentialError, ExpulsionFault, ExpulsionFolder, HistoryTrust, Invitee, IssueError, MemberCredential,
     RESTRICTED_USAGE_OID, RIGHTS_OID, Revocations, TrustStore, TrustUpdate, X509File, rights_extension,
 };
+#[doc(hidden)]
+pub use durable::AtomicFile;
 pub use exposure::exposed_mode;
 pub use identity::{Identity, IdentityError};
 pub use identity_file::{EphemeralEpochs, EpochSource, IdentityFile};

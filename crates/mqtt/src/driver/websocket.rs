@@ -5,23 +5,17 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use bytes::{Buf as _, Bytes};
-use data_encoding::BASE64;
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::Uri;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use peerchannel::options::UpgradeRequest;
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
 
 use super::connection::Stream;
 
-/// Maximum size of an upgrade request in bytes.
-const HEAD_MAX: usize = 16 << 10;
-
-/// What RFC 6455 appends to the client's key.
-const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-
-const BAD_REQUEST: &str = "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n";
+/// Size of the buffer for the upgrade request, which the connection keeps. Larger reads bypass it.
+const HEAD_BUFFER: usize = 256;
 
 /// The web pages that may connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,67 +26,43 @@ pub(super) enum Origins {
 }
 
 pub(super) struct WebSocket {
-    inner: WebSocketStream<Box<dyn Stream>>,
+    inner: WebSocketStream<BufReader<Box<dyn Stream>>>,
     unread: Bytes,
     owes_pong: bool,
 }
 
-/// Answers the upgrade request of a client, on any path. The handshake of `tokio-websockets` is not used, because
-/// it reads a request of any size, and panics on some.
+/// Answers the upgrade request of a client, on any path.
 pub(super) async fn accept(
-    mut stream: Box<dyn Stream>,
+    stream: Box<dyn Stream>,
     origins: Origins,
     packet_max: usize,
 ) -> Result<WebSocket, String> {
-    let failed = |error: io::Error| format!("its WebSocket upgrade failed: {error}");
-    let mut head = Vec::new();
-    let response = loop {
-        let room = (HEAD_MAX - head.len()) as u64;
-        if (&mut stream).take(room).read_buf(&mut head).await.map_err(failed)? == 0 {
-            break Err("its WebSocket upgrade request is incomplete, or longer than 16 KiB".to_owned());
-        }
-        if let Some(response) = respond(&head, origins).transpose() {
-            break response;
+    let mut stream = BufReader::with_capacity(HEAD_BUFFER, stream);
+    let request = match UpgradeRequest::read(&mut stream).await {
+        Ok(request) => request,
+        Err(error) => {
+            let why = format!(
+                "it sent no WebSocket upgrade request ({error}): does the client use plain MQTT or TLS?"
+            );
+            return Err(UpgradeRequest::refuse(&mut stream, &why).await.to_string());
         }
     };
-    stream.write_all(response.as_deref().unwrap_or(BAD_REQUEST).as_bytes()).await.map_err(failed)?;
-    stream.flush().await.map_err(failed)?;
-    response?;
+    if origins == Origins::Local
+        && let Some(origin) = request.field("origin")
+        && !is_local(origin)
+    {
+        let origin = String::from_utf8_lossy(origin);
+        let why = format!("a page from {origin:?} needs a password file, or anonymous clients to be allowed");
+        return Err(UpgradeRequest::refuse(&mut stream, &why).await.to_string());
+    }
+    let protocol =
+        ["mqtt", "mqttv3.1"].into_iter().find(|name| request.lists("sec-websocket-protocol", name));
+    let accepted = request.accept(&mut stream, protocol).await;
+    accepted.map_err(|error| format!("its WebSocket upgrade failed: {error}"))?;
     // A message may hold several packets.
     let inner =
         ServerBuilder::new().limits(Limits::default().max_payload_len(Some(2 * packet_max))).serve(stream);
     Ok(WebSocket { inner, unread: Bytes::new(), owes_pong: false })
-}
-
-/// Returns the response to an upgrade request (RFC 6455 section 4.2), or `None` if the request is incomplete.
-fn respond(head: &[u8], origins: Origins) -> Result<Option<String>, String> {
-    let invalid =
-        || "it sent no WebSocket upgrade request: does the client use plain MQTT or TLS?".to_owned();
-    let mut headers = [httparse::EMPTY_HEADER; 64];
-    let mut request = httparse::Request::new(&mut headers);
-    let httparse::Status::Complete(len) = request.parse(head).map_err(|_| invalid())? else {
-        return Ok(None);
-    };
-    let header =
-        |name: &str| request.headers.iter().find(|it| it.name.eq_ignore_ascii_case(name)).map(|it| it.value);
-    let is_valid = len == head.len() && header("sec-websocket-version") == Some(b"13");
-    let key = header("sec-websocket-key").filter(|_| is_valid).ok_or_else(invalid)?;
-    if let Some(origin) = header("origin").filter(|origin| origins == Origins::Local && !is_local(origin)) {
-        let origin = String::from_utf8_lossy(origin);
-        return Err(format!(
-            "a page from {origin:?} needs a password file, or anonymous clients to be allowed"
-        ));
-    }
-    let offered = header("sec-websocket-protocol").unwrap_or_default();
-    let is_offered =
-        |name: &&str| offered.split(|byte| *byte == b',').any(|it| it.trim_ascii() == name.as_bytes());
-    let protocol = ["mqtt", "mqttv3.1"].into_iter().find(is_offered);
-    let protocol = protocol.map(|name| format!("Sec-WebSocket-Protocol: {name}\r\n")).unwrap_or_default();
-    let accept = BASE64.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[key, KEY_SUFFIX].concat()).as_ref());
-    Ok(Some(format!(
-        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-         Sec-WebSocket-Accept: {accept}\r\n{protocol}\r\n"
-    )))
 }
 
 fn is_local(origin: &[u8]) -> bool {
@@ -154,7 +124,11 @@ impl AsyncWrite for WebSocket {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
+
+    const HEAD_MAX: usize = 16 << 10;
 
     #[tokio::test]
     async fn upgrade_is_answered_unless_it_is_malformed_or_too_long() {

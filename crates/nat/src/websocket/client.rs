@@ -21,10 +21,10 @@ use tokio_rustls::TlsConnector;
 use tokio_websockets::{ClientBuilder, WebSocketStream};
 
 use super::tcp::{self, BoxError, ProxyFault, authority, printable, with_causes};
-use super::{PATH, Socket, attach, handshake, limits, pump, tune};
+use super::{PATH, Socket, attach, limits, pump, tune};
 use crate::proxy::Selection;
 use crate::tls_identity::OUTER_TLS_VERSIONS;
-use crate::{Proxy, WebSocketError, WebSocketLink};
+use crate::{Proxy, WebSocketError, WebSocketLink, upgrade};
 
 /// The HTTPS port, which firewalls usually leave open.
 const HTTPS_PORT: u16 = 443;
@@ -167,7 +167,7 @@ impl<'a> Server<'a> {
         } else {
             Box::new(BufReader::new(tcp))
         };
-        handshake::request(&mut socket, &authority(self.host, port), self.path).await?;
+        upgrade::request(&mut socket, &authority(self.host, port), self.path).await?;
         Ok(Opened { socket: ClientBuilder::new().limits(limits()).take_over(socket), peer })
     }
 }

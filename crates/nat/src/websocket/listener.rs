@@ -14,8 +14,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_websockets::ServerBuilder;
 
-use super::{Socket, attach, handshake, limits, pump, tune};
+use super::{Socket, attach, limits, pump, tune};
 use crate::forwarded::{client_ip, is_trusted};
+use crate::upgrade::UpgradeRequest;
 use crate::{TlsIdentity, WebSocketConfig, WebSocketMetrics, WebSocketProtocols, lock};
 
 /// Timeout for an inbound WebSocket's TLS handshake and HTTP upgrade.
@@ -205,14 +206,20 @@ impl Client<'_> {
         endpoint: &Endpoint,
     ) -> io::Result<()> {
         let (clients, deadline) = (self.clients, Instant::now() + HANDSHAKE_TIMEOUT);
-        let (mut socket, head) = timeout_at(deadline, read_request(socket, protocols)).await??;
-        if let Some(http) = protocols.http.as_ref().filter(|_| !handshake::wants_upgrade(&head)) {
+        let (mut socket, request) = timeout_at(deadline, read_request(socket, protocols)).await??;
+        if let Some(http) = &protocols.http
+            && request.field("sec-websocket-version").is_none()
+        {
             let (reader, writer) = tokio::io::split(socket);
-            let connection = tokio::io::join(io::Cursor::new(head).chain(reader), writer);
+            let connection = tokio::io::join(io::Cursor::new(request.into_head()).chain(reader), writer);
             return Ok(timeout(HTTP_TIMEOUT, (http.0)(Box::new(connection))).await?);
         }
-        let forwarded_for = timeout_at(deadline, handshake::answer(&mut socket, &head)).await??;
-        let client = clients.locate(self.peer, forwarded_for.as_deref());
+        if !request.lists("upgrade", "websocket") || !request.lists("connection", "upgrade") {
+            let why = "the request lacks `upgrade: websocket` or `connection: upgrade`";
+            return Err(timeout_at(deadline, UpgradeRequest::refuse(&mut socket, why)).await?);
+        }
+        timeout_at(deadline, request.accept(&mut socket, None)).await??;
+        let client = clients.locate(self.peer, request.field("x-forwarded-for"));
         let Some(_share) = self.share.or_else(|| clients.admit(client.ip())) else { return Ok(()) };
         let tunnel = endpoint.open_tunnel(client);
         lock(&clients.metrics).open += 1;
@@ -225,7 +232,10 @@ impl Client<'_> {
 }
 
 /// Runs any TLS handshake, and reads the head of the first request.
-async fn read_request(socket: TcpStream, protocols: &WebSocketProtocols) -> io::Result<(Socket, Vec<u8>)> {
+async fn read_request(
+    socket: TcpStream,
+    protocols: &WebSocketProtocols,
+) -> io::Result<(Socket, UpgradeRequest)> {
     tune(&socket);
     let mut first = [0];
     socket.peek(&mut first).await?;
@@ -235,8 +245,8 @@ async fn read_request(socket: TcpStream, protocols: &WebSocketProtocols) -> io::
         (true, None) => return Err(io::Error::other("the client uses TLS, but this listener does not")),
         (false, _) => return Err(io::Error::other("this listener requires TLS")),
     };
-    let head = handshake::read_head(&mut socket).await?;
-    Ok((socket, head))
+    let request = UpgradeRequest::read(&mut socket).await?;
+    Ok((socket, request))
 }
 
 #[cfg(test)]

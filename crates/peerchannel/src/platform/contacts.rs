@@ -1,11 +1,11 @@
 //! An address book that maps locally chosen names to node ids, stored in a file.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs::{self};
+use std::io;
 use std::path::{Path, PathBuf};
 
-use peerchannel_security::Text;
+use peerchannel_security::{AtomicFile, Text};
 use peerchannel_wire::{MemberName, NameError, NodeId};
 use thiserror::Error;
 
@@ -132,7 +132,9 @@ impl Contacts {
 
     fn save(&mut self, nodes: BTreeMap<MemberName, NodeId>) -> Result<(), ContactsError> {
         let text: String = nodes.iter().map(|(name, node)| format!("{node} {name}\n")).collect();
-        replace(&self.path, &text)
+        AtomicFile::locked(&self.path)
+            .readable_by_all()
+            .replace(text.as_bytes())
             .map_err(|source| ContactsError::File { path: self.path.clone(), source })?;
         self.nodes = nodes;
         Ok(())
@@ -157,17 +159,4 @@ fn read(path: &Path) -> io::Result<String> {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is too long for a contacts file"));
     }
     Ok(Text::decode(&fs::read(path)?)?.as_str().to_owned())
-}
-
-/// Replaces a file atomically by writing and renaming a temporary one.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    let new = PathBuf::from(name);
-    let mut file = File::create(&new)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    #[cfg_attr(target_family = "wasm", expect(clippy::drop_non_drop, reason = "a page has no files"))]
-    drop(file);
-    fs::rename(new, path)
 }

@@ -3,6 +3,7 @@
 //! This is the lowest layer, and almost everything in it is public API. It holds no shared state, does no
 //! I/O other than logging, and does not use tokio.
 
+mod codes;
 mod config;
 mod diagnostics;
 mod error;

@@ -9,6 +9,9 @@ if TYPE_CHECKING:
 class Error(Exception):
     """The base of this package's exceptions."""
 
+    code: str = "other"
+    """The stable code of the cause, as in Rust, JavaScript and the JSON of the command."""
+
 
 class JoinError(Error):
     """The mesh was not joined: a credential, resolver, file, address or setting is unusable."""
@@ -53,6 +56,8 @@ class TicketError(Error):
 class Forbidden(Error):
     """This member lacks a right to read a channel, to serve it, or to exchange files in it."""
 
+    code = "forbidden"
+
 
 class ExpelError(Error):
     """A member was not expelled, or the expulsion could not be stored."""
@@ -61,13 +66,19 @@ class ExpelError(Error):
 class StoreError(Error):
     """The message store failed."""
 
+    code = "store"
+
 
 class TimedOut(Error, TimeoutError):
     """A `timeout` expired."""
 
+    code = "timed_out"
+
 
 class Closed(Error):
     """The mesh was left, the subscription has ended, or a request or job already has a result."""
+
+    code = "left"
 
 
 class ForkError(Error):

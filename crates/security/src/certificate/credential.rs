@@ -24,7 +24,8 @@ use super::inviter::{self, Invitee, Inviter, IssueError};
 use super::subject::Subject;
 use super::terms::{Terms, is_owner};
 use super::{Authorities, CertificateError, CertificateHolder, X509File};
-use crate::{Identity, Text, durable, exposed_mode};
+use crate::durable::{self, AtomicFile};
+use crate::{Identity, Text, exposed_mode};
 
 const KIND: &str = "peerchannel-member";
 const VERSION: &str = "1";
@@ -340,7 +341,7 @@ impl MemberCredential {
     /// The error of the file system. The file is then untouched.
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        durable::replace_unlocked(&path, self.to_text().as_bytes())
+        AtomicFile::new(&path).replace(self.to_text().as_bytes())
     }
 }
 

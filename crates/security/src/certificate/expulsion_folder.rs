@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use data_encoding::HEXLOWER;
 use peerchannel_wire::{Expulsion, MeshId};
 
-use crate::{durable, verify};
+use crate::durable::{self, AtomicFile};
+use crate::verify;
 
 const HEADER: &[u8] = b"peerchannel-expulsion 1\n";
 
@@ -83,7 +84,7 @@ impl ExpulsionFolder {
         let key = format!("{}{name}{scope}-", self.prefix());
         let file = format!("{key}{:016x}-{:016x}", expulsion.through, expulsion.signed);
         durable::create_folder(&self.path)?;
-        durable::replace_unlocked(&self.path.join(&file), &[HEADER, &expulsion.to_bytes()].concat())?;
+        AtomicFile::new(&self.path.join(&file)).replace(&[HEADER, &expulsion.to_bytes()].concat())?;
         for older in self.names(&key)?.into_iter().filter(|other| *other < file) {
             // A leftover is harmless.
             let _ = fs::remove_file(self.path.join(older));

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use peerchannel_wire::MeshId;
 
-use crate::{MemberCredential, durable};
+use crate::MemberCredential;
+use crate::durable::{self, AtomicFile};
 
 const HEADER: &[u8] = b"peerchannel-keys 1\n";
 
@@ -141,7 +142,7 @@ impl KeyFolder {
         }
         let name = self.name_of(&content);
         durable::create_folder(&self.path)?;
-        durable::replace_unlocked(&self.path.join(&name), &content)?;
+        AtomicFile::new(&self.path.join(&name)).replace(&content)?;
         self.known.insert(name.clone());
         Ok(name)
     }
