@@ -15,6 +15,7 @@ mod general;
 mod groups;
 mod invocation;
 mod layers;
+mod listener;
 mod mesh;
 mod mesh_choice;
 mod messages;
@@ -26,6 +27,8 @@ mod requests;
 mod since;
 mod store;
 mod store_tools;
+pub(crate) mod tuning;
+mod unknown_key;
 mod web;
 
 use std::num::NonZeroU32;
@@ -34,24 +37,26 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+pub(crate) use self::permissions::selected_pattern;
 pub(crate) use cert::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
 pub(crate) use config_file::{config_folder, state_folder};
 pub(crate) use dashboard::{DashboardArgs, PageArgs, TopologyArgs};
 pub(crate) use directory::{ResolverCommand, ServeArgs, Shape};
-pub(crate) use duration::{duration_text, duration_value, parse_bool, parse_duration, parse_size};
+pub(crate) use duration::{duration_text, parse_duration};
 pub(crate) use files::{ReceiveFilesArgs, SendFileArgs};
-pub(crate) use general::{General, Global};
+pub(crate) use general::Global;
 pub(crate) use groups::{Action, BACKLOG_MAX, ConsumeArgs, GroupArgs, GroupsArgs, StartAt};
-pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
+pub(crate) use layers::{Layer, Settings, is_switch, load};
+pub(crate) use mesh::PASSWORD_OVERLAP;
 pub(crate) use mesh::{MeshOptions, Preset};
 pub(crate) use mesh_choice::{admits, with_ticket};
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
 pub(crate) use mqtt::{MqttArgs, MqttOptions, MqttPlan};
-pub(crate) use operands::{Doubt, NO_MESH, Operands, Payload, Resolved, WithoutPayload, channel_hint};
+pub(crate) use operands::{Doubt, NO_MESH, Payload, Resolved, WithoutPayload, channel_hint};
 pub(crate) use permissions::{CreateArgs, EnrollArgs, ExpelArgs, RightsArgs};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::{parse_due, parse_since};
-pub(crate) use store::{ArchiveArgs, Archived, Keep};
+pub(crate) use store::{Archived, Keep};
 pub(crate) use store_tools::{ChannelFilter, StoreCommand, StoreTarget};
 pub(crate) use web::WebArgs;
 
@@ -62,6 +67,9 @@ pub(crate) const DEMO_NODES_MAX: u16 = 32;
 /// Maximum number of nodes in `demo --dashboard`. That mode can run more nodes than a plain demo, because it
 /// does not start them all at once.
 pub(crate) const LIVE_DEMO_NODES_MAX: u16 = 256;
+
+/// Maximum lifetime of an admitting ticket, as in the protocol.
+pub(crate) const ADMIT_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
 
 const ABOUT: &str = "Serverless multiparty messaging: named meshes, ordered exactly-once delivery, \
 password security, over QUIC";
@@ -311,6 +319,23 @@ pub(crate) struct NodeArgs {
     pub(crate) transient: bool,
     #[command(flatten)]
     pub(crate) mqtt: MqttOptions,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// Arguments of `archive`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Stores messages and latest values in --store, serves them to `subscribe --history`, `--latest` and
+`--cursor`, and confirms `publish --stored`. Archives copy from each other what they missed, so run two
+or more for redundancy. Without --keep it stores every channel, up to 10 GiB.
+
+Examples:
+  peerchannel archive plant --store /var/lib/plant --password-file plant.pass
+  peerchannel archive plant --store data --keep 'sensors/#,age=30d' --keep 'orders,bytes=50GB' --open")]
+pub(crate) struct ArchiveArgs {
+    /// Mesh name or ticket; default: the configured mesh
+    pub(crate) mesh: Option<String>,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
 }

@@ -7,21 +7,16 @@ mod member;
 use std::env::VarError;
 use std::fmt;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use peerchannel::{CertificateFiles, ParseTicketError, Text, TextEncoding, Ticket, exposed_mode};
+use peerchannel::{CertificateFiles, Ticket};
 use zeroize::Zeroizing;
 
 pub(crate) use self::member::{default_member_file, member_file};
 use crate::args::{MeshOptions, Settings};
 use crate::failure::Failure;
-use crate::output::tell;
-use crate::printable::shell_word;
+use crate::private_file;
 use crate::signals::Stop;
-
-/// Maximum size of a password or ticket file, in bytes. It is well above the password limit of 1024 bytes, so
-/// that an overlong password is reported as such and not as an oversized file.
-const FILE_BYTES_MAX: usize = 64 * 1024;
 
 /// The environment variable that holds the mesh password if no credential option is given.
 const VARIABLE: &str = "PEERCHANNEL_PASSWORD";
@@ -108,33 +103,10 @@ fn tickets(options: &MeshOptions) -> impl Iterator<Item = Ticket> {
     options.resolver.iter().filter_map(|uri| uri.parse().ok())
 }
 
-/// Reads a ticket from a file, ignoring any line breaks in it.
-pub(crate) fn read_ticket(path: &Path) -> Result<String, Failure> {
-    let (ticket, file) = open_ticket(path)?;
-    if ticket.grant().is_some() || ticket.enrollment().is_some() {
-        // An admitting ticket is as sensitive as a password.
-        warn_if_readable_by_others(path, &file);
-    }
-    Ok(ticket.to_string())
-}
-
-/// Like [`read_ticket`], without the warning about the file's permissions.
-pub(crate) fn open_ticket(path: &Path) -> Result<(Ticket, std::fs::File), Failure> {
-    let fault = |why: String| Failure::runtime(format!("ticket file {}: {why}", path.display()));
-    let file = std::fs::File::open(path).map_err(|error| fault(format!("cannot read it: {error}")))?;
-    let text =
-        Text::read(&file, FILE_BYTES_MAX).map_err(|error| fault(format!("cannot read it: {error}")))?;
-    if text.as_str().trim().is_empty() {
-        return Err(fault("it is empty".into()));
-    }
-    let ticket: Ticket = text.as_str().parse().map_err(|error: ParseTicketError| fault(error.to_string()))?;
-    Ok((ticket, file))
-}
-
 /// Reads the password from the configured source.
 async fn password(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<Zeroizing<String>, Failure> {
     if let Some(path) = &options.password_file {
-        return read("--password-file", path);
+        return private_file::read("--password-file", path);
     }
     if let Some(name) = &options.password_env {
         let named = variable_text(name);
@@ -234,36 +206,6 @@ fn not_empty(password: Zeroizing<String>, place: &str) -> Result<Zeroizing<Strin
     Ok(password)
 }
 
-/// Reads a password file and strips the line ending. `option` is the flag to name in errors.
-pub(crate) fn read(option: &str, path: &Path) -> Result<Zeroizing<String>, Failure> {
-    let fault = |why: String| Failure::runtime(format!("password file {}: {why}", path.display()));
-    let file =
-        std::fs::File::open(path).map_err(|error| fault(format!("cannot read it: {error} ({option})")))?;
-    warn_if_readable_by_others(path, &file);
-    let text =
-        Text::read(&file, FILE_BYTES_MAX).map_err(|error| fault(format!("cannot read it: {error}")))?;
-    let mut lines = text.as_str().lines().filter(|line| !line.trim().is_empty());
-    // One line of spaces is a weak password, not an empty file.
-    let line = lines.next().or_else(|| text.as_str().lines().next()).unwrap_or_default();
-    let line = line.strip_suffix('\r').unwrap_or(line);
-    if line.is_empty() {
-        return Err(fault("it is empty: `peerchannel key passphrase` generates a password".into()));
-    }
-    if lines.next().is_some() {
-        return Err(fault("it has more than one line: it must contain only the password".into()));
-    }
-    // Release 0.1.0 treats a byte order mark as part of the password. The library accepts both forms.
-    let mark = if text.encoding() == TextEncoding::Utf8WithMark { "\u{feff}" } else { "" };
-    Ok(Zeroizing::new([mark, line].concat()))
-}
-
-/// Warns if other users can read a secret file.
-pub(crate) fn warn_if_readable_by_others(path: &Path, file: &std::fs::File) {
-    if exposed_mode(file).is_some() {
-        tell(&format!("note: {} can be read by others: chmod 600 {}", path.display(), shell_word(path)));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -280,7 +222,9 @@ mod tests {
         let path = folder.path().join("p");
         let with = |content: &[u8]| {
             std::fs::write(&path, content).unwrap();
-            read("--password-file", &path).map(|text| text.to_string()).map_err(|failure| failure.to_string())
+            private_file::read("--password-file", &path)
+                .map(|text| text.to_string())
+                .map_err(|failure| failure.to_string())
         };
         assert_eq!(with(b"six words\n").as_deref(), Ok("six words"));
         assert_eq!(with(b" six words \r\n").as_deref(), Ok(" six words "));
@@ -291,7 +235,7 @@ mod tests {
         assert!(with(b"\xff").unwrap_err().contains("UTF-8"));
         assert!(with(&[b'a'; 70_000]).unwrap_err().contains("too long"));
         assert!(
-            read("--password-file", &folder.path().join("absent"))
+            private_file::read("--password-file", &folder.path().join("absent"))
                 .unwrap_err()
                 .to_string()
                 .contains("absent")

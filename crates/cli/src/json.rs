@@ -33,13 +33,8 @@ pub(crate) use mqtt::MqttLine;
 pub(crate) use permissions::{PermissionLine, PermissionReply};
 pub(crate) use requests::{MemberFailure, MemberReply, RequestLine};
 use stats::StatsLine;
-use words::{
-    certificate_word, gap_word, member_loss_word, neighbor_loss_cause, neighbor_loss_word, refusal_word,
-};
-pub(crate) use words::{
-    direct_error_word, direct_reason_word, publish_error_word, publish_reason_word, request_reason_word,
-    status_word, stored_reason_word,
-};
+use words::{certificate_word, member_loss_word, neighbor_loss_cause, neighbor_loss_word, refusal_word};
+pub(crate) use words::{direct_error_word, publish_error_word, request_reason_word, status_word};
 
 /// One line on stdout.
 #[derive(Debug, Serialize)]
@@ -236,6 +231,8 @@ pub(crate) enum Line {
         error: &'static str,
         // The most specific known cause; equal to `error` if there is nothing more specific.
         reason: &'static str,
+        // The code that Rust, Python and JavaScript have for it. Equal to `reason` unless that has an older spelling.
+        code: &'static str,
         detail: String,
     },
     /// A command was accepted, but probably does not do what was meant.
@@ -512,7 +509,7 @@ impl Line {
             epoch: gap.epoch.get(),
             first: gap.first.get(),
             last: gap.last.get(),
-            reason: gap_word(gap.reason),
+            reason: gap.reason.code(),
             untrusted: gap.untrusted,
             damaged: gap.damaged,
             undecryptable: gap.undecryptable,
@@ -548,7 +545,15 @@ impl Line {
         reason: &'static str,
         detail: &dyn std::fmt::Display,
     ) -> Self {
-        Self::Error { reference, error, reason, detail: detail.to_string() }
+        Self::Error { reference, error, reason, code: reason, detail: detail.to_string() }
+    }
+
+    /// Sets the library's code in an `error` line whose `reason` differs from it.
+    pub(crate) const fn with_code(mut self, library: &'static str) -> Self {
+        if let Self::Error { code, .. } = &mut self {
+            *code = library;
+        }
+        self
     }
 
     /// Builds the reply to `members`.

@@ -1,28 +1,25 @@
 //! `--metrics`: serves the library's metrics over HTTP in the Prometheus text format.
-//!
-//! This module implements the endpoint itself, because the usual exporter and its HTTP stack would add thirty
-//! crates. The task is small: one page, with one line per value.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Method, Request, StatusCode};
 use metrics::atomics::AtomicU64;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::args::Settings;
 use crate::failure::Failure;
+use crate::http::{Response, serve_once};
 use crate::output::tell;
-
-/// Maximum size of a request head, in bytes. A scraper never sends more.
-const HEAD_MAX: usize = 8 * 1024;
 
 /// Timeout for reading one HTTP request and writing its response. It is short, so that idle connections
 /// cannot occupy all request slots for long. For comparison, a Prometheus scraper gives up after 10 s.
@@ -67,8 +64,11 @@ fn serve(address: SocketAddr) -> Result<(), Failure> {
                 Ok((stream, _)) => {
                     let registry = registry.clone();
                     tokio::spawn(async move {
-                        // Ignore errors: the client has gone or timed out.
-                        let _ = timeout(REQUEST_TIMEOUT, answer(stream, &registry)).await;
+                        let _ = timeout(
+                            REQUEST_TIMEOUT,
+                            serve_once(stream, |request| ready(answer(&request, &registry))),
+                        )
+                        .await;
                         drop(permit);
                     });
                 }
@@ -83,26 +83,12 @@ fn serve(address: SocketAddr) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn answer(mut stream: TcpStream, registry: &Registry) -> std::io::Result<()> {
-    let mut head = Vec::new();
-    while !head.windows(4).any(|end| end == b"\r\n\r\n") {
-        if head.len() > HEAD_MAX || stream.read_buf(&mut head).await? == 0 {
-            return Ok(());
-        }
-    }
-    // Prometheus appends the `params` of a scrape job as a query.
-    let (status, body) = if matches!(head.strip_prefix(b"GET /metrics"), Some([b' ' | b'?', ..])) {
-        ("200 OK", registry.text())
-    } else {
-        ("404 Not Found", "GET /metrics\n".to_owned())
-    };
-    let length = body.len();
-    let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {TEXT}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
-    );
-    stream.write_all(head.as_bytes()).await?;
-    stream.write_all(body.as_bytes()).await?;
-    stream.shutdown().await
+fn answer(request: &Request<Incoming>, registry: &Registry) -> Response {
+    let is_found = request.method() == Method::GET && request.uri().path() == "/metrics";
+    let mut response = Response::new(if is_found { registry.text().into() } else { "GET /metrics\n".into() });
+    *response.status_mut() = if is_found { StatusCode::OK } else { StatusCode::NOT_FOUND };
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT));
+    response
 }
 
 /// The metrics recorder, which stores values by name and labels.

@@ -1,8 +1,8 @@
 //! Atomic file writes, with owner-only permissions for secrets.
 
-use std::fs::{File, OpenOptions};
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use peerchannel::security::AtomicFile;
 
 use crate::failure::Failure;
 
@@ -28,34 +28,10 @@ pub(crate) fn write(path: &Path, content: &[u8], readers: Readers, force: bool) 
 
 /// Replaces a file atomically: a concurrent reader sees either the old or the new content.
 pub(crate) fn replace(path: &Path, content: &[u8], readers: Readers) -> Result<(), Failure> {
-    let fault = |error: std::io::Error| Failure::runtime(format!("cannot write {}: {error}", path.display()));
-    let beside = beside(path);
-    let written = create(&beside, readers).and_then(|mut file| {
-        file.write_all(content)?;
-        file.sync_all()
-    });
-    written.and_then(|()| std::fs::rename(&beside, path)).map_err(|error| {
-        // Remove the temporary file.
-        let _ = std::fs::remove_file(&beside);
-        fault(error)
-    })
-}
-
-fn beside(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{}.new", std::process::id()));
-    name.into()
-}
-
-fn create(path: &Path, readers: Readers) -> std::io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true);
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::OpenOptionsExt as _;
-        options.mode(if readers == Readers::Owner { 0o600 } else { 0o644 });
-    }
-    #[cfg(not(unix))]
-    let _ = readers;
-    options.open(path)
+    let file = match readers {
+        Readers::Owner => AtomicFile::new(path),
+        Readers::All => AtomicFile::new(path).readable_by_all(),
+    };
+    file.replace(content)
+        .map_err(|error| Failure::runtime(format!("cannot write {}: {error}", path.display())))
 }

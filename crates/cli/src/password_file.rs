@@ -8,17 +8,13 @@ use peerchannel::{ChangePasswordError, Mesh};
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
-use crate::args::MeshOptions;
-use crate::credential;
+use crate::args::{MeshOptions, PASSWORD_OVERLAP};
 use crate::failure::with_causes;
+use crate::private_file;
 
 /// Interval at which the password file is checked for changes. Certificate files are checked at the same
 /// interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Default period after a password change in which the previous password is still accepted. It leaves time to
-/// distribute the new password file to all machines.
-pub(crate) const OVERLAP: Duration = Duration::from_secs(60 * 60);
 
 /// Number of consecutive checks that must find the password file missing before a warning is printed.
 const MISSING_CHECKS_MAX: u32 = 3;
@@ -46,7 +42,7 @@ impl PasswordFile {
     pub(crate) fn of(options: &MeshOptions) -> Option<Self> {
         let path = options.password_file.clone()?;
         let stamp = std::fs::metadata(&path).ok().filter(Metadata::is_file).map(|facts| stamp(&facts))?;
-        Some(Self { path, overlap: options.password_overlap.unwrap_or(OVERLAP), stamp, taken: None })
+        Some(Self { path, overlap: options.password_overlap.unwrap_or(PASSWORD_OVERLAP), stamp, taken: None })
     }
 
     /// Applies a new mesh password. The old password is still accepted for the period set by
@@ -91,7 +87,7 @@ impl PasswordFile {
                 continue;
             }
             let reported = std::mem::take(&mut is_transient);
-            let error = match credential::read("--password-file", &self.path) {
+            let error = match private_file::read("--password-file", &self.path) {
                 Err(failure) => {
                     is_transient = std::fs::File::open(&self.path).is_err();
                     failure.to_string()

@@ -10,19 +10,18 @@ use peerchannel::channel::PatternHint;
 use peerchannel::error::MissingRight;
 use peerchannel::options::{Cache, WebSocketOptions};
 use peerchannel::{
-    ChannelName, ChannelPattern, Channels, Config, ConfigError, Join, JoinError, MemberStatus, Mesh,
-    MeshEvent, MeshName, Role, StartError, StoreOptions, Ticket,
+    ChannelName, Channels, Config, ConfigError, Join, JoinError, MemberStatus, Mesh, MeshEvent, MeshName,
+    Role, StartError, StoreOptions, Ticket,
 };
 use tokio::time::sleep;
 
-use crate::args::{Keep, MeshOptions, NO_MESH, Preset, Settings, channel_hint, with_ticket};
+use crate::args::{Keep, MeshOptions, NO_MESH, Preset, Settings, channel_hint, tuning, with_ticket};
 use crate::credential::{self, Credential, Secret};
 use crate::failure::{Failure, with_causes};
-use crate::metrics;
 use crate::output::tell;
 use crate::password_file::PasswordFile;
 use crate::signals::Stop;
-use crate::tuning;
+use crate::{metrics, private_file};
 
 /// Delay before a slow join prints a progress note. The usual cause is password key derivation, which takes
 /// half a second in a release build and many times that in a debug build.
@@ -64,14 +63,6 @@ pub(crate) fn channel_name(text: &str) -> Result<ChannelName, Failure> {
 /// Validates `--channel` of a command that also has `--match`; see [`channel_name_with`].
 pub(crate) fn selected_channel(text: &str) -> Result<ChannelName, Failure> {
     channel_name_with(text, |hint| format!("use --match for wildcards; {}", hint.advice()))
-}
-
-/// Returns the pattern of `--match`, and warns if it is written in the syntax of another tool.
-pub(crate) fn selected_pattern(pattern: &ChannelPattern) -> ChannelPattern {
-    if let Some(hint) = PatternHint::of(&Channels::Matching(pattern.clone())) {
-        tell(&format!("warning: {hint}"));
-    }
-    pattern.clone()
 }
 
 /// Joins a mesh as a long-running member; see [`join_as`].
@@ -165,7 +156,7 @@ async fn join_with(
     options.member_file = credential::member_file(mesh, &options)?;
     hint::remember(&options);
     if let Some(path) = &options.ticket_file {
-        options.resolver.push(format!("ticket:{}", credential::read_ticket(path)?));
+        options.resolver.push(format!("ticket:{}", private_file::read_ticket(path)?));
     }
     // Record the file's state before reading it, so that a concurrent write is detected.
     let password_file = PasswordFile::of(&options);
@@ -212,7 +203,7 @@ pub(crate) fn mesh_name(given: Option<&str>, options: &MeshOptions) -> Result<St
             }
             Err(_) => return Ok(text.to_owned()),
         },
-        (None, Some(path)) => credential::open_ticket(path)?.0,
+        (None, Some(path)) => private_file::open_ticket(path)?.0,
         (None, None) => return Err(Failure::usage(NO_MESH)),
     };
     Ok(ticket.facts().mesh.to_string())

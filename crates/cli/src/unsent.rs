@@ -3,8 +3,6 @@
 use peerchannel::error::DirectFailureReason;
 use peerchannel::{DirectError, MemberStatus, Mesh, NodeId};
 
-use crate::json::direct_reason_word;
-
 /// Returns the reason code and the human-readable text for a failed direct message.
 pub(crate) async fn unsent(mesh: &Mesh, to: NodeId, error: &DirectError) -> (&'static str, String) {
     if to == mesh.node_id() {
@@ -30,7 +28,7 @@ fn explain(error: &DirectError, receiver: Option<(MemberStatus, bool)>) -> (&'st
         Some((MemberStatus::Alive, true)) => {
             ("suspended", "the member is suspended: try again when it resumes")
         }
-        _ => return (direct_reason_word(error), error.to_string()),
+        _ => return (error.code(), error.to_string()),
     };
     (word, text.to_owned())
 }

@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
 
-use super::RightsArgs;
 use super::duration::{parse_date, parse_days};
+use super::permissions::RightsArgs;
 
 /// Subcommands of `cert`.
 #[derive(Debug, Subcommand)]

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use super::duration::parse_bool;
+use super::general::Global;
 use super::paths::expand_home;
-use super::{Global, parse_bool};
 use crate::failure::Failure;
 use crate::printable::printable;
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use peerchannel_dashboard::PublicUrl;
 
-use super::mesh::parse_address;
-use super::{MeshOptions, parse_duration};
+use super::duration::parse_duration;
+use super::listener::parse_address;
+use super::mesh::MeshOptions;
 
 /// Arguments of `dashboard`.
 #[derive(Debug, Args)]

@@ -8,9 +8,9 @@ use std::path::Path;
 
 use peerchannel::Ticket;
 
-use super::MeshOptions;
-use super::mesh_choice::{admits, mesh_of, named_mesh, with_ticket};
-use crate::credential::warn_if_readable_by_others;
+use super::mesh::{MeshOptions, named_mesh};
+use super::mesh_choice::{admits, mesh_of, with_ticket};
+use crate::private_file::warn_if_readable_by_others;
 
 /// Removes the options of the default file that do not apply to a command. `operand` is the command's argument
 /// `MESH`.

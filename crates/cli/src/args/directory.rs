@@ -9,7 +9,7 @@ use peerchannel::MeshName;
 use peerchannel_resolver_service::TrustedProxy;
 
 use super::duration::{parse_duration, parse_lease, parse_size};
-use super::mesh::parse_address;
+use super::listener::parse_address;
 
 /// Subcommands of `resolver`.
 #[derive(Debug, Subcommand)]

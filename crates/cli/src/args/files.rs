@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{MeshOptions, parse_duration, parse_size};
+use super::duration::{parse_duration, parse_size};
+use super::mesh::MeshOptions;
 use crate::failure::Failure;
 
 /// Arguments of `send-file`.

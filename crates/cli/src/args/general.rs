@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde::Serialize;
 
-use super::mesh::parse_address;
+use super::listener::parse_address;
 
 const GENERAL: &str = "General options";
 

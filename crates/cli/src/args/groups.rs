@@ -8,8 +8,10 @@ use clap::{Args, ValueEnum};
 use peerchannel::ChannelPattern;
 use serde::{Deserialize, Serialize};
 
-use super::duration::parse_time_limit;
-use super::{LookArgs, MeshOptions, parse_duration, parse_since};
+use super::LookArgs;
+use super::duration::{parse_duration, parse_time_limit};
+use super::mesh::MeshOptions;
+use super::since::parse_since;
 use crate::job_result::Retry;
 
 /// Default number of messages at which the count of a group's backlog stops. Counting reads the messages.

@@ -16,10 +16,15 @@ use serde::Serialize;
 use toml::{Table, Value};
 
 use super::config_file::{ConfigFile, default_path};
+use super::duration::parse_bool;
+use super::general::General;
+use super::mesh::MeshOptions;
 use super::paths::resolve_beside_config;
-use super::{Cli, General, MeshOptions, default_file, parse_bool};
+use super::tuning::suggestions;
+use super::unknown_key::unknown_key;
+use super::{Cli, default_file};
+use crate::args::tuning::{KEYS, Tuned};
 use crate::failure::Failure;
-use crate::tuning::{KEYS, Tuned};
 
 /// Maximum size of a configuration file, in bytes: a thousand times what the options need.
 const FILE_BYTES_MAX: usize = 1 << 20;
@@ -136,17 +141,12 @@ pub(crate) fn load(cli: &Cli) -> Result<Settings, Failure> {
     Ok(Settings { general, flags, config_file, other_mesh, is_open_in_file, variables, file })
 }
 
-/// Returns the error message for an unknown key, which suggests the most similar known key.
-pub(crate) fn unknown_key(key: &str) -> String {
+/// Returns the error message for an unknown key of the file, which may be an option's or one of `[tuning]`.
+fn unknown_in_file(key: &str) -> String {
     let options = Layer::command();
     let options = options.get_arguments().filter(|argument| !argument.is_hide_set());
     let names = options.filter_map(|argument| argument.get_long()).map(|name| (name, name.to_owned()));
-    let numbers = KEYS.iter().map(|key| (key.name, format!("{} in the table [tuning]", key.name)));
-    let plain = |name: &str| name.to_lowercase().replace('_', "-");
-    let likeness = |name: &str| strsim::normalized_damerau_levenshtein(&plain(key), &plain(name));
-    let nearest = names.chain(numbers).max_by(|(a, _), (b, _)| likeness(a).total_cmp(&likeness(b)));
-    let meant = nearest.map(|(_, text)| text).unwrap_or_default();
-    format!("unknown key {key:?}: did you mean {meant}? `peerchannel config default` lists all keys")
+    unknown_key(key, names.chain(suggestions()))
 }
 
 fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Layer, Failure> {
@@ -233,7 +233,7 @@ fn parse_file(text: &str) -> Result<Layer, String> {
     let mut all = Vec::new();
     for (key, value) in &table {
         let known = |argument: &&Arg| argument.get_long() == Some(&key.replace('_', "-"));
-        let argument = command.get_arguments().find(known).ok_or_else(|| unknown_key(key))?;
+        let argument = command.get_arguments().find(known).ok_or_else(|| unknown_in_file(key))?;
         let option = argument.get_long().unwrap_or_default();
         let typed = match (argument.get_action(), value) {
             (_, Value::Boolean(set)) if is_switch(argument) => flag(argument, option, *set),
@@ -277,6 +277,9 @@ fn number(name: &str, value: &Value) -> Result<String, String> {
         Value::Float(seconds) => seconds.to_string(),
         value => scalar(name, value)?.to_string_lossy().into_owned(),
     };
+    if !KEYS.iter().any(|key| key.name == name.replace('-', "_")) {
+        return Err(unknown_in_file(name));
+    }
     let typed = format!("{name}={value}");
     typed.parse::<Tuned>().map(|_| typed)
 }

@@ -8,16 +8,20 @@ use std::time::Duration;
 use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
 use clap::{Arg, Args, Command, ValueEnum};
-use peerchannel::{Config, CongestionControl, Features};
+use peerchannel::{Config, CongestionControl, Features, MeshName};
 use serde::{Serialize, Serializer};
 
-use super::mesh_choice::with_ticket;
+use super::duration::{duration_value, parse_bool};
+use super::listener::{ListenerOptions, parse_address};
+use super::mesh_choice::{mesh_of, with_ticket};
 use super::paths::path;
 use super::store::{ArchiveId, Archived, Keep};
-use super::web::ListenerOptions;
-use super::{duration_value, parse_bool};
-use crate::failure::with_causes;
-use crate::tuning::Tuned;
+use crate::args::tuning::Tuned;
+use crate::private_file::open_ticket;
+
+/// Default period after a password change in which the previous password is still accepted. It leaves time to
+/// distribute the new password file to all machines.
+pub(crate) const PASSWORD_OVERLAP: Duration = Duration::from_secs(60 * 60);
 
 const MESH: &str = "Mesh options";
 const CREDENTIAL: &str = "Credential (a password, a member file, certificates, or --open)";
@@ -283,11 +287,6 @@ fn overlap_text<S: Serializer>(overlap: &Option<Duration>, to: S) -> Result<S::O
     overlap.map(duration_value).serialize(to)
 }
 
-/// Parses a socket address to listen on or advertise.
-pub(super) fn parse_address(text: &str) -> Result<SocketAddr, String> {
-    peerchannel::options::parse_address(text).map_err(|error| with_causes(&error))
-}
-
 fn parse_advertised(text: &str) -> Result<SocketAddr, String> {
     if text.trim().starts_with(':') {
         return Err("expected the host at which other nodes reach this one, such as 192.0.2.7:4555".into());
@@ -393,7 +392,7 @@ impl MeshOptions {
             no_cache: Some(false),
             literal_name: Some(false),
             congestion_control: Some(Congestion::LossTolerant),
-            password_overlap: Some(crate::password_file::OVERLAP),
+            password_overlap: Some(PASSWORD_OVERLAP),
             min_neighbors: Some(config.mesh.neighbors_low),
             ideal_neighbors: Some(config.mesh.neighbors_target),
             max_neighbors: Some(config.mesh.neighbors_high),
@@ -453,6 +452,15 @@ impl MeshOptions {
             || self.password_env.is_some()
             || self.ask_password
             || self.open
+    }
+}
+
+/// Returns the normalized name of the mesh that the argument `MESH` or else `options` name. An invalid name or
+/// ticket file yields `None`, and is reported by the join.
+pub(super) fn named_mesh(operand: Option<&str>, options: &MeshOptions) -> Option<MeshName> {
+    match operand.or(options.mesh_name.as_deref()) {
+        Some(text) => mesh_of(text),
+        None => Some(open_ticket(options.ticket_file.as_ref()?).ok()?.0.facts().mesh.normalized()),
     }
 }
 

@@ -2,23 +2,11 @@
 
 use peerchannel::{MeshName, Ticket};
 
-use super::MeshOptions;
-use crate::credential::open_ticket;
-
 /// Returns the normalized name of the mesh that a name or ticket stands for.
 pub(super) fn mesh_of(text: &str) -> Option<MeshName> {
     match text.parse::<Ticket>() {
         Ok(ticket) => Some(ticket.facts().mesh.normalized()),
         Err(_) => MeshName::new(text).ok().map(|name| name.normalized()),
-    }
-}
-
-/// Returns the normalized name of the mesh that the argument `MESH` or else `options` name. An invalid name or
-/// ticket file yields `None`, and is reported by the join.
-pub(super) fn named_mesh(operand: Option<&str>, options: &MeshOptions) -> Option<MeshName> {
-    match operand.or(options.mesh_name.as_deref()) {
-        Some(text) => mesh_of(text),
-        None => Some(open_ticket(options.ticket_file.as_ref()?).ok()?.0.facts().mesh.normalized()),
     }
 }
 

@@ -6,8 +6,10 @@ use std::time::{Duration, SystemTime};
 use clap::{ArgGroup, Args};
 use peerchannel::ChannelPattern;
 
+use super::duration::parse_duration;
+use super::mesh::MeshOptions;
+use super::operands::Operands;
 use super::since::parse_since;
-use super::{MeshOptions, Operands, parse_duration};
 
 /// Maximum length of a message id in bytes, as in the library.
 pub(crate) const ID_MAX: usize = 128;

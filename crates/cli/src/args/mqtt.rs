@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use peerchannel_mqtt::{BrokerOptions, Endpoint, MosquittoConf, StartError};
 
-use super::MeshOptions;
+use super::mesh::MeshOptions;
 use super::paths::path;
 use crate::failure::Failure;
 

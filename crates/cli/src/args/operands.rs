@@ -11,9 +11,10 @@ use std::path::PathBuf;
 use clap::Args;
 use peerchannel::{MeshName, Ticket};
 
+use super::layers::Settings;
+use super::mesh::MeshOptions;
 use super::mesh_choice::mesh_of;
 use super::paths::path;
-use super::{MeshOptions, Settings};
 use crate::failure::Failure;
 use crate::output::tell;
 use crate::printable::shell_word;

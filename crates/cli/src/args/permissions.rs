@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use peerchannel::ChannelPattern;
+use peerchannel::channel::PatternHint;
 use peerchannel::security::{Right, Rights};
+use peerchannel::{ChannelPattern, Channels};
 
-use super::{MeshOptions, parse_duration};
+use super::duration::parse_duration;
+use super::mesh::MeshOptions;
 use crate::failure::Failure;
+use crate::output::tell;
 
 /// Arguments of `create`.
 #[derive(Debug, Args)]
@@ -104,8 +107,8 @@ impl RightsArgs {
         ];
         let mut rights: Vec<_> =
             flags.into_iter().filter_map(|(is_set, right)| is_set.then_some(right)).collect();
-        rights.extend(self.publish.iter().map(crate::session::selected_pattern).map(Right::Publish));
-        rights.extend(self.read.iter().map(crate::session::selected_pattern).map(Right::Read));
+        rights.extend(self.publish.iter().map(selected_pattern).map(Right::Publish));
+        rights.extend(self.read.iter().map(selected_pattern).map(Right::Read));
         if rights.is_empty() {
             return Ok(self.all_rights.then_some(Rights::ALL));
         }
@@ -115,4 +118,12 @@ impl RightsArgs {
 
 fn parse_pattern(text: &str) -> Result<ChannelPattern, String> {
     ChannelPattern::new(text).map_err(|error| error.to_string())
+}
+
+/// Returns the pattern of `--match`, and warns if it is written in the syntax of another tool.
+pub(crate) fn selected_pattern(pattern: &ChannelPattern) -> ChannelPattern {
+    if let Some(hint) = PatternHint::of(&Channels::Matching(pattern.clone())) {
+        tell(&format!("warning: {hint}"));
+    }
+    pattern.clone()
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::duration::parse_time_limit;
-use super::{MeshOptions, Operands, parse_duration};
+use super::duration::{parse_duration, parse_time_limit};
+use super::mesh::MeshOptions;
+use super::operands::Operands;
 
 /// Arguments of `request`.
 #[derive(Debug, Args)]

@@ -3,30 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
-use clap::Args;
 use peerchannel::channel::Channels;
 use peerchannel::{ChannelPattern, Limits, PatternError, StoreId};
 use serde::{Serialize, Serializer};
 
-use super::MeshOptions;
 use super::duration::{parse_age, parse_size};
-
-/// Arguments of `archive`.
-#[derive(Debug, Args)]
-#[command(after_help = "\
-Stores messages and latest values in --store, serves them to `subscribe --history`, `--latest` and
-`--cursor`, and confirms `publish --stored`. Archives copy from each other what they missed, so run two
-or more for redundancy. Without --keep it stores every channel, up to 10 GiB.
-
-Examples:
-  peerchannel archive plant --store /var/lib/plant --password-file plant.pass
-  peerchannel archive plant --store data --keep 'sensors/#,age=30d' --keep 'orders,bytes=50GB' --open")]
-pub(crate) struct ArchiveArgs {
-    /// Mesh name or ticket; default: the configured mesh
-    pub(crate) mesh: Option<String>,
-    #[command(flatten)]
-    pub(crate) options: MeshOptions,
-}
 
 /// The value of a `--require-archive` option.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,7 +10,8 @@ use std::time::Duration;
 use peerchannel::Config;
 use peerchannel::options::parse_duration;
 
-use crate::args::{duration_value, parse_bool, parse_size, unknown_key};
+use super::duration::{duration_value, parse_bool, parse_size};
+use super::unknown_key::unknown_key;
 
 /// A tunable parameter of the library's configuration.
 #[derive(Debug)]
@@ -166,7 +167,8 @@ impl FromStr for Tuned {
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as max_message=65536")?;
         let name = name.trim().replace('-', "_");
-        let key = KEYS.iter().find(|key| key.name == name).ok_or_else(|| unknown_key(&name))?;
+        let key =
+            KEYS.iter().find(|key| key.name == name).ok_or_else(|| unknown_key(&name, suggestions()))?;
         let fault = |why| match key.field {
             Switch(_) => format!("{name} is {:?}: {why}", value.trim()),
             Size(_) | Time(_) => format!("{name} is {:?}: {why}; it must be {}", value.trim(), key.must),
@@ -174,6 +176,11 @@ impl FromStr for Tuned {
         let value = key.parse(value).map_err(fault)?;
         Ok(Self { name: key.name, value })
     }
+}
+
+/// Returns each key, with the text by which an error suggests it.
+pub(super) fn suggestions<'a>() -> impl Iterator<Item = (&'a str, String)> {
+    KEYS.iter().map(|key| (key.name, format!("{} in the table [tuning]", key.name)))
 }
 
 /// The largest valid `max_message`.

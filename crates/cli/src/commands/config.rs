@@ -8,11 +8,11 @@ use peerchannel::Config;
 use toml::{Table, Value};
 
 use crate::LOG_DEFAULT;
+use crate::args::tuning::KEYS;
 use crate::args::{ConfigCommand, Layer, MeshOptions, Settings, admits, is_switch};
 use crate::failure::Failure;
 use crate::output::say;
 use crate::session;
-use crate::tuning::KEYS;
 
 /// Maximum width of a comment line in the template.
 const WIDTH: usize = 100;

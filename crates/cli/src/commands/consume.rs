@@ -15,7 +15,8 @@ use tokio::task::JoinSet;
 use self::archive_mark::ArchiveMark;
 use self::runner::Runner;
 use super::shell::ShellCommand;
-use crate::args::{ConsumeArgs, Settings};
+use crate::args::tuning::Tuned;
+use crate::args::{ConsumeArgs, Settings, selected_pattern};
 use crate::failure::Failure;
 use crate::group_options::GroupOptions;
 use crate::json::GroupLine;
@@ -23,7 +24,6 @@ use crate::losses::Losses;
 use crate::output::{Lines, tell};
 use crate::session;
 use crate::signals::{Stop, note_running};
-use crate::tuning::Tuned;
 use crate::watch::{ALONE_TIME, no_member_text, still_alone, watch};
 
 /// How long `--until-caught-up` waits for a first neighbor, as in `subscribe`.
@@ -164,7 +164,7 @@ async fn prepare(mesh: &Mesh, group: &GroupOptions, mark: &ArchiveMark) -> Resul
 
 fn group_options(args: &ConsumeArgs) -> Result<GroupOptions, Failure> {
     let channels = match (&args.pattern, args.channel.as_deref().unwrap_or_default()) {
-        (Some(pattern), _) => Channels::Matching(session::selected_pattern(pattern)),
+        (Some(pattern), _) => Channels::Matching(selected_pattern(pattern)),
         (None, "*") => Channels::All,
         (None, channel) => Channels::One(session::selected_channel(channel)?),
     };

@@ -9,20 +9,17 @@ use std::time::Duration;
 use peerchannel::{Events, Mesh, MeshEvent};
 use tokio::time::{Instant, timeout_at};
 
-use crate::args::{InviteArgs, Settings};
+use crate::args::{ADMIT_LIFETIME_MAX, InviteArgs, Settings};
 use crate::commands::status;
-use crate::credential::read_ticket;
 use crate::failure::{Failure, with_causes};
 use crate::new_file::{self, Readers};
 use crate::output::{say, tell};
+use crate::private_file::read_ticket;
 use crate::session;
 use crate::signals::Stop;
 
 /// Default lifetime of an admitting ticket.
 const ADMIT_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// Maximum lifetime of an admitting ticket, as in the protocol.
-pub(super) const ADMIT_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
 
 /// How long `invite --uses` waits for the last admitted newcomer to become its neighbor before it exits. The
 /// newcomer needs that link to learn of the other members.

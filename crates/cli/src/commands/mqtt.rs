@@ -6,13 +6,13 @@ use peerchannel::Mesh;
 use peerchannel_mqtt::{Broker, BrokerOptions, BrokerStats, StartError};
 use tokio::time::sleep;
 
+use crate::args::tuning::{self, Tuned};
 use crate::args::{MeshOptions, MqttArgs, MqttPlan, Settings};
 use crate::failure::{Failure, with_causes};
 use crate::json::MqttLine;
 use crate::output::{say, tell};
 use crate::session;
 use crate::signals::Stop;
-use crate::tuning::{self, Tuned};
 use crate::watch::watch;
 
 /// The default member name of the command's node.

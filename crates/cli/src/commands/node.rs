@@ -270,7 +270,7 @@ impl Node {
         if let Some(detail) = self.hints.check(&command) {
             self.say(Line::Warning { detail }).await?;
         }
-        if let Some((cmd, missing)) = permissions::missing_right(&self.mesh, &command) {
+        if let Some((cmd, missing)) = command::missing_right(&self.mesh, &command) {
             let line = Line::error_because(reference, cmd, "forbidden", &missing);
             return self.say(line).await.map(|()| false);
         }

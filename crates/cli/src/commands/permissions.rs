@@ -11,11 +11,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::status;
 use crate::args::{CreateArgs, EnrollArgs, ExpelArgs, Settings};
-use crate::credential::{default_member_file, member_file, open_ticket};
+use crate::credential::{default_member_file, member_file};
 use crate::failure::{Failure, with_causes};
 use crate::input::{self, InputLine};
 use crate::output::{say, tell};
 use crate::printable::{printable, shell_word};
+use crate::private_file::open_ticket;
 use crate::session::{self, hint};
 use crate::signals::Stop;
 

@@ -13,7 +13,7 @@ use peerchannel::{Channels, StoreError};
 use serde_json::Value;
 
 use super::bars::Bars;
-use crate::args::{ChannelFilter, StoreCommand, StoreTarget};
+use crate::args::{ChannelFilter, StoreCommand, StoreTarget, selected_pattern};
 use crate::failure::Failure;
 use crate::output::{say, tell, unwritable};
 use crate::printable::shell_word;
@@ -178,11 +178,7 @@ impl Tool {
 
 fn channels(filter: ChannelFilter) -> Result<Channels, Failure> {
     let Some(channel) = filter.channel else {
-        return Ok(filter
-            .pattern
-            .as_ref()
-            .map(session::selected_pattern)
-            .map_or(Channels::All, Channels::Matching));
+        return Ok(filter.pattern.as_ref().map(selected_pattern).map_or(Channels::All, Channels::Matching));
     };
     session::selected_channel(&channel).map(Channels::named)
 }

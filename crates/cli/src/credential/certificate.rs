@@ -4,9 +4,9 @@ use std::path::Path;
 
 use peerchannel::{CertificateError, CertificateFiles};
 
-use super::warn_if_readable_by_others;
 use crate::args::MeshOptions;
 use crate::failure::Failure;
+use crate::private_file::warn_if_readable_by_others;
 
 /// Returns the certificate files that the options name, if any.
 pub(super) fn files(options: &MeshOptions) -> Result<Option<CertificateFiles>, Failure> {

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use peerchannel::{MeshName, Ticket};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::{VARIABLE, open_ticket, tickets};
+use super::{VARIABLE, tickets};
 use crate::args::{MeshOptions, config_folder};
 use crate::failure::Failure;
+use crate::private_file::open_ticket;
 
 /// The characters of a mesh name that are escaped in a file name.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::*;
 use crate::commands::node_request_words as request_words;
 
-/// The source of `words.rs`. Its string literals are the reason codes that docs/json.md must list.
-const WORDS: &str = include_str!("words.rs");
+/// The sources whose string literals are the codes that docs/json.md must list.
+const WORDS: &str =
+    concat!(include_str!("words.rs"), include_str!("../../../peerchannel/src/types/codes.rs"));
 
 /// A section of docs/json.md, with the fields and examples of one command or event.
 #[derive(Debug, Default)]

@@ -8,7 +8,8 @@ use peerchannel_work::{ConsumerEvent, ConsumerStats, DeadLetter, DeadLetters, Gr
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{Attributes, Body, is_false, millis, text_of};
+use super::message::Attributes;
+use super::{Body, is_false, millis, text_of};
 use crate::args::Action;
 use crate::group_action::{Answer, GroupAction};
 

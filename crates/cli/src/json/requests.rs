@@ -52,6 +52,7 @@ pub(crate) struct MemberFailure {
     pub(crate) from: String,
     pub(crate) name: String,
     pub(crate) reason: &'static str,
+    pub(crate) code: &'static str,
     pub(crate) detail: String,
 }
 
@@ -83,7 +84,7 @@ impl RequestLine {
         let with_payload = |payload: &[u8]| {
             let body = || Body::new(payload);
             let reply = || MemberReply { from: text(), name: text(), body: body() };
-            let failure = MemberFailure { from: text(), name: text(), reason: "", detail: text() };
+            let failure = MemberFailure { from: text(), name: text(), reason: "", code: "", detail: text() };
             [
                 Self::Request { request: 1, channel: text(), from: text(), name: text(), body: body() },
                 Self::RequestCancelled { request: 1 },

@@ -1,9 +1,9 @@
 //! The machine-readable codes in JSON lines. docs/json.md explains each.
 
-use peerchannel::error::{DirectFailureReason, PublishRejectReason, StoredError};
+use peerchannel::error::PublishRejectReason;
 use peerchannel::{
-    CertificateRefusal, DirectError, DisconnectReason, GapReason, LinkLoss, MemberLoss, MemberStatus,
-    NeighborLoss, PublishError, Refusal, RequestError, TicketRefusal,
+    CertificateRefusal, DirectError, DisconnectReason, LinkLoss, MemberLoss, MemberStatus, NeighborLoss,
+    PublishError, Refusal, RequestError, TicketRefusal,
 };
 
 /// Returns the code of a member status.
@@ -96,17 +96,6 @@ pub(super) const fn member_loss_word(loss: MemberLoss) -> &'static str {
     }
 }
 
-/// Returns the `reason` code of a gap.
-pub(super) const fn gap_word(reason: GapReason) -> &'static str {
-    match reason {
-        GapReason::Gone => "gone",
-        GapReason::Filtered => "filtered",
-        GapReason::TimedOut => "timed_out",
-        GapReason::TooLarge => "too_large",
-        GapReason::TooMuch => "too_much",
-    }
-}
-
 /// Returns the `error` code of a failed publish.
 pub(crate) const fn publish_error_word(error: &PublishError) -> &'static str {
     match error {
@@ -119,25 +108,6 @@ pub(crate) const fn publish_error_word(error: &PublishError) -> &'static str {
     }
 }
 
-/// Returns the `reason` code of a failed publish.
-pub(crate) const fn publish_reason_word(error: &PublishError) -> &'static str {
-    match error {
-        PublishError::Rejected(PublishRejectReason::Busy) => "busy",
-        PublishError::Rejected(PublishRejectReason::KeyTooLong { .. }) => "key_too_long",
-        PublishError::Rejected(PublishRejectReason::TooManyHops { .. }) => "too_many_hops",
-        PublishError::Rejected(
-            PublishRejectReason::TooManyChannels(_) | PublishRejectReason::ChannelsExhausted(_),
-        ) => "too_many_channels",
-        PublishError::Rejected(PublishRejectReason::Leaving) => "leaving",
-        PublishError::OutboxFull { .. } => "outbox_full",
-        PublishError::Store(_) => "store",
-        PublishError::Forbidden(_) => "forbidden",
-        PublishError::NoKey => "no_key",
-        PublishError::Header(_) => "invalid_id",
-        error => publish_error_word(error),
-    }
-}
-
 /// Returns the `error` code of a failed direct message.
 pub(crate) const fn direct_error_word(error: &DirectError) -> &'static str {
     match error {
@@ -146,53 +116,13 @@ pub(crate) const fn direct_error_word(error: &DirectError) -> &'static str {
     }
 }
 
-/// Returns the `reason` code of a failed direct message.
-pub(crate) const fn direct_reason_word(error: &DirectError) -> &'static str {
-    match error {
-        DirectError::Failed(DirectFailureReason::UnknownMember) => "unknown_member",
-        DirectError::Failed(DirectFailureReason::Suspended) => "oneself_suspended",
-        DirectError::Failed(DirectFailureReason::MemberSuspended) => "suspended",
-        DirectError::Failed(DirectFailureReason::Banned) => "banned",
-        DirectError::Failed(DirectFailureReason::MemberLeft) => "left_mesh",
-        DirectError::Failed(DirectFailureReason::MemberFailed) => "failed",
-        DirectError::Failed(DirectFailureReason::Unreachable) => "unreachable",
-        DirectError::Failed(DirectFailureReason::Lost) => "lost",
-        DirectError::Failed(DirectFailureReason::TooLarge { .. }) => "too_large",
-        DirectError::Failed(DirectFailureReason::TooMany(_)) => "too_many",
-        DirectError::Failed(DirectFailureReason::Leaving) => "leaving",
-        DirectError::Forbidden | DirectError::RecipientForbidden => "forbidden",
-        error => direct_error_word(error),
-    }
-}
-
-/// Returns the `reason` code of a failed storage receipt.
-pub(crate) const fn stored_reason_word(error: &StoredError) -> &'static str {
-    match error {
-        StoredError::TimedOut { .. } => "timed_out",
-        StoredError::Store(_) => "store",
-        StoredError::Filtered => "filtered",
-        StoredError::Left(_) => "left",
-        _ => "other",
-    }
-}
-
-/// Returns the `reason` code of a failed request.
+/// Returns the `reason` of a failed request, which was released with spellings of its own.
 pub(crate) const fn request_reason_word(error: &RequestError) -> &'static str {
     match error {
-        RequestError::TooLarge { .. } => "too_large",
-        RequestError::Absent(_) => "absent",
         RequestError::Nobody => "no_member",
-        RequestError::Unreachable(_) => "unreachable",
-        RequestError::Unsupported => "unsupported",
-        RequestError::NotTaken => "not_served",
-        RequestError::Busy => "busy",
         RequestError::Gone(_) => "lost",
-        RequestError::TimedOut(_) => "timed_out",
-        RequestError::Unanswered => "unanswered",
         RequestError::Failed(_) => "rejected",
-        RequestError::NoQuorum { .. } => "no_quorum",
-        RequestError::Forbidden(_) => "forbidden",
-        RequestError::Left(_) => "left",
-        _ => "other",
+        RequestError::Name(_) | RequestError::Invalid(_) => "other",
+        error => error.code(),
     }
 }

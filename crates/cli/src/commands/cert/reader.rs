@@ -8,8 +8,8 @@ use std::path::Path;
 use peerchannel::X509File;
 use zeroize::Zeroizing;
 
-use crate::credential::warn_if_readable_by_others;
 use crate::failure::Failure;
+use crate::private_file::warn_if_readable_by_others;
 
 /// A reader of certificate and key files, which decrypts them if a passphrase was given.
 pub(super) struct Reader {

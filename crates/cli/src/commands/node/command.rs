@@ -5,7 +5,8 @@ mod written;
 use std::time::Duration;
 
 use peerchannel::channel::Headers;
-use peerchannel::{ChannelName, Channels, NodeId};
+use peerchannel::error::MissingRight;
+use peerchannel::{ChannelName, Channels, Mesh, NodeId};
 use serde_json::{Map, Value};
 
 use super::filter::Rule;
@@ -146,6 +147,15 @@ impl Request {
             Ok(command) => Ok(Self { reference, command }),
             Err(detail) => Err(Malformed { reference, detail }),
         }
+    }
+}
+
+/// Returns the name of a command for which this member lacks a right, and that right.
+pub(super) fn missing_right(mesh: &Mesh, command: &Command) -> Option<(&'static str, MissingRight)> {
+    match command {
+        Command::Subscribe(channels, _) => Some(("subscribe", mesh.rights().check_read(channels).err()?)),
+        Command::Serve { channel, .. } => Some(("serve", mesh.rights().check_exchange(channel).err()?)),
+        _ => None,
     }
 }
 

@@ -1,11 +1,9 @@
 //! The commands `invite`, `expel` and `expulsions` of `node --json`.
 
 use peerchannel::Mesh;
-use peerchannel::error::MissingRight;
 use peerchannel::security::Invitee;
 use serde_json::Value;
 
-use super::command::Command;
 use crate::json::{Line, PermissionLine, PermissionReply};
 use crate::output::Lines;
 
@@ -51,14 +49,5 @@ impl PermissionCommand {
                 Err(left) => error("left", &left),
             },
         }
-    }
-}
-
-/// Returns the name of a command for which this member lacks a right, and that right.
-pub(super) fn missing_right(mesh: &Mesh, command: &Command) -> Option<(&'static str, MissingRight)> {
-    match command {
-        Command::Subscribe(channels, _) => Some(("subscribe", mesh.rights().check_read(channels).err()?)),
-        Command::Serve { channel, .. } => Some(("serve", mesh.rights().check_exchange(channel).err()?)),
-        _ => None,
     }
 }

@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::command::{Copies, Publish, PublishLane};
-use crate::json::{Line, publish_error_word, publish_reason_word, stored_reason_word};
+use crate::json::{Line, publish_error_word};
 use crate::output::{Closed, Lines};
 
 /// Capacity of the publish queue. It is small because each entry may hold a maximum-size message.
@@ -55,7 +55,7 @@ async fn execute(
     let (epoch, seq, published) = match publish(&mesh.channel(&channel), message).await {
         Ok(accepted) => accepted,
         Err(error) => {
-            let (word, reason) = (publish_error_word(&error), publish_reason_word(&error));
+            let (word, reason) = (publish_error_word(&error), error.code());
             return lines.line(Line::error_because(reference, word, reason, &error).text()).await;
         }
     };
@@ -111,7 +111,7 @@ impl Receipt {
         let (epoch, seq) = (published.epoch.get(), published.sequence.get());
         let line = match published.stored_within(copies.count, copies.within).await {
             Ok(()) => Line::Stored { reference, channel, epoch, seq, copies: copies.count },
-            Err(error) => Line::error_because(reference, "stored", stored_reason_word(&error), &error),
+            Err(error) => Line::error_because(reference, "stored", error.code(), &error),
         };
         let _ = lines.line(line.text()).await;
     }

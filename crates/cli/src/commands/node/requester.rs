@@ -29,7 +29,11 @@ impl<E: Into<RequestError>> From<E> for Unanswered {
 pub(super) async fn send(mesh: Mesh, request: OutgoingRequest, reference: Option<Value>) -> String {
     let (reason, detail) = match exchange(&mesh, request, reference.clone()).await {
         Ok(line) => return line.text(),
-        Err(Unanswered::Request(error)) => (request_reason_word(&error), detail(&error)),
+        Err(Unanswered::Request(error)) => {
+            let line =
+                Line::error_because(reference, "request", request_reason_word(&error), &detail(&error));
+            return line.with_code(error.code()).text();
+        }
         Err(Unanswered::UnknownName(name, waited)) => {
             ("unknown_member", format!("no member called {name:?} appeared within {}", duration_text(waited)))
         }
@@ -112,6 +116,7 @@ fn replies_line(reference: Option<Value>, outcome: &Replies, members: &[MemberIn
         from: from.to_string(),
         name: name_of(*from, members),
         reason: request_reason_word(error),
+        code: error.code(),
         detail: detail(error),
     };
     RequestLine::Replies {

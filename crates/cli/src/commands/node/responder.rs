@@ -199,7 +199,9 @@ async fn respond(
         (Ok(()), None) => return Ok(()),
         (Ok(()), Some(reference)) => Line::Ok { reference, cmd },
         (Err(error @ ReplyError::TooLarge { .. }), reference) => Line::error(reference, "too_large", &error),
-        (Err(error), reference) => Line::error_because(reference, cmd, "lost", &error),
+        (Err(error), reference) => {
+            Line::error_because(reference, cmd, "lost", &error).with_code(error.code())
+        }
     };
     lines.line(line.text()).await
 }

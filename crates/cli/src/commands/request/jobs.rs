@@ -139,32 +139,17 @@ impl Report {
         let worker = answer.worker.map(|worker| worker.to_string());
         let event = match &answer.result {
             Ok(reply) => JsonLine::JobDone { line, worker, body: Body::new(reply) },
-            Err(NoReply { error, detail }) => {
-                let (reason, may_have_arrived) = (reason_word(error), error.may_have_arrived());
-                JsonLine::JobFailed { line, worker, reason, detail, may_have_arrived }
-            }
+            Err(NoReply { error, detail }) => JsonLine::JobFailed {
+                line,
+                worker,
+                reason: error.code(),
+                detail,
+                may_have_arrived: error.may_have_arrived(),
+            },
         };
         let mut bytes = serde_json::to_vec(&event).expect("a line has only string keys");
         bytes.push(b'\n');
         bytes
-    }
-}
-
-const fn reason_word(error: &RequestError) -> &'static str {
-    match error {
-        RequestError::TooLarge { .. } => "too_large",
-        RequestError::Nobody => "nobody",
-        RequestError::NotTaken => "not_served",
-        RequestError::Absent(_) => "absent",
-        RequestError::Unreachable(_) => "unreachable",
-        RequestError::Unsupported => "unsupported",
-        RequestError::Busy => "busy",
-        RequestError::Gone(_) => "gone",
-        RequestError::TimedOut(_) => "timed_out",
-        RequestError::Unanswered => "unanswered",
-        RequestError::Failed(_) => "failed",
-        RequestError::Forbidden(_) => "forbidden",
-        _ => "other",
     }
 }
 

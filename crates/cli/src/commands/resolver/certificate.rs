@@ -12,8 +12,8 @@ use peerchannel_resolver_service::Server;
 use tokio::time::sleep;
 
 use crate::args::ServeArgs;
-use crate::credential::warn_if_readable_by_others;
 use crate::failure::{Failure, with_causes};
+use crate::private_file::warn_if_readable_by_others;
 
 /// Interval at which the directory checks its certificate and key files for changes. Members check their own
 /// certificate files at the same interval.

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use peerchannel_resolver_service::PostgresStore;
 
 use crate::args::ServeArgs;
-use crate::credential;
 use crate::failure::{Failure, with_causes};
 use crate::output::tell;
+use crate::private_file;
 
 /// The default key file of a directory that stores its registrations in a database. (A directory with a file
 /// store keeps its key beside that file instead.)
@@ -47,7 +47,7 @@ pub(super) fn named(args: &ServeArgs) -> Result<Option<PostgresStore>, Failure> 
     let usage = |error| Failure::usage(format!("--store: {}", with_causes(&error)));
     let mut store = PostgresStore::new(&args.store).map_err(usage)?;
     if let Some(path) = &args.store_password_file {
-        store = store.password(&credential::read("--store-password-file", path)?);
+        store = store.password(&private_file::read("--store-password-file", path)?);
     }
     if let Some(path) = &args.store_ca {
         let unusable = |error| Failure::runtime(format!("--store-ca: {}", with_causes(&error)));

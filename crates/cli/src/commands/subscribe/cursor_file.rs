@@ -1,8 +1,10 @@
 //! Exclusive access to a cursor file, and its atomic replacement.
 
-use std::fs::{self, File, TryLockError};
-use std::io::{self, Write as _};
+use std::fs::{File, TryLockError};
+use std::io::{self};
 use std::path::{Path, PathBuf};
+
+use peerchannel::security::AtomicFile;
 
 /// A cursor file that this process has locked. The lock is held on a separate file beside it, because each
 /// save replaces the cursor file itself.
@@ -31,11 +33,7 @@ impl CursorFile {
 
     /// Replaces the file's content atomically: a crash leaves the old content.
     pub(super) fn replace(&mut self, text: &str) -> io::Result<()> {
-        let new = with_suffix(&self.path, ".new");
-        let mut written = File::create(&new)?;
-        written.write_all(text.as_bytes())?;
-        written.sync_all()?;
-        fs::rename(&new, &self.path)
+        AtomicFile::locked(&self.path).readable_by_all().replace(text.as_bytes())
     }
 }
 

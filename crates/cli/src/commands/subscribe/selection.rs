@@ -16,6 +16,7 @@ use peerchannel::{
     Subscription,
 };
 
+use crate::args::selected_pattern;
 use crate::failure::Failure;
 use crate::losses::is_unanswered;
 use crate::session;
@@ -55,8 +56,7 @@ impl Selection {
     /// that both match. Those channels then get more history: each selection starts with its last N messages,
     /// and a narrow selection shares them among fewer channels.
     pub(super) fn list(channels: &[String], patterns: &[ChannelPattern]) -> Result<Vec<Self>, Failure> {
-        let mut selections: Vec<Self> =
-            patterns.iter().map(session::selected_pattern).map(Self::Pattern).collect();
+        let mut selections: Vec<Self> = patterns.iter().map(selected_pattern).map(Self::Pattern).collect();
         for name in channels.iter().filter(|name| *name != "*") {
             selections.push(Self::Channel(session::selected_channel(name)?));
         }

@@ -1,23 +1,18 @@
 //! The HTTP server of the page: built-in files, which `cargo xtask js embed` writes, and those of `--page-dir`.
 
-use std::convert::Infallible;
 use std::path::{Component, Path};
 use std::sync::Arc;
 
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
 use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use peerchannel::Bytes;
 use peerchannel::options::{HttpConnection, WebSocketOptions};
 use percent_encoding::percent_decode_str;
 
 use super::folder::Folder;
-
-type Response = hyper::Response<Full<Bytes>>;
+use crate::http::{Response, serve_once};
 
 macro_rules! built_in {
     ($($name:literal),*) => { &[$(($name, include_bytes!(concat!("../../../web/", $name, ".gz")))),*] };
@@ -51,16 +46,8 @@ impl Site {
     }
 
     async fn serve(self: Arc<Self>, connection: Box<dyn HttpConnection>) {
-        let service = service_fn(|request| {
-            let site = self.clone();
-            async move { Ok::<_, Infallible>(site.respond(&request).await) }
-        });
-        // A reverse proxy must not reuse the connection for a WebSocket.
-        let served =
-            http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(connection), service);
-        if let Err(error) = served.await {
-            tracing::debug!(%error, "an HTTP request failed");
-        }
+        let site = &self;
+        serve_once(connection, |request| async move { site.respond(&request).await }).await;
     }
 
     async fn respond(&self, request: &Request<Incoming>) -> Response {
@@ -74,7 +61,10 @@ impl Site {
             return file(&name, contents);
         }
         // A reverse proxy may leave its prefix on the path.
-        let last = name.rsplit('/').next().filter(|_| self.folder.is_none()).unwrap_or(&name);
+        let last = match name.rsplit_once('/') {
+            Some((_, last)) if self.folder.is_none() => last,
+            _ => &name,
+        };
         let Some((name, gzipped)) = BUILT_IN.iter().find(|(built_in, _)| *built_in == last) else {
             return refusal(StatusCode::NOT_FOUND);
         };
