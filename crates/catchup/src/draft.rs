@@ -105,11 +105,13 @@ impl Draft {
             let blind_ms = holders.map(|offer| self.blind[offer.source]).min().unwrap_or_default();
             is_doubted = blind_ms > 0 && placement::may_predate(stream, read, offers, blind_ms);
             if is_doubted && !self.is_doubted {
-                (self.doubt_ms, self.outlook) = (blind_ms, Outlook::Lost);
+                self.doubt_ms = blind_ms;
+                self.outlook = Outlook::Lost;
             }
         }
         if is_doubted {
-            (self.is_doubted, self.advance) = (true, None);
+            self.is_doubted = true;
+            self.advance = None;
         }
         is_doubted
     }

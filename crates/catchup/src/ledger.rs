@@ -314,7 +314,9 @@ impl Ledger {
 
     fn lose(&mut self, store: NonZeroU64) {
         self.owed.clear();
-        self.streams.values_mut().for_each(|ends| ends.stores.retain(|(other, _)| *other != store));
+        for ends in self.streams.values_mut() {
+            ends.stores.retain(|(other, _)| *other != store);
+        }
         if self.saved.remove(&store).is_some() && self.horizon_ms > 0 {
             self.saved.insert(LOST, (Watermark::new(LOST, 0, 0), self.horizon_ms));
         }
@@ -335,7 +337,8 @@ impl Ledger {
     pub(crate) fn coverage(&self) -> Coverage {
         let mut coverage = Coverage::default();
         coverage.archives = self.saved.values().copied().collect();
-        (coverage.horizon_ms, coverage.history_ms) = (self.horizon_ms, self.history_ms);
+        coverage.horizon_ms = self.horizon_ms;
+        coverage.history_ms = self.history_ms;
         coverage
     }
 

@@ -180,7 +180,8 @@ pub(crate) fn choose_leader(
             offer.held.ranges().map(|(first, last)| (last.get() + 1).saturating_sub(first.max(start).get()));
         let (messages, newest, oldest) = &mut choices[offer.source];
         *messages = chosen.fold(*messages, u64::saturating_add);
-        (*newest, *oldest) = (offer.last_ms.max(*newest), start_ms.min(*oldest));
+        *newest = offer.last_ms.max(*newest);
+        *oldest = start_ms.min(*oldest);
     }
     // Of two full selections, the one that starts later contains more of the newest messages.
     let full = choices.into_iter().enumerate().filter(|(_, (messages, ..))| *messages >= u64::from(count));

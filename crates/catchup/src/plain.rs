@@ -48,8 +48,8 @@ impl Plain {
         survey: &Survey,
         live: &Live<'_>,
     ) -> Option<(Sequence, Option<u64>)> {
-        let (known, is_new) =
-            (position.max(live.cut.get(stream).copied()), stream.epoch.get() >= self.floor_ms);
+        let known = position.max(live.cut.get(stream).copied());
+        let is_new = stream.epoch.get() >= self.floor_ms;
         if offers.iter().any(|offer| offer.growth.is_none()) {
             let start = known.or(is_new.then_some(Sequence::ZERO)).or_else(|| begin(offers, None, 0))?;
             return Some((start, Some(self.floor_ms)));

@@ -290,7 +290,8 @@ impl Planner {
             offers.iter().map(Offer::end).max()?.get().checked_sub(live_after(stream, cut, arrivals)?.get())
         });
         let live = u32::try_from(live.fold(0, u64::saturating_add)).unwrap_or(u32::MAX);
-        (self.window, self.is_widened) = (Some(Window::Last(count.saturating_add(live))), live > 0);
+        self.window = Some(Window::Last(count.saturating_add(live)));
+        self.is_widened = live > 0;
         self.is_widened
     }
 
@@ -308,7 +309,8 @@ impl Planner {
             None => (None, u64::MAX),
         };
         for (stream, offers) in streams {
-            let (known, live_after) = (cut.get(&stream).copied(), live_after(&stream, cut, arrivals));
+            let known = cut.get(&stream).copied();
+            let live_after = live_after(&stream, cut, arrivals);
             let listed = offers.iter().map(Offer::end).max().unwrap_or_default();
             let end = known.into_iter().chain(self.positions.end(&stream)).fold(listed, Sequence::max);
             let read = match self.position(&stream) {
@@ -352,13 +354,15 @@ impl Planner {
         }
         let cursor = self.positions.cursor_mut();
         cursor.since_ms = cursor.since_ms.min(since_ms.saturating_add(CLOCKS_DIFFER_MS));
-        let (mut additions, names_all) = (CursorAdditions::default(), is_first && parts.len() <= NAMED_MAX);
+        let mut additions = CursorAdditions::default();
+        let names_all = is_first && parts.len() <= NAMED_MAX;
         for part in &parts {
             if part.end > part.proven {
                 self.positions.distrust(&part.stream);
             }
             self.prove(&part.stream, part.proven);
-            let (stream, is_known) = (&part.stream, self.position(&part.stream).is_some());
+            let stream = &part.stream;
+            let is_known = self.position(&part.stream).is_some();
             // If an archive is ahead of the core, live delivery is about to repeat those messages.
             let is_ahead = cut.get(stream).is_some_and(|known| part.read > *known);
             let is_named = !is_known && (names_all || is_ahead || !self.implies(part, cut));
@@ -419,7 +423,8 @@ impl Planner {
     /// Drafts a plan for the messages that a running subscription has missed.
     pub(crate) fn missed(&self, survey: &mut Survey, live: &Live<'_>) -> Draft {
         let mut draft = Draft::of(survey, &self.ledger, self.unread_since_ms());
-        let (mut streams, holes) = (std::mem::take(&mut survey.streams), &live.standing.holes);
+        let mut streams = std::mem::take(&mut survey.streams);
+        let holes = &live.standing.holes;
         streams.retain(|stream, _| live.silent != Some(stream.origin) || holes.contains_key(stream));
         for stream in holes.keys().chain(self.unfinished().map(|(stream, ..)| stream)) {
             streams.entry(stream.clone()).or_default();

@@ -50,7 +50,8 @@ impl Staleness {
     pub(crate) fn note_holes(&mut self, survey: &Survey) -> bool {
         let mut is_filled = false;
         for (stream, offer, _) in scanned(survey) {
-            let (key, holes) = ((survey.sources[offer.source].0, stream.clone()), holes_of(offer));
+            let key = (survey.sources[offer.source].0, stream.clone());
+            let holes = holes_of(offer);
             if let Some(known) = self.holes.remove(&key) {
                 is_filled |= known.without(&holes).last().is_some_and(|last| last > offer.expired);
             }

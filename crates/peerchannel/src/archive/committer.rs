@@ -69,8 +69,10 @@ impl Committer {
             if !std::mem::take(&mut self.has_more_to_evict) {
                 let _ = timeout_at(tick, self.writer.requested()).await;
             }
-            let (group, now) = (self.writer.begin_commit(), Instant::now());
-            let (is_last, is_tick) = (group.is_last, now >= tick || group.is_last);
+            let group = self.writer.begin_commit();
+            let now = Instant::now();
+            let is_last = group.is_last;
+            let is_tick = now >= tick || group.is_last;
             let commit = match &self.failure {
                 Some(error) if !is_tick => Err(error.clone()),
                 _ => self.commit(&group).await,
@@ -93,8 +95,10 @@ impl Committer {
     }
 
     async fn commit(&mut self, group: &Group) -> Commit {
-        let (changes, has_failed, now, began) =
-            (group.changes.clone(), self.failure.is_some(), self.now(), Instant::now());
+        let changes = group.changes.clone();
+        let has_failed = self.failure.is_some();
+        let now = self.now();
+        let began = Instant::now();
         let commit = move |store: &Store| {
             if has_failed {
                 store.reopen()?;
@@ -115,7 +119,10 @@ impl Committer {
         let now = self.now();
         let result = self.writer.read(move |store| store.maintain(now)).await;
         let was_unmaintained = std::mem::replace(&mut self.is_unmaintained, result.is_err());
-        if let Some(error) = result.as_ref().err().filter(|_| !was_unmaintained && self.failure.is_none()) {
+        if let Err(error) = &result
+            && !was_unmaintained
+            && self.failure.is_none()
+        {
             tracing::error!(%error, "the message store cannot erase, compact or repair its files");
             self.monitor.note_maintenance_failure();
         }

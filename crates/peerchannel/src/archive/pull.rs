@@ -17,15 +17,18 @@ use crate::host::Host;
 
 /// Fetches messages from members' memory after downtime or a store failure, and at a publisher's request.
 pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
-    let (mut peers, mut missed) = (host.watches().peers(), demands.missed());
-    let (mut plan, mut tasks) = (PullPlan::default(), JoinSet::new());
+    let mut peers = host.watches().peers();
+    let mut missed = demands.missed();
+    let mut plan = PullPlan::default();
+    let mut tasks = JoinSet::new();
     while host.can_replay().await.is_ok() {
         let waiting: Vec<_> = std::iter::from_fn(|| demands.take_pull()).take(plan.room()).collect();
         let sweep =
             plan.start_sweep(Instant::now(), &host.members().neighbors()).map(|pull| (pull, Vec::new()));
         let start = |(publisher, offered)| Some((plan.start_publisher(publisher)?, offered));
         for (pull, offered) in waiting.into_iter().filter_map(start).chain(sweep) {
-            let (host, writer) = (host.clone(), writer.clone());
+            let host = host.clone();
+            let writer = writer.clone();
             let task = async move {
                 let is_complete = fetch(&host, &writer, pull, offered).await.is_some();
                 sleep(if is_complete { ROUND_INTERVAL_MIN } else { RETRY }).await;

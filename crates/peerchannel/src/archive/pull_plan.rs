@@ -38,7 +38,8 @@ pub(super) struct PullPlan {
 impl PullPlan {
     /// Starts reading every neighbor's memory again, because the store has missed messages.
     pub(super) fn on_missed(&mut self) {
-        (self.attempts, self.sweep_until) = (HashMap::new(), None);
+        self.attempts = HashMap::new();
+        self.sweep_until = None;
     }
 
     /// Starts the next fetch of missed messages from a member's memory, or returns `None` if none is due.

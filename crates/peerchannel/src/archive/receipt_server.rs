@@ -19,7 +19,8 @@ pub(super) async fn serve_receipts(
 ) -> Result<(), SessionError> {
     // Subscribe before the first read, so that no commit is missed.
     let mut commits = writer.commits();
-    let (member, mut watched) = (frames.stream().member(), writer.watchlist());
+    let member = frames.stream().member();
+    let mut watched = writer.watchlist();
     // Origins other than the member itself that it has asked to watch since the last pull.
     let mut offered = Vec::new();
     // `archived` announces that streams of other origins may be watched.
@@ -27,7 +28,9 @@ pub(super) async fn serve_receipts(
     let mut replies = vec![ReplayReply::End(greeting)];
     loop {
         let mut encoded = Vec::new();
-        replies.into_iter().for_each(|reply| reply.encode_into(&mut encoded));
+        for reply in replies {
+            reply.encode_into(&mut encoded);
+        }
         write_frames(frames.stream(), &encoded).await?;
         replies = tokio::select! {
             request = frames.request(Duration::MAX) => match request? {

@@ -160,7 +160,9 @@ impl Receipts {
         wanted: usize,
         stored: &mut usize,
     ) -> Result<(), StoredError> {
-        if let Some(receipt) = accepted.synced.as_ref().filter(|_| keeps(host, &accepted.published.stream)) {
+        if let Some(receipt) = accepted.synced.as_ref()
+            && keeps(host, &accepted.published.stream)
+        {
             match receipt.synced().await {
                 Ok(()) => *stored = 1,
                 Err(PublishError::Store(error))
@@ -175,12 +177,13 @@ impl Receipts {
             return Ok(());
         }
         // The outbox entry stays until the local archive has the message, so the two count as one copy.
-        let own = host.archive().filter(|_| *stored == 1).map(|store| store.id());
+        let own = if *stored == 1 { host.archive().map(|store| store.id()) } else { None };
         let sent = accepted.sent().await?;
         if sent.position == Sequence::ZERO {
             return Err(StoredError::Filtered);
         }
-        let (mut reported, mut readiness) = (self.reported.subscribe(), None);
+        let mut reported = self.reported.subscribe();
+        let mut readiness = None;
         loop {
             let Published { stream, sequence } = host.sender().locate(&sent)?;
             let synced = |watched: &Watched| {
@@ -205,8 +208,10 @@ impl Receipts {
     /// Returns which archive has stored a batch. If this node archives the channel, only its own archive
     /// counts.
     pub(crate) fn custody(&self, host: &Host, archives: &Archives, range: &StreamRange) -> Custody {
-        let (stream, first, last) = (range.stream(), range.first(), range.last());
-        let own = host.archive().filter(|_| keeps(host, stream)).map(|store| store.id());
+        let stream = range.stream();
+        let first = range.first();
+        let last = range.last();
+        let own = if keeps(host, stream) { host.archive().map(|store| store.id()) } else { None };
         let channels = Channels::One(stream.channel.clone());
         if own.is_none()
             && archives.live(&channels).next().is_none()
@@ -244,7 +249,8 @@ impl Receipts {
     /// Returns the node id and epoch of each live archive that may store a stream for which receipts were
     /// requested.
     fn relevant(&self, host: &Host) -> Vec<(NodeId, Epoch)> {
-        let (archives, state) = (host.members().archives(), self.lock());
+        let archives = host.members().archives();
+        let state = self.lock();
         let is_relevant = |archive: &&Archive| {
             state.order.iter().any(|stream| archive.may_store(&Channels::One(stream.channel.clone())))
         };
@@ -287,7 +293,8 @@ impl Receipts {
 
     /// Maintains a session with each archive while any caller waits for a receipt.
     pub(crate) async fn collect(self: Arc<Self>, host: Arc<Host>, own: Option<Arc<Writer>>) {
-        let (mut wanted, mut peers) = (self.wanted.subscribe(), host.watches().peers());
+        let mut wanted = self.wanted.subscribe();
+        let mut peers = host.watches().peers();
         loop {
             // Not `wait_for`, which would lock the state while holding the watch channel's lock.
             while self.lock().order.is_empty() {
@@ -305,9 +312,9 @@ impl Receipts {
             };
             while !is_over(self.lock()) {
                 let archives = self.relevant(&host);
-                sessions
-                    .extract_if(|archive, _| !archives.contains(archive))
-                    .for_each(|(_, task)| task.abort());
+                for (_, task) in sessions.extract_if(|archive, _| !archives.contains(archive)) {
+                    task.abort();
+                }
                 self.lock().failures.retain(|failed, _| archives.iter().any(|(node, _)| node == failed));
                 while tasks.try_join_next().is_some() {}
                 for archive in archives {
@@ -329,12 +336,17 @@ impl Receipts {
     /// Records receipts from this node's own archive by observing its commits. `follow` does the same for a
     /// remote archive.
     async fn follow_own(self: Arc<Self>, node: NodeId, writer: Arc<Writer>) {
-        let (mut commits, mut wanted, mut named) = (writer.commits(), self.wanted.subscribe(), 0);
-        let (store, mut watched) = (writer.store().id(), writer.watchlist());
+        let mut commits = writer.commits();
+        let mut wanted = self.wanted.subscribe();
+        let mut named = 0;
+        let store = writer.store().id();
+        let mut watched = writer.watchlist();
         loop {
             let new: Vec<StreamId> = self.lock().order.iter().skip(named).cloned().collect();
             if !new.is_empty() {
-                new.iter().for_each(|stream| watched.insert(stream));
+                for stream in new.iter() {
+                    watched.insert(stream);
+                }
                 let look_up = writer.read(move |store| {
                     new.iter().map(|stream| store.stream(stream)).collect::<Result<Vec<_>, _>>()
                 });
@@ -348,7 +360,7 @@ impl Receipts {
                 _ = wanted.changed() => {}
                 commit = commits.recv() => match commit {
                     Ok(Ok(changed)) if !changed.is_empty() => {
-                        changed.iter().for_each(|listed| self.note_synced(node, store, listed));
+                        for listed in changed.iter() { self.note_synced(node, store, listed); }
                         self.reported.send_replace(());
                     }
                     Err(RecvError::Lagged(_)) => named = 0,
@@ -423,8 +435,11 @@ impl Receipts {
         if held.synced.ranges().count() > RANGES_MAX {
             held.synced = SequenceSet::default();
         }
-        listed.certain().ranges().for_each(|(first, last)| held.synced.insert(first, last));
-        (held.expired, held.member) = (listed.expired, Some(archive));
+        for (first, last) in listed.certain().ranges() {
+            held.synced.insert(first, last);
+        }
+        held.expired = listed.expired;
+        held.member = Some(archive);
         if watched.first_missing(store).is_none() {
             state.failures.remove(&archive);
         }
@@ -433,8 +448,11 @@ impl Receipts {
     /// Asks an archive to report on each stream for which receipts are requested. If an awaited message does
     /// not reach the archive in time, also asks the archive to fetch it. Runs until the session fails.
     async fn request(&self, mut writer: impl AsyncWrite + Unpin, session: Session) -> SessionError {
-        let (mut wanted, mut named) = (self.wanted.subscribe(), 0);
-        let (mut missing, mut backoff, mut due) = (HashMap::new(), BACKOFF_MIN, Instant::now());
+        let mut wanted = self.wanted.subscribe();
+        let mut named = 0;
+        let mut missing = HashMap::new();
+        let mut backoff = BACKOFF_MIN;
+        let mut due = Instant::now();
         loop {
             let mut requests = self.watch_new(session, &mut named);
             if Instant::now() >= due {
@@ -466,7 +484,8 @@ impl Receipts {
     ///
     /// `named` counts the streams that earlier calls have handled, and this call updates it.
     fn watch_new(&self, session: Session, named: &mut usize) -> Vec<ReplayRequest> {
-        let (mut requests, mut is_unsupported) = (Vec::new(), false);
+        let mut requests = Vec::new();
+        let mut is_unsupported = false;
         {
             let State { order, streams, .. } = &mut *self.lock();
             for stream in order.iter().skip(std::mem::replace(named, order.len())) {

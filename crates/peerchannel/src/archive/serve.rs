@@ -119,9 +119,12 @@ impl Server {
         let _turn = timeout(SESSION_TIMEOUT, self.answers.acquire()).await?;
         loop {
             let permit = self.pages.acquire().await;
-            let (page, mut encoded) = (answer.page().await?, Vec::new());
+            let page = answer.page().await?;
+            let mut encoded = Vec::new();
             let is_last = matches!(page.last(), Some(ReplayReply::End(_)));
-            permitted(page, &reader, stream.member()).for_each(|frame| frame.encode_into(&mut encoded));
+            for frame in permitted(page, &reader, stream.member()) {
+                frame.encode_into(&mut encoded);
+            }
             let _permit = (encoded.len() > SMALL_PAGE).then_some(permit);
             if encoded.is_empty() {
                 // Send an empty frame as a keepalive during a long search.

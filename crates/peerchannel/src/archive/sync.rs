@@ -73,19 +73,21 @@ pub(super) async fn from_archives(
     demands: Arc<Demands>,
     monitor: Arc<Monitor>,
 ) {
-    let (mut peers, mut missed) = (host.watches().peers(), demands.missed());
+    let mut peers = host.watches().peers();
+    let mut missed = demands.missed();
     let peer = |archive: &Archive| archive.store().map_or(Peer::Node(archive.node()), Peer::Store);
     let mut plan = SyncPlan::new(writer.store().health().messages);
     while host.settled().await.is_ok() {
-        let (archives, mut failed) = (host.members().archives(), false);
+        let archives = host.members().archives();
+        let mut failed = false;
         plan.on_damage_count(writer.store().health().damage_count);
         monitor.note_copying();
         let live: Vec<_> = archives.live(&Channels::All).map(peer).collect();
         plan.retain(&live, &archives.absent(&Channels::All).map(peer).collect::<Vec<_>>());
         for (index, archive) in archives.live(&Channels::All).enumerate() {
             let source = Source::archive(Some(archive.node()));
-            let (fetch, rules) =
-                (Fetch { host: &host, writer: &writer, source }, writer.store().rules().channels());
+            let fetch = Fetch { host: &host, writer: &writer, source };
+            let rules = writer.store().rules().channels();
             for channels in rules.filter(|channels| index < FEW_ARCHIVES || archive.may_store(channels)) {
                 if fetch.limited(fetch.follow(&mut plan, &(peer(archive), channels.clone()))).await.is_none()
                 {
@@ -134,8 +136,8 @@ impl Fetch<'_> {
         loop {
             match step {
                 Step::Messages(scan) => {
-                    let (scan_query, listing) =
-                        (scan.query.clone(), ReplayRequest::Scan(Tier::Archive, scan));
+                    let scan_query = scan.query.clone();
+                    let listing = ReplayRequest::Scan(Tier::Archive, scan);
                     let ListingEnd { page, end, has_missed, mut doubts } =
                         self.messages(&scan_query, listing, |page| plan.inherits_loss(page)).await?;
                     if has_missed {
@@ -234,8 +236,12 @@ impl Fetch<'_> {
         listing: ReplayRequest,
     ) -> Result<(Vec<StreamRange>, u64, Option<ListingEnd>), SessionError> {
         let mut reading = Reading::open(self.host, self.source, listing).await?;
-        let (mut missing, mut newest_ms, mut page, mut end) = (Vec::new(), 0, None, None);
-        let (mut doubts, mut has_missed) = (Vec::new(), false);
+        let mut missing = Vec::new();
+        let mut newest_ms = 0;
+        let mut page = None;
+        let mut end = None;
+        let mut doubts = Vec::new();
+        let mut has_missed = false;
         while end.is_none() && missing.len() < MISSING_MAX {
             let mut offered = Vec::new();
             while end.is_none() && offered.len() < COMPARED_AT_ONCE {
@@ -258,7 +264,9 @@ impl Fetch<'_> {
             }
             let compare =
                 self.writer.read(move |store| {
-                    let (mut ranges, mut doubts, mut has_missed) = (Vec::new(), Vec::new(), false);
+                    let mut ranges = Vec::new();
+                    let mut doubts = Vec::new();
+                    let mut has_missed = false;
                     for (listed, filtering) in offered {
                         let mut own = store.stream(&listed.stream)?;
                         has_missed |= is_missed(&listed, &own);
@@ -283,7 +291,9 @@ impl Fetch<'_> {
 
     async fn copy(&self, mut reading: Reading, query: &ReplayQuery, kind: Kind) -> Result<(), SessionError> {
         let is_archive = self.source.tier == Tier::Archive;
-        let (mut verifier, mut unsynced, mut receipts) = (Verifier::default(), 0, Vec::new());
+        let mut verifier = Verifier::default();
+        let mut unsynced = 0;
+        let mut receipts = Vec::new();
         loop {
             let frame = reading.next().await?;
             let is_last = matches!(frame, ReplayReply::End(_));
@@ -294,7 +304,9 @@ impl Fetch<'_> {
                     let checked = verifier.check(self.host, self.source, &logged)?;
                     receipts.extend(permitted(logged, &checked).map(|logged| {
                         self.writer.submit(|changes| {
-                            checked.publisher.into_iter().for_each(|publisher| changes.describe(publisher));
+                            if let Some(publisher) = checked.publisher {
+                                changes.describe(publisher);
+                            }
                             match kind {
                                 Kind::Messages { live_from_ms: Some(ms) }
                                     if logged.batch.published_ms() >= ms =>
@@ -370,7 +382,9 @@ fn permitted(logged: LoggedBatch, checked: &Checked) -> Option<LoggedBatch> {
         .filter(|(_, verdict)| !verdict.propagates())
         .map(|((at, _), _)| at)
         .collect();
-    let batch =
-        logged.batch.withhold(|sequence| barred.contains(&sequence)).filter(|_| !checked.uncertified)?;
+    if checked.uncertified {
+        return None;
+    }
+    let batch = logged.batch.withhold(|sequence| barred.contains(&sequence))?;
     Some(LoggedBatch { batch: Arc::new(batch), ..logged })
 }

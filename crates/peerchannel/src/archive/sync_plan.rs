@@ -120,8 +120,8 @@ impl SyncPlan {
             end.store == Some(*store) && end.revision >= *revision && page.is_none_or(|page| page.is_resumed)
         };
         let has_missed = copied.revision.take_if(|known| !is_same(known)).is_some() && page.is_none();
-        (copied.watermark, copied.pending) =
-            (page.map(|page| page.watermark), end.store.map(|store| (store, end.revision)));
+        copied.watermark = page.map(|page| page.watermark);
+        copied.pending = end.store.map(|store| (store, end.revision));
         if has_missed || page.is_some_and(|page| page.more_since_ms.is_some()) {
             return self.begin(share);
         }
@@ -215,11 +215,9 @@ pub(super) enum Filtering {
 pub(super) fn lacking(offered: &Listed, own: &Listed, filtering: Filtering) -> SequenceSet {
     let mut lacking = offered.held.without(&own.held);
     if filtering == Filtering::PassesAll {
-        offered
-            .certain()
-            .without(&own.certain())
-            .ranges()
-            .for_each(|(first, last)| lacking.insert(first, last));
+        for (first, last) in offered.certain().without(&own.certain()).ranges() {
+            lacking.insert(first, last);
+        }
     }
     lacking.remove(Sequence::ZERO, own.expired);
     lacking

@@ -165,7 +165,8 @@ impl Writer {
         if state.waiting.bytes + state.writing.bytes > QUEUE_BYTES_MAX {
             return self.demands.note_missed();
         }
-        let (was_behind, streams) = (state.is_behind(), state.waiting.positions.len());
+        let was_behind = state.is_behind();
+        let streams = state.waiting.positions.len();
         let before = logged.batch.first().previous();
         let position = state.waiting.positions.entry(logged.stream.clone()).or_insert(before);
         *position = before.min(*position);
@@ -182,7 +183,9 @@ impl Writer {
             }
             Recency::Late => state.changes.append(logged),
         }
-        publisher.into_iter().for_each(|publisher| state.changes.describe(publisher));
+        if let Some(publisher) = publisher {
+            state.changes.describe(publisher);
+        }
     }
 
     /// Returns the streams that have batches waiting to be written to the store. Each value is the sequence
@@ -191,9 +194,12 @@ impl Writer {
     /// The map is empty unless the write queue is so long that publishers must be slowed down.
     pub(crate) fn behind(&self) -> HashMap<StreamId, Sequence> {
         let state = self.lock();
+        if !state.is_behind() {
+            return HashMap::new();
+        }
         // Positions in `writing` are earlier, so they come last and overwrite those in `waiting`.
         let positions = state.waiting.positions.iter().chain(&state.writing.positions);
-        positions.take_while(|_| state.is_behind()).map(|(stream, at)| (stream.clone(), *at)).collect()
+        positions.map(|(stream, at)| (stream.clone(), *at)).collect()
     }
 
     /// Runs a store operation without blocking the async executor.

@@ -89,7 +89,9 @@ impl CertificateFiles {
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
     ) -> Self {
-        let (authorities, certificate, key) = (authorities.into(), certificate.into(), key.into());
+        let authorities = authorities.into();
+        let certificate = certificate.into();
+        let key = key.into();
         Self {
             authorities,
             certificate,
@@ -196,8 +198,11 @@ impl CertificateFiles {
         passphrase: Result<Option<Secret>, CertificateFileError>,
     ) -> Contents {
         let holder = passphrase.and_then(|passphrase| self.read_holder(passphrase.as_ref()));
-        let holder = holder.inspect(|holder| store.set_holder(holder));
-        let (mut crls, mut errors) = (Vec::new(), Vec::new());
+        if let Ok(holder) = &holder {
+            store.set_holder(holder);
+        }
+        let mut crls = Vec::new();
+        let mut errors = Vec::new();
         for path in &self.revocations {
             match bytes_of(path).and_then(|bytes| Revocations::read(&bytes).map_err(unusable(path))) {
                 Ok(content) => crls.push((path.as_path(), content)),
@@ -215,7 +220,7 @@ impl CertificateFiles {
         passphrase: Option<&Secret>,
     ) -> Result<HistoryTrust, CertificateFileError> {
         let mut history = HistoryTrust::default();
-        let crls = self.revocations.iter().filter(|_| !self.history.is_empty());
+        let crls = if self.history.is_empty() { [].iter() } else { self.revocations.iter() };
         let crls: Vec<_> = crls
             .map(|path| Revocations::read(&bytes_of(path)?).map_err(unusable(path)))
             .collect::<Result<_, _>>()?;
@@ -329,7 +334,8 @@ pub(crate) struct Reloader {
 
 impl Loaded {
     pub(super) fn of_member(credential: &MemberCredential) -> Result<Self, CertificateError> {
-        let (holder, authorities) = (credential.holder(), credential.authorities()?);
+        let holder = credential.holder();
+        let authorities = credential.authorities()?;
         Ok(Self { holder, history: HistoryTrust::default(), authorities, foreign: Vec::new(), watched: None })
     }
 
@@ -343,7 +349,8 @@ impl Loaded {
         let own = self.holder.delegate(&delegate.mesh, &delegate.node, delegate.epoch)?;
         report_foreign_crls(&registry, self.foreign);
         let certification = Certification::new(own, self.authorities);
-        let (changes, delegate) = (watch::Sender::new(0), Mutex::new((delegate, self.holder)));
+        let changes = watch::Sender::new(0);
+        let delegate = Mutex::new((delegate, self.holder));
         Ok(Arc::new(Reloader { watched: self.watched, delegate, certification, registry, changes }))
     }
 }
@@ -364,7 +371,8 @@ impl Reloader {
         let mut unread: Vec<PathBuf> = Vec::new();
         loop {
             sleep_until(ticks.every(POLL_INTERVAL).after(Instant::now())).await;
-            let (files, retried) = (watched.files.clone(), unread.clone());
+            let files = watched.files.clone();
+            let retried = unread.clone();
             let poll = move || (files.stamps(), retried.iter().any(|path| bytes_of(path).is_ok()));
             let Ok((stamps, recovered)) = blocking(poll).await else { continue };
             let seen = std::mem::replace(&mut *watched.lock_stamps(), stamps.clone());
@@ -393,7 +401,8 @@ impl Reloader {
     /// Reloads the certificate files, and returns the first error in each file.
     async fn reload_all(self: &Arc<Self>) -> Vec<CertificateFileError> {
         let Some(watched) = &self.watched else { return Vec::new() };
-        let (reloader, path) = (self.clone(), watched.files.certificate.clone());
+        let reloader = self.clone();
+        let path = watched.files.certificate.clone();
         let errors = blocking(move || reloader.reload_blocking()).await;
         let mut errors =
             errors.unwrap_or_else(|error| vec![CertificateFileError::Unreadable { path, error }]);
@@ -403,9 +412,12 @@ impl Reloader {
     }
 
     fn reload_blocking(&self) -> Vec<CertificateFileError> {
-        let Some(watched) = self.watched.as_ref().filter(|_| HAS_FILES) else { return Vec::new() };
-        let (files, mut store) =
-            (&watched.files, watched.store.lock().unwrap_or_else(PoisonError::into_inner));
+        let watched = match &self.watched {
+            Some(watched) if HAS_FILES => watched,
+            _ => return Vec::new(),
+        };
+        let files = &watched.files;
+        let mut store = watched.store.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = files.stamps();
         let passphrase = files.read_passphrase();
         let trusted = files.read_authorities(passphrase.as_ref().ok().and_then(Option::as_ref));
@@ -427,7 +439,8 @@ impl Reloader {
     fn present_from_file(&self, holder: CertificateHolder, path: &Path) -> Result<(), CertificateFileError> {
         let joined = self.delegate.lock().unwrap_or_else(PoisonError::into_inner).0.name.clone();
         if *holder.name() != joined {
-            let (found, joined) = (holder.name().as_str().to_owned(), joined.as_str().to_owned());
+            let found = holder.name().as_str().to_owned();
+            let joined = joined.as_str().to_owned();
             return Err(CertificateFileError::OtherHolder { path: path.to_owned(), found, joined });
         }
         if holder.rights() != self.certification.own().rights() {
@@ -446,7 +459,9 @@ impl Reloader {
         if self.certification.is_expelled(&shown) {
             return Err(peerchannel_security::CertificateFault::Expelled.into());
         }
-        self.present(holder).inspect(|()| self.changes.send_modify(|count| *count += 1))
+        self.present(holder)?;
+        self.changes.send_modify(|count| *count += 1);
+        Ok(())
     }
 
     /// Presents a certificate to peers from now on.

@@ -161,7 +161,8 @@ impl Certificates {
             self.budget = self.budget.checked_sub(1)?;
             let record = self.rechecks.pop_front()?;
             let Err(fault) = self.validate(env, &record) else { continue };
-            let (node, name) = (record.facts().node, record.facts().name.clone());
+            let node = record.facts().node;
+            let name = record.facts().name.clone();
             // The member may have presented a renewed certificate since it was queued.
             if !env.core.with(|core, _| core.record_of(node) == Some(&record)) {
                 continue;
@@ -261,7 +262,8 @@ impl Certificates {
     /// rule. Also schedules a recheck for the time when the certificate expires.
     fn validate(&mut self, env: &Env<'_>, record: &MemberRecord) -> Result<(), CertificateFault> {
         let certification = self.reloader.certification();
-        let (now, node) = (unix_time(), record.facts().node);
+        let now = unix_time();
+        let node = record.facts().node;
         let certified = certification.check_record(&env.host.info().mesh(), record, now)?;
         if certification.has_restricted() {
             env.core.with(|core, _| core.require_publisher_records());

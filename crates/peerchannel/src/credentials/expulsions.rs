@@ -48,8 +48,15 @@ pub(crate) struct Expulsions {
 impl Expulsions {
     pub(crate) fn new(certification: Certification, store: Arc<ExpulsionStore>) -> Self {
         // An earlier run may have stopped in the middle of a search.
-        let (pending, unvisited, signers, disputed) = Default::default();
-        Self { certification, store, pending, has_new: true, unvisited, signers, disputed }
+        Self {
+            certification,
+            store,
+            pending: Default::default(),
+            has_new: true,
+            unvisited: Default::default(),
+            signers: Default::default(),
+            disputed: Default::default(),
+        }
     }
 
     pub(crate) const fn store(&self) -> &Arc<ExpulsionStore> {
@@ -122,7 +129,8 @@ impl Expulsions {
         if own.rights().is_restricted() && named.iter().any(|record| !record.rights().is_restricted()) {
             return Err(ExpelError::Unrestricted);
         }
-        let (now, mesh) = (unix_time(), &env.host.info().mesh());
+        let now = unix_time();
+        let mesh = &env.host.info().mesh();
         let expel_through = |this: &mut Self, through: u64| {
             let signer = (
                 env.host.info().node(),
@@ -147,7 +155,9 @@ impl Expulsions {
         if !self.has_new && self.unvisited.is_empty() {
             return;
         }
-        let (own, now, mesh) = (self.certification.own(), unix_time(), &env.host.info().mesh());
+        let own = self.certification.own();
+        let now = unix_time();
+        let mesh = &env.host.info().mesh();
         if std::mem::take(&mut self.has_new) && own.rights().holds(&Right::Expel) && !self.applies_to_self() {
             self.unvisited = env.core.with(|core, _| core.expulsions().cloned().collect());
             self.signers.clear();
@@ -218,7 +228,9 @@ impl ExpulsionStore {
         folder: Option<ExpulsionFolder>,
     ) -> Result<(Arc<Self>, Vec<Expulsion>), CertificateFileError> {
         let mut stored = Vec::new();
-        if let Some(folder) = folder.clone().filter(|_| HAS_FILES) {
+        if let Some(folder) = folder.clone()
+            && HAS_FILES
+        {
             let path = folder.path().to_owned();
             let loaded = blocking(move || folder.load()).await.unwrap_or_else(|error| Err((path, error)));
             stored = loaded.map_err(|(path, error)| CertificateFileError::Unreadable { path, error })?;
@@ -235,10 +247,12 @@ impl ExpulsionStore {
 
     /// Writes the unsaved expulsions. The write continues if the future is dropped.
     pub(crate) async fn flush(self: &Arc<Self>) -> Result<(), (PathBuf, io::Error)> {
-        let Some(folder) = self.folder.clone().filter(|_| HAS_FILES && !self.lock().is_empty()) else {
-            return Ok(());
+        let folder = match &self.folder {
+            Some(folder) if HAS_FILES && !self.lock().is_empty() => folder.clone(),
+            _ => return Ok(()),
         };
-        let (store, path) = (self.clone(), folder.path().to_owned());
+        let store = self.clone();
+        let path = folder.path().to_owned();
         let write = move || {
             let unsaved = store.lock().clone();
             unsaved.into_iter().try_for_each(|(key, expulsion)| {

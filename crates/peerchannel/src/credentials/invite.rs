@@ -56,21 +56,23 @@ pub(crate) fn ticket(
         Invitation::Find(lifetime) => (lifetime.map(ends), None, members),
         Invitation::Enroll { lifetime, .. } => (Some(ends(lifetime)), None, &[][..]),
         Invitation::Join { lifetime, uses } => {
-            let (id, expires_ms) = (GrantId::from_bytes(rand::random()), ends(lifetime));
+            let id = GrantId::from_bytes(rand::random());
+            let expires_ms = ends(lifetime);
             let terms = GrantTerms { id, inviter: info.node(), expires_ms, uses };
             let grant = admission.make_grant(&terms, now_ms)?;
             (Some(expires_ms), Some(grant), if uses.is_some() { &[] } else { members })
         }
     };
-    let (mesh, nodes) = (info.mesh_name().clone(), nodes(info, status, others));
+    let mesh = info.mesh_name().clone();
+    let nodes = nodes(info, status, others);
     // Only the inviter accepts a limited-use ticket, so members found through a directory would refuse it.
     let is_counted = matches!(invitation, Invitation::Join { uses: Some(_), .. } | Invitation::Enroll { .. });
-    let directories = directories.into_iter().filter(|_| !is_counted);
+    let directories = if is_counted { Vec::new() } else { directories };
     let facts = TicketFacts { mesh, nodes, inviter: info.node(), expires_ms, grant };
     let alive = others.iter().filter(|member| member.status == MemberStatus::Alive);
     let urls = alive.filter_map(|member| member.websocket_url.clone());
     let urls = status.websocket_url.iter().cloned().chain(urls);
-    let urls = urls.chain(websocket_urls.into_iter().filter(|_| !is_counted));
+    let urls = urls.chain(if is_counted { Vec::new() } else { websocket_urls });
     let mut unsigned = facts.unsigned_with_directories(directories)?;
     if let Invitation::Enroll { secret, .. } = invitation {
         unsigned = unsigned.with_enrollment(secret);

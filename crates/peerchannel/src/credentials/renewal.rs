@@ -34,12 +34,15 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Renews this member's certificate from half its lifetime on, until the node leaves.
 pub(crate) async fn renew(host: Arc<Host>, source: MemberSource, reloader: Arc<Reloader>) {
     let Some(lifetime) = source.credential().lifetime() else { return };
-    let (interval, mut peers) = ((lifetime / 20).clamp(RETRY_MIN, RETRY_MAX), host.watches().peers());
-    let (mut due, mut is_saved, mut has_warned) =
-        (source.credential().expires().saturating_sub(lifetime / 2), true, false);
+    let interval = (lifetime / 20).clamp(RETRY_MIN, RETRY_MAX);
+    let mut peers = host.watches().peers();
+    let mut due = source.credential().expires().saturating_sub(lifetime / 2);
+    let mut is_saved = true;
+    let mut has_warned = false;
     source.set_overdue(unix_time() >= due);
     while host.settled().await.is_ok() {
-        let (credential, now) = (source.credential(), unix_time());
+        let credential = source.credential();
+        let now = unix_time();
         let is_urgent = credential.expires().saturating_sub(now) < lifetime / 4;
         if now >= due {
             peers.mark_unchanged();
@@ -50,7 +53,8 @@ pub(crate) async fn renew(host: Arc<Host>, source: MemberSource, reloader: Arc<R
                 due = renewed.expires() - renewed.expires().saturating_sub(now) / 2;
                 let expires = UNIX_EPOCH + renewed.expires();
                 source.replace(renewed);
-                (is_saved, has_warned) = (save(&host, &source, true).await, false);
+                is_saved = save(&host, &source, true).await;
+                has_warned = false;
                 host.registry().event(MeshEvent::CertificateRenewed { expires });
             } else if is_urgent && !std::mem::replace(&mut has_warned, true) {
                 let left = credential.expires().saturating_sub(now);
@@ -67,7 +71,9 @@ pub(crate) async fn renew(host: Arc<Host>, source: MemberSource, reloader: Arc<R
 
 async fn save(host: &Host, source: &MemberSource, reports: bool) -> bool {
     let result = source.save().await;
-    if let Some(error) = result.as_ref().err().filter(|_| reports) {
+    if let Err(error) = &result
+        && reports
+    {
         let error = format!("the renewed certificate cannot be stored in {error}");
         tracing::warn!(target: log_target::CERTIFICATES, "{error}");
         host.registry().event(MeshEvent::CredentialNotSaved { error });
@@ -111,7 +117,10 @@ pub(crate) async fn serve_renewals(source: MemberSource, mut streams: mpsc::Rece
     let mut replies = JoinSet::new();
     while let Some(mut stream) = streams.recv().await {
         while replies.try_join_next().is_some() {}
-        let Some(shown) = stream.certificate().filter(|_| replies.len() < SERVED_MAX) else { continue };
+        if replies.len() >= SERVED_MAX {
+            continue;
+        }
+        let Some(shown) = stream.certificate() else { continue };
         match source.credential().renew(shown, unix_time()) {
             Ok(issued) => {
                 replies.spawn(timeout(EXCHANGE_TIMEOUT, async move {

@@ -183,7 +183,9 @@ pub(super) fn disconnect(cx: &Context, node: NodeId) {
     state.clone().spawn(async move {
         sleep(DISCONNECT_DELAY).await;
         if state.meshes().len() <= 1 {
-            connections.iter().for_each(|connection| connection.close(CloseReason::Refused));
+            for connection in connections.iter() {
+                connection.close(CloseReason::Refused);
+            }
         }
     });
 }
@@ -191,7 +193,9 @@ pub(super) fn disconnect(cx: &Context, node: NodeId) {
 /// Spawns a task that asks a peer to prove the new password over an existing connection. The peer's links
 /// stay up meanwhile.
 fn check_password(cx: &Context, tasks: &mut Tasks, connection: Connection) {
-    let (node, entry, peer) = (cx.node.state().clone(), cx.entry.clone(), connection.peer());
+    let node = cx.node.state().clone();
+    let entry = cx.entry.clone();
+    let peer = connection.peer();
     tasks.spawn(Purpose::CheckPassword(peer), async move {
         if knows_password(&node, &entry, connection).await {
             Done::Nothing

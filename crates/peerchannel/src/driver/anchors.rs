@@ -38,7 +38,8 @@ impl Anchors {
     /// Spawns a task that persists the core's anchors, if they have changed.
     pub(super) fn store(&mut self, cx: &Context, tasks: &mut Tasks) {
         if let Some(changed) = self.update(cx.core.with(|core, _| core.anchors())) {
-            let (node, mesh) = (cx.node.clone(), cx.info.mesh());
+            let node = cx.node.clone();
+            let mesh = cx.info.mesh();
             tasks.spawn(Purpose::StoreAnchors, async move {
                 node.save_anchors(mesh, changed).await;
                 Done::Nothing

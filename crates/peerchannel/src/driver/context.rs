@@ -44,7 +44,9 @@ impl Context {
         if websockets.are_used() && node != self.info.node() {
             let is_alive = |core: &Node| core.member(node).is_some_and(|it| it.status == MemberStatus::Alive);
             let known = self.core.with(|core, _| Some((core.record_of(node)?.clone(), is_alive(core))));
-            known.iter().for_each(|(record, is_alive)| websockets.note_member(record, *is_alive));
+            if let Some((record, is_alive)) = known {
+                websockets.note_member(&record, is_alive);
+            }
         }
     }
 

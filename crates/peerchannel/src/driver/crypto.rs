@@ -94,7 +94,9 @@ async fn verify_in_parts(claims: Arc<[Claim]>, parts: usize) -> Vec<bool> {
     let mut results = vec![None; claims.len()];
     while let Some(done) = tasks.join_next().await {
         let Ok((start, part)) = done else { continue };
-        results[start..].iter_mut().zip(part).for_each(|(result, valid)| *result = Some(valid));
+        for (result, valid) in results[start..].iter_mut().zip(part) {
+            *result = Some(valid);
+        }
     }
     // A runtime that shuts down cancels tasks, and the core needs every answer.
     results

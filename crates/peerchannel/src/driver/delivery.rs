@@ -31,7 +31,9 @@ pub(super) fn deliver(cx: &Context, first: Delivery, attributes: Attributes, que
 /// Delivers the messages of a batch.
 pub(super) fn deliver_batch(cx: &Context, deliveries: Deliveries) {
     if tracing::enabled!(target: log_target::OUTPUTS, tracing::Level::TRACE) {
-        deliveries.clone().for_each(|delivery| trace(&delivery));
+        for delivery in deliveries.clone() {
+            trace(&delivery);
+        }
     }
     let name = cx.name_of(deliveries.stream().origin);
     cx.registry.order_after(deliveries.stream(), deliveries.batch().follows().as_ref());

@@ -123,7 +123,9 @@ impl Driver {
     pub(super) fn leave_as_expelled(&mut self) {
         let info = &self.cx.info;
         if info.checks_own_rights() && !self.shutdown.is_leaving() {
-            let (node, name, reason) = (info.node(), info.name().clone(), CertificateRefusal::Revoked);
+            let node = info.node();
+            let name = info.name().clone();
+            let reason = CertificateRefusal::Revoked;
             self.cx.registry.event(MeshEvent::Expelled { node, name, reason });
             self.leave(Some(Duration::ZERO));
         }

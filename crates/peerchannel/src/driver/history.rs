@@ -83,7 +83,9 @@ impl Histories {
         let (beginning, inlet, receiver) = cx.registry.messages_after(&channels, largest, &arrivals);
         if echo {
             cx.core.with(|core, _| core.enable_echo());
-            inlet.upgrade().inspect(|inlet| inlet.set_echo(true));
+            if let Some(inlet) = inlet.upgrade() {
+                inlet.set_echo(true);
+            }
         }
         if lossless {
             cx.registry.make_lossless(&receiver);
@@ -91,7 +93,8 @@ impl Histories {
         if history != History::Last(0) {
             beginning.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         }
-        let ((output, prelude), start) = (prelude(largest), Arc::default());
+        let (output, prelude) = prelude(largest);
+        let start = Arc::default();
         let mut options = Options::new(cx.info.node(), channels, cx.host.now_ms());
         options.echo = echo;
         options.resumes_latest = resumes_latest;

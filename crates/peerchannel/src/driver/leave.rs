@@ -56,7 +56,9 @@ impl Shutdown {
     /// leave is slow. It starts no earlier, because a custodian may be connected through the mapping.
     #[cfg(feature = "port-mapping")]
     pub(super) fn schedule_unmapping(&self, node: &LocalNode) {
-        if let Some(started) = self.started.filter(|_| self.owns_node) {
+        if let Some(started) = self.started
+            && self.owns_node
+        {
             node.unmap_port_at(started + self.leave_timeout);
         }
     }

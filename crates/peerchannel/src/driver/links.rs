@@ -71,7 +71,8 @@ impl Links {
     pub(super) fn open(&mut self, inbox: &mut Inbox, opened: Opened) -> Input {
         let Opened { dial, link, reader, peer, address, rtt, features, rights, usage } = opened;
         self.opened += 1;
-        let (id, number) = (LinkId(self.opened), link.number());
+        let id = LinkId(self.opened);
+        let number = link.number();
         tracing::debug!(
             target: super::LOG_TARGET,
             event = "link_opened", node = %peer.short(), %address, dialed = dial.is_some(), "a link"
@@ -158,7 +159,9 @@ impl Links {
 
     /// Writes the queued frames to QUIC. The driver must call this before it waits.
     pub(super) fn flush(&mut self) {
-        self.entries.values_mut().for_each(Entry::flush);
+        for entry in self.entries.values_mut() {
+            entry.flush();
+        }
     }
 
     pub(super) fn send_data(&mut self, id: LinkId, frame: &DataFrame) {

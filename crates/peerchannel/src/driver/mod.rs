@@ -158,7 +158,8 @@ impl Driver {
             if timer_due != timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(timer_due);
             }
-            let (tick, wake) = (pause.due(), self.wait(timer.as_mut(), watch).await);
+            let tick = pause.due();
+            let wake = self.wait(timer.as_mut(), watch).await;
             let now = self.cx.core.wake();
             // The core must learn of a pause before its consequences, such as lost links and timeouts.
             if let Some(paused) = pause.wake(deadline) {
@@ -195,7 +196,7 @@ impl Driver {
             self.anchors.as_ref().map(Anchors::due),
             self.credentials.due(),
             // Otherwise the metrics are recorded at a tick.
-            self.recording.due().filter(|_| suspended),
+            if suspended { self.recording.due() } else { None },
         ];
         let due = deadlines.into_iter().flatten().min().unwrap_or_else(|| Instant::now() + IDLE_SLEEP);
         (due, (!suspended).then_some(pause))

@@ -67,7 +67,8 @@ impl Notifier {
         match event {
             Event::Gap { stream, .. } if !cx.info.rights().may_read(&stream.channel) => {}
             Event::Gap { stream, first, last, reason } => {
-                let (name, channel) = (cx.name_of(stream.origin), stream.channel.clone());
+                let name = cx.name_of(stream.origin);
+                let channel = stream.channel.clone();
                 let gap = Gap::new(stream, name, first, last, reason);
                 cx.registry.deliver(&channel, &[Incoming::Gap(gap)]);
             }

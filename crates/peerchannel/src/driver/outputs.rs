@@ -31,7 +31,9 @@ impl Driver {
         self.links.flush();
         let results = self.queues.verify_backlog().await;
         let budget = JOBS_PER_WAKE - results.len();
-        results.into_iter().for_each(|result| self.feed(result));
+        for result in results {
+            self.feed(result);
+        }
         for _ in 0..budget {
             self.links.flush();
             let Some(job) = self.queues.pop_job() else { return };
@@ -132,8 +134,11 @@ fn dial(cx: &Context, id: DialId, candidate: Candidate) -> impl Future<Output = 
     let node = candidate.node.map(|node| display(node.short()));
     tracing::debug!(event = "dialing", node, addresses = ?candidate.addresses, "dialing");
     // A change of the URL alone causes no event.
-    candidate.node.into_iter().for_each(|node| cx.note_websocket_listener(node));
-    let (node, entry) = (cx.node.state().clone(), cx.entry.clone());
+    if let Some(node) = candidate.node {
+        cx.note_websocket_listener(node);
+    }
+    let node = cx.node.state().clone();
+    let entry = cx.entry.clone();
     async move {
         match net::dial(&node, &entry, id, &candidate).await {
             Ok(opened) => Done::Dialed(Box::new(opened)),

@@ -124,7 +124,8 @@ fn try_publish(core: &SharedCore, request: PublishRequest) -> Option<PublishRequ
     }
     let mut message = Unsent::new(Bytes::new(), request.payload.clone());
     if let PublishLane::Reliable { key, attributes } = &request.lane {
-        (message.key, message.attributes) = (key.clone(), attributes.clone());
+        message.key = key.clone();
+        message.attributes = attributes.clone();
     }
     match core.publish(&request.channel, message) {
         Err(Rejection::Busy) if request.when_busy == WhenBusy::Wait => return Some(request),
@@ -143,7 +144,8 @@ fn publish_best_effort(
     datagram_limit: usize,
     request: &PublishRequest,
 ) -> Result<Accepted, PublishError> {
-    let (channel, payload) = (&request.channel, request.payload.clone());
+    let channel = &request.channel;
+    let payload = request.payload.clone();
     let published = match &request.lane {
         PublishLane::Reliable { key, attributes } => {
             let message = Unsent::new(key.clone(), payload).with_attributes(attributes.clone());
@@ -175,7 +177,8 @@ fn check_datagram(
     }
     let stream = StreamId { origin: info.node(), epoch: info.epoch(), channel: channel.clone() };
     let number = Sequence::new(SEQUENCE_MAX).unwrap_or(Sequence::ZERO);
-    let (key, payload) = (key.clone(), payload.clone());
+    let key = key.clone();
+    let payload = payload.clone();
     let content = AsideContent { stream, number, published_ms: u64::MAX, key, payload };
     let signature = Some(Signature::from_bytes([0xff; 64]));
     let message = UnsignedAside::new(AsideKind::Volatile, content).sign(signature);

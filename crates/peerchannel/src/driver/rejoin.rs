@@ -10,8 +10,12 @@ use crate::types::MeshEvent;
 /// Spawns a task that persists an epoch above `known`. Does nothing if such a task is already running.
 pub(super) fn raise_epoch(cx: &Context, tasks: &mut Tasks, known: Epoch) {
     let is_storing = tasks.contains(Purpose::StoreEpoch);
-    let Some(epoch_min) = Epoch::new(known.get() + 1).filter(|_| !is_storing) else { return };
-    let (node, mesh) = (cx.node.clone(), cx.info.mesh());
+    if is_storing {
+        return;
+    }
+    let Some(epoch_min) = Epoch::new(known.get() + 1) else { return };
+    let node = cx.node.clone();
+    let mesh = cx.info.mesh();
     tasks.spawn(Purpose::StoreEpoch, async move {
         Done::EpochStored(node.next_epoch(mesh, epoch_min.get()).await.unwrap_or_else(|error| {
             // The next run will learn from the mesh that its epoch is stale, as this run did.

@@ -126,17 +126,18 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     .unzip();
     let (expulsion_store, mut expulsions) = expulsions.unwrap_or_default();
     let member = plan.certificate.as_ref().and_then(CertificateSource::member).cloned();
-    let rights = loaded
-        .as_ref()
-        .filter(|_| plan.checks_own_rights)
-        .map_or(Rights::ALL, |it| it.holder.rights().clone());
+    let rights = match &loaded {
+        Some(loaded) if plan.checks_own_rights => loaded.holder.rights().clone(),
+        _ => Rights::ALL,
+    };
     if !plan.config.mesh.origin_auth && (rights.is_restricted() || member.is_some()) {
         return Err(JoinError::RightsWithoutSignatures);
     }
     if let Some(Loaded { holder, .. }) = &loaded {
         let asked = std::mem::replace(&mut plan.name, holder.name().clone());
         if !asked.as_str().is_empty() && !plan.name.matches(asked.as_str()) {
-            let (certified, asked) = (plan.name.as_str().to_owned(), asked.as_str().to_owned());
+            let certified = plan.name.as_str().to_owned();
+            let asked = asked.as_str().to_owned();
             return Err(JoinError::NameOfCertificate { certified, asked });
         }
     }
@@ -181,7 +182,9 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
             });
         }
         // Stored expulsions must apply before any peer can be admitted.
-        expulsions.iter().for_each(|expulsion| certification.expel(expulsion));
+        for expulsion in expulsions.iter() {
+            certification.expel(expulsion);
+        }
         if plan.checks_own_rights && certification.is_expelled(&certification.own()) {
             return Err(JoinError::Expelled { name: plan.name.to_string() });
         }
@@ -192,8 +195,8 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         }
     }
     let mut keys = None;
-    if let Some((member, certification)) =
-        member.as_ref().zip(certification.clone()).filter(|_| !sealed.is_empty())
+    if let Some((member, certification)) = member.as_ref().zip(certification.clone())
+        && !sealed.is_empty()
     {
         let folders = key_folders.into_iter().flatten().collect();
         keys = Some(Keys::open((mesh, &member.credential()), certification, folders, plan.keyring).await?);
@@ -256,7 +259,9 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
             core.require_publisher_records();
         }
         // The folder holds no more than the table of an earlier run.
-        expulsions.iter().for_each(|expulsion| _ = core.add_expulsion(now, expulsion));
+        for expulsion in expulsions.iter() {
+            core.add_expulsion(now, expulsion);
+        }
     }
     if let Some(store) = &archive {
         let scope = ArchiveScope::new(store.id(), store.rules().channels().cloned().collect());

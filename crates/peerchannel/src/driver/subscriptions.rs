@@ -29,7 +29,8 @@ impl Subscriptions {
             return;
         }
         history::follow_archives(cx, tasks);
-        let (mut interest, mut patterns) = (cx.registry.interest(), cx.registry.patterns());
+        let mut interest = cx.registry.interest();
+        let mut patterns = cx.registry.patterns();
         for archived in cx.host.archived() {
             match archived {
                 Channels::Matching(pattern) => patterns.push(pattern.clone()),

@@ -118,7 +118,8 @@ impl View<'_> {
     }
 
     pub(super) fn diagnostics(&self) -> Diagnostics {
-        let (stats, load) = (self.stats(), self.cx.registry.load());
+        let stats = self.stats();
+        let load = self.cx.registry.load();
         let neighbors: Vec<_> = self.cx.core.with(|core, _| core.neighbors().collect());
         let mut report = Diagnostics::default();
         env!("CARGO_PKG_VERSION").clone_into(&mut report.version);
@@ -182,7 +183,8 @@ impl View<'_> {
     /// Creates a ticket that names this node, other members and the directories.
     pub(super) fn ticket(&self, invitation: Invitation) -> Result<String, InviteError> {
         let keys = (self.cx.node.state().identity(), self.cx.entry.admission());
-        let (status, members) = (self.status(), self.members());
+        let status = self.status();
+        let members = self.members();
         let directories = self.network.reachability().directories();
         let websocket_urls = self.cx.entry.relays().websockets().working_urls();
         let contacts = invite::Contacts { status: &status, members: &members, directories, websocket_urls };

@@ -194,7 +194,8 @@ impl Log for Memory<'_> {
         after: Option<&ValueKey>,
     ) -> Result<Page<(LoggedBatch, Option<PublisherRecord>), ValueKey>, StoreError> {
         Ok(self.core.with(|core, _| {
-            let (mut items, mut bytes) = (Vec::new(), 0);
+            let mut items = Vec::new();
+            let mut bytes = 0;
             let values = core.retention().values(&query.channels, after);
             for (stream, batch) in values.filter(|(stream, _)| query.contains(stream)) {
                 let value = LoggedBatch { stream: stream.clone(), batch: batch.clone(), stored_ms: 0 };

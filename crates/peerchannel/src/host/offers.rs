@@ -55,11 +55,11 @@ impl Offers {
 
     /// Adds the offered batches of `listed.stream` to `listed`.
     pub(crate) fn extend(&self, listed: &mut Listed) {
-        self.batches
-            .get(&listed.stream)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-            .for_each(|batch| listed.add(batch));
+        if let Some(batches) = self.batches.get(&listed.stream) {
+            for batch in batches.values() {
+                listed.add(batch);
+            }
+        }
     }
 
     /// Returns the offered batch that contains `sequence`, or else the stream's next offered batch.

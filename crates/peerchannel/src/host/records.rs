@@ -17,8 +17,8 @@ pub(crate) struct FormerRecords(Mutex<(HashMap<NodeId, PublisherRecord>, VecDequ
 impl FormerRecords {
     /// Keeps a verified record.
     pub(crate) fn insert(&self, publisher: PublisherRecord) {
-        let ((records, order), node) =
-            (&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), publisher.record.facts().node);
+        let (records, order) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let node = publisher.record.facts().node;
         if records.insert(node, publisher).is_none() {
             order.push_back(node);
         }

@@ -178,10 +178,13 @@ impl SharedCore {
     pub(super) fn publish_entry(&self, id: u64, stored: &OutboxMessage) -> Result<(), Rejection> {
         let entry = &stored.entry;
         let mut message = Unsent::new(entry.key.clone(), entry.payload.clone());
-        (message.attributes, message.stamp_ms) = (stored.attributes.clone(), stored.stamp_ms);
+        message.attributes = stored.attributes.clone();
+        message.stamp_ms = stored.stamp_ms;
         let mut state = self.lock_now();
         let accepted = state.accept(&entry.channel, message)?;
-        state.outbox.as_ref().inspect(|outbox| outbox.note_accepted(id, stored, &accepted));
+        if let Some(outbox) = &state.outbox {
+            outbox.note_accepted(id, stored, &accepted);
+        }
         drop(state);
         self.published.notify_one();
         log_published(&accepted, entry.payload.len());
@@ -243,7 +246,9 @@ impl SharedCore {
             for own in state.channels.values_mut() {
                 own.offset = own.commitment.borrow().through.get();
             }
-            state.outbox.as_ref().inspect(|outbox| outbox.note_rejoined());
+            if let Some(outbox) = &state.outbox {
+                outbox.note_rejoined();
+            }
         }
         rejoined
     }
@@ -281,7 +286,8 @@ impl SharedCore {
 /// Logs a publish. Must be called outside the lock, because a log subscriber may be slow.
 fn log_published(accepted: &Accepted, bytes: usize) {
     let Published { stream, sequence } = &accepted.published;
-    let (channel, sequence) = (stream.channel.as_str(), sequence.get());
+    let channel = stream.channel.as_str();
+    let sequence = sequence.get();
     tracing::trace!(event = "message_published", channel, sequence, bytes, "published");
 }
 
@@ -302,8 +308,9 @@ impl State {
     }
 
     fn publish(&mut self, channel: &ChannelName, mut message: Unsent) -> Result<Accepted, Rejection> {
-        let Some(outbox) = self.outbox.clone().filter(|_| !self.is_standalone) else {
-            return self.accept(channel, message);
+        let outbox = match &self.outbox {
+            Some(outbox) if !self.is_standalone => outbox.clone(),
+            _ => return self.accept(channel, message),
         };
         message.stamp_ms =
             (!message.key.is_empty()).then(|| self.core.value_stamp(self.now, channel, &message.key));

@@ -66,7 +66,8 @@ impl Backlog {
     /// Queues an entry. `id` must be higher than all earlier ids.
     pub(super) const fn push(&mut self, id: u64) {
         if self.ahead.start >= self.ahead.end {
-            (self.ahead.start, self.frontier) = (id, id);
+            self.ahead.start = id;
+            self.frontier = id;
         }
         self.ahead.end = id + 1;
     }
@@ -114,7 +115,9 @@ impl Backlog {
             self.passed.insert(channel.clone(), Passed { from: id, is_rewound: false });
             return false;
         }
-        passed.into_iter().for_each(|passed| passed.from = id + 1);
+        if let Some(passed) = passed {
+            passed.from = id + 1;
+        }
         true
     }
 

@@ -65,7 +65,8 @@ impl Surveys {
             && self.running.len() < SURVEYS_MAX
             && self.running.insert(subject.clone())
         {
-            let (host, subject) = (host.clone(), subject.clone());
+            let host = host.clone();
+            let subject = subject.clone();
             let survey = async move {
                 let channels = subject.1.clone().map_or(Channels::All, Channels::One);
                 let query = ReplayQuery { publisher: Some(subject.0), ..ReplayQuery::new(channels) };
@@ -133,8 +134,10 @@ impl Facts for Inquiry<'_> {
     }
 
     fn trace(&mut self, range: &StreamRange) -> Option<Trace> {
-        let (stream, last) = (range.stream(), range.last());
-        let (has_passed, has_live_archive) = (self.has_passed(range), self.has_live_archive(&stream.channel));
+        let stream = range.stream();
+        let last = range.last();
+        let has_passed = self.has_passed(range);
+        let has_live_archive = self.has_live_archive(&stream.channel);
         let is_absent = self.archives.absent(&Channels::One(stream.channel.clone())).next().is_some();
         let expects_archive = is_absent || self.expects_archive(&stream.channel);
         let surveys = self.surveys.as_mut()?;

@@ -150,10 +150,12 @@ impl Outbox {
         when_busy: WhenBusy,
         live: impl Future<Output = Result<Accepted, PublishError>>,
     ) -> Result<Accepted, PublishError> {
-        let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.watches().readiness());
+        let mut emptied = self.emptied.subscribe();
+        let mut readiness = host.watches().readiness();
         let mut failing = self.writer.failing();
         loop {
-            let (queue, online) = (self.queue(&message.entry.channel), readiness.borrow_and_update().online);
+            let queue = self.queue(&message.entry.channel);
+            let online = readiness.borrow_and_update().online;
             // If the store is failing, live messages bypass the queue.
             if online && (queue == Queue::Empty || *failing.borrow_and_update()) {
                 break;
@@ -184,7 +186,9 @@ impl Outbox {
                 if is_full && !std::mem::replace(&mut self.lock().reported_full, true) {
                     host.registry().event(MeshEvent::Overloaded("outbox"));
                 }
-                if let Some(receipt) = accepted.synced.as_ref().filter(|_| !host.is_online()) {
+                if let Some(receipt) = accepted.synced.as_ref()
+                    && !host.is_online()
+                {
                     // The core has accepted the message even if the sync fails, so an error would invite a
                     // duplicate.
                     let _ = receipt.synced().await;
@@ -197,7 +201,9 @@ impl Outbox {
 
     async fn enqueue(&self, host: &Host, mut message: OutboxMessage) -> Result<Accepted, PublishError> {
         let entry = &message.entry;
-        let (size, limit, cost) = (entry.payload.len(), host.config().max_message, message.cost());
+        let size = entry.payload.len();
+        let limit = host.config().max_message;
+        let cost = message.cost();
         if size > limit {
             return Err(Rejection::TooLarge { size, limit }.into());
         }
@@ -251,7 +257,8 @@ impl Outbox {
     /// Waits until every message has either been removed from the outbox or been left on disk for a later
     /// run. Then waits for the removals to be synced. Cancel safe.
     pub(crate) async fn flushed(&self, host: &Host) -> Result<(), Left> {
-        let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.watches().readiness());
+        let mut emptied = self.emptied.subscribe();
+        let mut readiness = host.watches().readiness();
         while self.lock().pending > 0 {
             tokio::select! {
                 _ = emptied.changed() => {}
@@ -307,7 +314,9 @@ impl Outbox {
         let mut state = self.lock();
         state.backlog.hold(&sent.range.stream().channel);
         // The scan has yet to reach the other entries of the batch.
-        sent.entries.iter().for_each(|kept| state.backlog.skip(kept.id));
+        for kept in sent.entries.iter() {
+            state.backlog.skip(kept.id);
+        }
         state.arrivals.push(sent);
         self.arrived.notify_one();
     }
@@ -345,10 +354,16 @@ impl Outbox {
     fn finish_locked(&self, state: &mut State, entries: &[EntryRef], disposition: Disposition) {
         if disposition == Disposition::Removed {
             // In one commit, because a stored signature is usable only with all entries of its batch.
-            self.writer.submit(|changes| entries.iter().for_each(|kept| changes.remove_outbox(kept.id)));
+            self.writer.submit(|changes| {
+                for kept in entries {
+                    changes.remove_outbox(kept.id);
+                }
+            });
             state.bytes = state.bytes.saturating_sub(entries.iter().map(|kept| kept.cost).sum());
         }
-        entries.iter().for_each(|kept| _ = state.waiting.remove(&kept.id));
+        for kept in entries.iter() {
+            state.waiting.remove(&kept.id);
+        }
         state.pending = state.pending.saturating_sub(entries.len() as u64);
         if state.pending == 0 {
             self.emptied.send_replace(());

@@ -56,7 +56,8 @@ pub(super) async fn run(host: &Arc<Host>, outbox: &Outbox) -> Result<(), Left> {
         if host.is_online() {
             let _ = timeout(MEMBERS_WAIT, host.settled()).await;
         }
-        let (ids, inherited) = (outbox.begin_page().await, outbox.inherited);
+        let ids = outbox.begin_page().await;
+        let inherited = outbox.inherited;
         let Ok(Page { rows, damaged, next }) =
             outbox.writer.read(move |store| read_page(store, ids, inherited)).await
         else {

@@ -53,8 +53,11 @@ impl Journal for Outbox {
     }
 
     fn note_accepted(&self, id: u64, message: &OutboxMessage, accepted: &Accepted) {
-        let (mut state, kept) = (self.lock(), EntryRef { id, cost: message.cost() });
-        state.waiting.remove(&id).inspect(|waiting| _ = waiting.send_replace(Some(accepted.clone())));
+        let mut state = self.lock();
+        let kept = EntryRef { id, cost: message.cost() };
+        if let Some(waiting) = state.waiting.remove(&id) {
+            waiting.send_replace(Some(accepted.clone()));
+        }
         if accepted.position == Sequence::ZERO {
             self.finish_locked(&mut state, &[kept], Disposition::Removed);
         } else {
@@ -77,7 +80,8 @@ impl Journal for Outbox {
         if kept.is_empty() {
             return true;
         }
-        let (mut entries, mut staged) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut staged = Vec::new();
         for (index, (sequence, _)) in (0..).zip(batch.messages()) {
             let entry = kept.remove(&position.plus(index)).unwrap_or_else(|| {
                 // The outbox was full, but a batch must be stored whole. The excess is bounded, because the
@@ -95,7 +99,8 @@ impl Journal for Outbox {
             }
         }
         let is_written_behind = staged.len() == entries.len();
-        let (ids, publisher) = (entries.iter().map(|kept| kept.id).collect(), record_of(core, stream.origin));
+        let ids = entries.iter().map(|kept| kept.id).collect();
+        let publisher = record_of(core, stream.origin);
         let receipt = self.write(staged, |changes| changes.seal_outbox(ids, logged, publisher.as_ref()));
         state.in_flight.note_signed(position, range, entries);
         if !is_written_behind {
@@ -125,7 +130,11 @@ impl Journal for Outbox {
 impl Outbox {
     /// Removes the stored signatures of entries that are about to get new sequence numbers.
     pub(super) fn unseal(&self, entries: &[EntryRef]) {
-        self.writer.submit(|changes| entries.iter().for_each(|kept| changes.unseal_outbox(kept.id)));
+        self.writer.submit(|changes| {
+            for kept in entries {
+                changes.unseal_outbox(kept.id);
+            }
+        });
     }
 
     /// Runs the task that lets the core send each waiting batch once its signature is on disk.

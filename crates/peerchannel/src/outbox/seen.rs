@@ -37,7 +37,8 @@ impl SeenArchives {
     ) {
         if let Some(known) = self.scopes.iter_mut().find(|scope| scope.store == store) {
             if known.channels != kept {
-                (known.channels, self.changed) = (kept.to_vec(), true);
+                known.channels = kept.to_vec();
+                self.changed = true;
             }
         } else if !self.keep(published_in) && kept.iter().any(|kept| kept.contains(published_in)) {
             self.add(ArchiveScope::new(store, kept.to_vec()));

@@ -41,8 +41,10 @@ impl Settler {
     }
 
     pub(super) async fn run(&self) -> Result<(), Left> {
-        let (mut reports, mut peers) = (self.receipts.reports(), self.host.watches().peers());
-        let (mut surveys, mut stale_at) = (Surveys::default(), Instant::now());
+        let mut reports = self.receipts.reports();
+        let mut peers = self.host.watches().peers();
+        let mut surveys = Surveys::default();
+        let mut stale_at = Instant::now();
         loop {
             // Until the member table is loaded, the mesh appears to have no archive.
             if self.host.is_own_archive() {
@@ -84,7 +86,9 @@ impl Settler {
     /// Removes from the outbox the batches that have been confirmed so far. Called when the node leaves the
     /// mesh.
     pub(crate) fn finish(&self) {
-        self.decide(None).into_iter().for_each(|action| self.record(action));
+        for action in self.decide(None) {
+            self.record(action);
+        }
     }
 
     /// Returns the archives that the outbox is waiting for. These are the archives of every channel that
@@ -95,10 +99,13 @@ impl Settler {
     }
 
     fn decide(&self, surveys: Option<&mut Surveys>) -> Vec<Action> {
-        let (mut settlement, now) = (self.lock(), Instant::now());
-        self.outbox.take_arrivals().into_iter().for_each(|sent| settlement.add(now, sent));
+        let mut settlement = self.lock();
+        let now = Instant::now();
+        for sent in self.outbox.take_arrivals() {
+            settlement.add(now, sent);
+        }
         // Without a neighbor, a survey would find nothing and cause everything to be resent.
-        let surveys = surveys.filter(|_| self.host.is_online());
+        let surveys = if self.host.is_online() { surveys } else { None };
         settlement.decide(now, &mut Inquiry::new(&self.host, &self.receipts, &self.outbox.lineage, surveys))
     }
 
@@ -141,7 +148,9 @@ impl Settler {
         };
         if self.host.keeps(&Channels::One(channel.clone())) {
             self.outbox.writer.submit(|changes| {
-                publisher.iter().for_each(|publisher| changes.describe(publisher.clone()));
+                if let Some(publisher) = &publisher {
+                    changes.describe(publisher.clone());
+                }
                 changes.append(logged.clone());
             });
         }

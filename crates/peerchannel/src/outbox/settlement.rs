@@ -175,15 +175,19 @@ impl Settlement {
     /// Records that archives cannot fetch batch `id` from this node. Either the batch cannot be rebuilt from
     /// the stored entries and signature, or the mesh would reject it.
     pub(super) fn note_unusable(&mut self, channel: &ChannelName, id: u64) {
-        let all = self.channels.get_mut(channel).into_iter().flat_map(|channel| &mut channel.sent);
-        all.filter(|sent| sent.id() == id).take(1).for_each(|sent| sent.can_offer = false);
+        let mut all = self.channels.get_mut(channel).into_iter().flat_map(|channel| &mut channel.sent);
+        if let Some(sent) = all.find(|sent| sent.id() == id) {
+            sent.can_offer = false;
+        }
     }
 
     pub(super) fn decide(&mut self, now: Instant, facts: &mut impl Facts) -> Vec<Action> {
-        let (mut actions, share) = (Vec::new(), self.offer_bytes / self.channels.len().max(1) as u64);
+        let mut actions = Vec::new();
+        let share = self.offer_bytes / self.channels.len().max(1) as u64;
         self.channels.retain(|name, channel| {
             if channel.settle(name, share, facts, &mut actions) {
-                (channel.since, channel.is_reported) = (now, false);
+                channel.since = now;
+                channel.is_reported = false;
             }
             let waited = now.saturating_duration_since(channel.since);
             channel.resume(name, waited, facts, &mut actions);
@@ -213,8 +217,10 @@ impl Channel {
         facts: &mut impl Facts,
         actions: &mut Vec<Action>,
     ) -> bool {
-        let (before, expects_archive) = (self.sent.len(), facts.expects_archive(name));
-        let (mut waiting, mut offered) = (Vec::new(), 0);
+        let before = self.sent.len();
+        let expects_archive = facts.expects_archive(name);
+        let mut waiting = Vec::new();
+        let mut offered = 0;
         while waiting.len() < WAITING_MAX
             && let Some(mut sent) = self.sent.pop_front()
         {
@@ -245,7 +251,9 @@ impl Channel {
                 Step::Resend | Step::Wait => waiting.push(sent),
             }
         }
-        waiting.into_iter().rev().for_each(|sent| self.sent.push_front(sent));
+        for sent in waiting.into_iter().rev() {
+            self.sent.push_front(sent);
+        }
         self.sent.len() < before
     }
 

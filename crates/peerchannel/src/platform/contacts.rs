@@ -1,7 +1,7 @@
 //! An address book that maps locally chosen names to node ids, stored in a file.
 
 use std::collections::BTreeMap;
-use std::fs::{self};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 

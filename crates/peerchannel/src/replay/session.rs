@@ -66,7 +66,8 @@ pub(super) async fn connect_with<T: AsRef<[u8]>>(
     request: impl FnOnce(Duration) -> T,
 ) -> Result<MemberStream, SessionError> {
     let channel = ChannelName::new(Builtin::Replay.channel()).map_err(StreamError::from)?;
-    let (admitted, began) = (host.connect(member).await?, Instant::now());
+    let admitted = host.connect(member).await?;
+    let began = Instant::now();
     let mut stream = stream::open(admitted, &channel).await?;
     write_frames(&mut stream, request(began.elapsed()).as_ref()).await?;
     Ok(stream)

@@ -54,7 +54,9 @@ where
         let answer = ask(source);
         tasks.spawn(async move { (source, answer.await) });
     }
-    let (mut answers, mut archives, mut limit) = (Vec::new(), 0, None);
+    let mut answers = Vec::new();
+    let mut archives = 0;
+    let mut limit = None;
     loop {
         let ended = match limit {
             Some(limit) => timeout_at(limit, tasks.join_next()).await.unwrap_or_default(),
@@ -81,7 +83,8 @@ where
 /// Waits for a bounded time.
 pub(crate) async fn learn_own_values(host: &Arc<Host>) {
     let _ = timeout(ANSWER_WAIT, host.settled()).await;
-    let (publisher, window) = (Some(host.info().node()), Window::Since(host.now_ms()));
+    let publisher = Some(host.info().node());
+    let window = Window::Since(host.now_ms());
     let query = ReplayQuery { publisher, window, ..ReplayQuery::new(Channels::All) };
     let _ = timeout(ANSWER_WAIT, fetch_values(host, value_sources(host, &query.channels), &query)).await;
 }
@@ -90,7 +93,8 @@ pub(crate) async fn learn_own_values(host: &Arc<Host>) {
 pub(crate) async fn fetch_values(host: &Arc<Host>, sources: Vec<Source>, query: &ReplayQuery) -> Vec<Source> {
     let archives_min = usize::from(sources.iter().any(|source| source.tier == Tier::Archive));
     let ask = |source| {
-        let (host, query) = (host.clone(), query.clone());
+        let host = host.clone();
+        let query = query.clone();
         async move { learn(&host, source, query, None, |_| true).await }
     };
     ask_all(sources, archives_min, ask).await.into_iter().map(|(source, ())| source).collect()

@@ -40,7 +40,8 @@ impl Verifier {
     }
 
     pub(crate) fn learn(&mut self, host: &Host, publisher: PublisherRecord) -> Result<(), SessionError> {
-        let (record, node) = (&publisher.record, publisher.record.facts().node);
+        let record = &publisher.record;
+        let node = publisher.record.facts().node;
         let known = self
             .get(node)
             .filter(|(known, trust)| *trust != Trustworthiness::Untrusted && known.record == *record)
@@ -84,7 +85,7 @@ impl Verifier {
         if is_forbidden && source.is_neighbor() {
             return Err(SessionError::Violation("a batch that its publisher has no right to"));
         }
-        let publisher = publisher.filter(|_| !is_forbidden);
+        let publisher = if is_forbidden { None } else { publisher };
         // With partial member tables, no record is required, as for live messages in the core.
         let needs_record = host.trust().requires_certificates()
             && ((!self.accepts_departed && host.members().are_complete())
@@ -92,7 +93,9 @@ impl Verifier {
                 || host.trust().has_restricted());
         let uncertified = needs_record && publisher.is_none();
         let verdicts = host.memory()?.verdicts(logged, supplied.map(|(_, trust)| *trust));
-        if let Some(publisher) = publisher.as_ref().filter(|_| host.trust().has_restricted()) {
+        if let Some(publisher) = publisher.as_ref()
+            && host.trust().has_restricted()
+        {
             // This node may retain the batch, and must then be able to serve the record. Its reader may ask for the rights.
             host.trust().former_records().insert(publisher.clone());
         }

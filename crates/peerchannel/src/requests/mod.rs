@@ -40,7 +40,8 @@ impl Requester {
 
     /// Returns the workers of a channel.
     pub(crate) fn workers(&self, channel: &ChannelName) -> Arc<Workers> {
-        let (mut all, channel) = (lock(&self.workers), channel.normalized());
+        let mut all = lock(&self.workers);
+        let channel = channel.normalized();
         if let Some(workers) = all.get(&channel) {
             return workers.clone();
         }
@@ -55,7 +56,9 @@ impl Requester {
 
 impl Drop for Requester {
     fn drop(&mut self) {
-        lock(&self.workers).values().for_each(|workers| workers.abort_scout());
+        for workers in lock(&self.workers).values() {
+            workers.abort_scout();
+        }
     }
 }
 

@@ -95,7 +95,8 @@ impl Roster {
         self.members.retain_mut(|member| match added.remove(&member.node) {
             Some(epoch) => {
                 if std::mem::replace(&mut member.epoch, epoch) != epoch {
-                    (member.refusals, member.checked) = (0, None);
+                    member.refusals = 0;
+                    member.checked = None;
                 }
                 true
             }
@@ -129,7 +130,8 @@ impl Roster {
         member.in_flight -= 1;
         match result {
             Some(Ok(()) | Err(Unserved::Error(RequestError::Failed(_) | RequestError::Unanswered))) => {
-                (member.standing, member.refusals) = (Standing::Worker, 0);
+                member.standing = Standing::Worker;
+                member.refusals = 0;
             }
             Some(Err(unserved)) => member.refused(unserved, now),
             None => {}
@@ -144,7 +146,8 @@ impl Roster {
         let members = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
         let mut backoff_max = BACKOFF_MAX.max(BACKOFF_PER_MEMBER * members);
         if demand == Demand::Met {
-            (probes, watches) = (probes.min(RELAXED_PROBES_MAX), watches.min(RELAXED_PROBES_MAX));
+            probes = probes.min(RELAXED_PROBES_MAX);
+            watches = watches.min(RELAXED_PROBES_MAX);
             backoff_max *= RELAXED_FACTOR;
         }
         let is_due = |member: &&mut Member| member.needs_probe(demand) && member.is_due(backoff_max, now);
@@ -170,7 +173,8 @@ impl Roster {
         now: Instant,
     ) {
         let Some(member) = self.find(node) else { return };
-        (member.probe, member.checked) = (None, Some(now));
+        member.probe = None;
+        member.checked = Some(now);
         let availability = match result {
             Ok(availability) => *availability,
             Err(unserved) => return member.refused(unserved, now),
@@ -188,7 +192,9 @@ impl Roster {
 
     /// Marks all probes as ended without a result.
     pub(super) fn cancel_probes(&mut self) {
-        self.members.iter_mut().for_each(|member| member.probe = None);
+        for member in self.members.iter_mut() {
+            member.probe = None;
+        }
     }
 
     /// Returns why a request has found no worker. No such error means that a request may have arrived.
@@ -227,7 +233,9 @@ impl Member {
     fn refused(&mut self, unserved: &Unserved, now: Instant) {
         let Unserved::Error(error) = unserved else {
             if *unserved == Unserved::Declined {
-                (self.standing, self.window, self.refusals) = (Standing::Worker, self.in_flight, 0);
+                self.standing = Standing::Worker;
+                self.window = self.in_flight;
+                self.refusals = 0;
             }
             return;
         };
@@ -236,7 +244,8 @@ impl Member {
             RequestError::Gone(why) => (Standing::Unavailable(RequestError::Unreachable(why.clone())), 0),
             error => (Standing::Unavailable(error.clone()), 0),
         };
-        (self.refusals, self.checked) = (self.refusals.saturating_add(1), Some(now));
+        self.refusals = self.refusals.saturating_add(1);
+        self.checked = Some(now);
     }
 
     /// Returns whether a probe could open the member's window.

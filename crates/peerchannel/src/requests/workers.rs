@@ -114,13 +114,16 @@ impl Workers {
     /// Skips the requests that were woken and have not been polled. If there are any, wakes all others, which
     /// reveals further stalled ones in a single step.
     fn skip_stalled(&self) {
-        let (mut state, now) = (lock(&self.state), Instant::now());
+        let mut state = lock(&self.state);
+        let now = Instant::now();
         let before = state.waiting.len();
         state.waiting.retain(|_, waiter| waiter.stall_deadline().is_none_or(|deadline| now < deadline));
         if state.waiting.len() < before {
             let wakers: Vec<_> = state.waiting.values_mut().map(|waiter| waiter.mark_woken(now)).collect();
             drop(state);
-            wakers.into_iter().for_each(Waker::wake);
+            for waker in wakers {
+                waker.wake();
+            }
         }
     }
 
@@ -162,7 +165,9 @@ impl State {
     /// Unregisters the scout unless a request needs it, and returns whether it did.
     fn retire_scout(&mut self) -> bool {
         let is_unused = !self.was_used && self.waiting.is_empty();
-        self.scout.take_if(|_| is_unused);
+        if is_unused {
+            self.scout = None;
+        }
         is_unused
     }
 }
@@ -212,7 +217,8 @@ async fn scout(workers: Arc<Workers>) {
     let mut probes = JoinSet::new();
     loop {
         let Ok(members) = workers.sessions.members().await else { return };
-        let (candidates, refreshed) = (candidates(&members), Instant::now());
+        let candidates = candidates(&members);
+        let refreshed = Instant::now();
         workers.with(|state| state.roster.set_members(&candidates));
         let mut demand = workers.with(|state| state.demand());
         start_probes(&workers, demand, &mut probes);

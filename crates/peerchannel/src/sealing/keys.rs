@@ -46,8 +46,10 @@ impl Keys {
         received: Vec<Bytes>,
     ) -> Result<Arc<Self>, JoinError> {
         let mut keyring = Keyring::new(mesh, credential, certification).map_err(CertificateError::from)?;
-        let (mut folder, mut saved) = Default::default();
-        for path in folders.into_iter().filter(|_| HAS_FILES) {
+        let mut folder = Default::default();
+        let mut saved = Default::default();
+        let folders = if HAS_FILES { folders } else { Vec::new() };
+        for path in folders {
             let mut opened = KeyFolder::new(path.clone(), &mesh, credential);
             let load = move || {
                 let ids = restore(&mut keyring, &mut opened)?;
@@ -76,7 +78,8 @@ impl Keys {
     /// Calls the keyring with the time since 1970, and announces its changes.
     pub(super) fn with<T>(&self, call: impl FnOnce(&mut Keyring, Duration) -> T) -> T {
         let mut keyring = lock(&self.keyring);
-        let (revision, version) = (keyring.revision(), keyring.entries().version());
+        let revision = keyring.revision();
+        let version = keyring.entries().version();
         let result = call(&mut keyring, unix_time());
         if keyring.revision() != revision {
             self.note_revision();
@@ -137,8 +140,10 @@ impl Keys {
 
     fn write(&self) -> Result<(), (PathBuf, io::Error)> {
         let Some(mut folder) = self.folder.as_ref().map(lock) else { return Ok(()) };
-        let (merges, keyring) = (folder.is_fragmented(), lock(&self.keyring));
-        let (all, ids) = (keyring.entries(), keyring.entries().unsaved().clone());
+        let merges = folder.is_fragmented();
+        let keyring = lock(&self.keyring);
+        let all = keyring.entries();
+        let ids = keyring.entries().unsaved().clone();
         let entries = if merges { all.all() } else { all.select(ids.iter().copied()) };
         drop(keyring);
         let written = match (ids.is_empty(), merges) {

@@ -93,7 +93,9 @@ impl Search {
         change(&mut shared.0);
         let waker = shared.1.take();
         drop(shared);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 }
 
@@ -121,15 +123,18 @@ pub(super) struct Lookups {
 
 impl Lookups {
     pub(super) fn new(host: Arc<Host>, keys: Arc<Keys>, replicas: Arc<Replicas>) -> Self {
-        let ((queue, queued), (holder, requests)) = (mpsc::channel(QUEUED_MAX), Default::default());
-        let (queued, turns) = (Mutex::new(Some(queued)), Semaphore::new(REQUESTS_MAX));
+        let (queue, queued) = mpsc::channel(QUEUED_MAX);
+        let (holder, requests) = Default::default();
+        let queued = Mutex::new(Some(queued));
+        let turns = Semaphore::new(REQUESTS_MAX);
         Self { host, keys, replicas, queue, queued, turns, holder, requests }
     }
 
     /// Starts to search for the key in an envelope. Returns `None` while too many await their start. Needs no runtime
     /// context.
     pub(super) fn start(&self, wanted: Wanted, is_generation_known: bool) -> Option<Lookup> {
-        let (shared, (sender, receiver)) = (Shared::default(), oneshot::channel());
+        let shared = Shared::default();
+        let (sender, receiver) = oneshot::channel();
         // If the queue is closed, the search is dropped and so reports its end.
         match self.queue.try_send((Search { wanted, is_generation_known, shared: shared.clone() }, sender)) {
             Err(mpsc::error::TrySendError::Full(_)) => None,
@@ -171,8 +176,9 @@ impl Lookups {
         if !search.is_generation_known {
             sleep(GENERATION_WAIT).await;
         }
-        let (mut peers, mut interval, mut first) =
-            (self.host.watches().peers(), INTERVAL_MIN, *lock(&self.holder));
+        let mut peers = self.host.watches().peers();
+        let mut interval = INTERVAL_MIN;
+        let mut first = *lock(&self.holder);
         loop {
             peers.mark_unchanged();
             let mut is_authoritative = self.is_authority(&search.wanted);

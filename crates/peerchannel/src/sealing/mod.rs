@@ -125,7 +125,9 @@ impl Sealing {
     pub(crate) fn update_keys(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.keys.with(|keyring, now| {
-                self.host.info().member().iter().for_each(|member| keyring.renew(&member.credential(), now));
+                if let Some(member) = self.host.info().member() {
+                    keyring.renew(&member.credential(), now);
+                }
                 if keyring.lacks_shared_generation(now) {
                     keyring.create_generation(now);
                 }

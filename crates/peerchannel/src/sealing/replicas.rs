@@ -43,8 +43,14 @@ pub(super) struct Replicas {
 
 impl Replicas {
     pub(super) fn new(host: Arc<Host>, keys: Arc<Keys>) -> Self {
-        let (reached, deposits, failure, depositing) = Default::default();
-        Self { host, keys, reached, deposits, failure, depositing }
+        Self {
+            host,
+            keys,
+            reached: Default::default(),
+            deposits: Default::default(),
+            failure: Default::default(),
+            depositing: Default::default(),
+        }
     }
 
     pub(super) fn has_reconciled(&self) -> bool {
@@ -58,8 +64,9 @@ impl Replicas {
 
     /// Keeps one task for each neighbor, until the node leaves the mesh.
     pub(super) async fn follow_neighbors(self: Arc<Self>) {
-        let (mut peers, mut tasks, mut followed) =
-            (self.host.watches().peers(), JoinSet::new(), HashMap::new());
+        let mut peers = self.host.watches().peers();
+        let mut tasks = JoinSet::new();
+        let mut followed = HashMap::new();
         loop {
             peers.mark_unchanged();
             let neighbors = self.host.members().neighbors();
@@ -80,7 +87,8 @@ impl Replicas {
 
     /// Reconciles with a node after each change, for as long as it is a neighbor.
     async fn follow(self: Arc<Self>, node: NodeId) {
-        let (mut versions, mut backoff) = (self.keys.versions(), BACKOFF_MIN);
+        let mut versions = self.keys.versions();
+        let mut backoff = BACKOFF_MIN;
         while self.host.members().neighbors().contains(&node) {
             match self.reconcile(node).await {
                 Some(version) => {

@@ -72,18 +72,17 @@ impl Sealers {
         let mut sealers = LruCache::unbounded();
         sealers.resize(CHANNELS_MAX);
         let cache = Mutex::new(Cache { revision: 0, sealers, buffer: BytesMut::new(), sealed: 0 });
-        let (turn, waiting, is_informed, used_version, wanted) = Default::default();
         Self {
             host,
             keys,
             replicas,
             cache,
-            turn,
-            waiting,
-            is_informed,
+            turn: Default::default(),
+            waiting: Default::default(),
+            is_informed: Default::default(),
             joined: Instant::now(),
-            used_version,
-            wanted,
+            used_version: Default::default(),
+            wanted: Default::default(),
             failed: u64::MAX.into(),
         }
     }
@@ -149,10 +148,11 @@ impl Sealers {
     /// all rights shares. Otherwise this member creates its own. Other publishers wait until the result is dropped.
     async fn prepare(&self, channel: &ChannelName) -> (Waiting<'_>, tokio::sync::MutexGuard<'_, ()>) {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let (waiting, deadline) = (Waiting(&self.waiting), Instant::now() + EXCHANGE_WAIT);
+        let waiting = Waiting(&self.waiting);
+        let deadline = Instant::now() + EXCHANGE_WAIT;
         let turn = self.turn.lock().await;
-        let (mut revisions, is_owner) =
-            (self.keys.revisions(), self.keys.with(|keyring, _| keyring.is_owner()));
+        let mut revisions = self.keys.revisions();
+        let is_owner = self.keys.with(|keyring, _| keyring.is_owner());
         loop {
             if self.awaits_reconciliation() {
                 let _ = timeout_at(self.joined + EXCHANGE_WAIT, self.replicas.reached(0)).await;
@@ -275,7 +275,8 @@ impl Sealers {
 
     fn create(&self, channel: &ChannelName, revision: u64) -> Option<Arc<Sealer>> {
         let (sealer, version) = self.keys.with(|it, now| (it.sealer(channel, now), it.entries().version()));
-        let (sealer, mut cache) = (Arc::new(sealer?), lock(&self.cache));
+        let sealer = Arc::new(sealer?);
+        let mut cache = lock(&self.cache);
         self.used_version.fetch_max(version, Ordering::Relaxed);
         if cache.revision == revision {
             cache.sealers.put(channel.clone(), sealer.clone());

@@ -51,7 +51,8 @@ pub(super) struct Reconciled {
 
 /// Gives a member the entries that it lacks, and takes those that this node lacks.
 pub(super) async fn reconcile(host: &Host, keys: &Keys, member: NodeId) -> Result<Reconciled, SessionError> {
-    let (mut session, salt) = (Session::open(host, member).await?, rand::random());
+    let mut session = Session::open(host, member).await?;
+    let salt = rand::random();
     let (version, digests) =
         keys.with(|keyring, _| (keyring.entries().version(), keyring.entries().digests(&salt)));
     session.send(KeyFrame::Summary(salt, digests)).await?;
@@ -85,7 +86,8 @@ pub(super) async fn serve(keys: Arc<Keys>, mut streams: mpsc::Receiver<MemberStr
         while let Some(ended) = tasks.try_join_next_with_id() {
             members.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
         }
-        let (member, keys) = (stream.member(), keys.clone());
+        let member = stream.member();
+        let keys = keys.clone();
         let open = members.values().filter(|other| **other == member).count();
         let session = async move {
             if let Err(error) = Session::new(stream).answer(&keys).await {

@@ -102,8 +102,17 @@ enum Outcome {
 
 impl Unsealer {
     pub(crate) fn new(sealing: Arc<Sealing>, largest: usize) -> Self {
-        let (held, last, buffer, lookups, abandoned) = Default::default();
-        Self { sealing, largest, is_patient: false, is_closed: false, held, last, buffer, lookups, abandoned }
+        Self {
+            sealing,
+            largest,
+            is_patient: false,
+            is_closed: false,
+            held: Default::default(),
+            last: Default::default(),
+            buffer: Default::default(),
+            lookups: Default::default(),
+            abandoned: Default::default(),
+        }
     }
 
     pub(crate) const fn wait_for_keys(&mut self) {
@@ -118,7 +127,8 @@ impl Unsealer {
     /// Forgets the held message, because the subscription starts over with history. It then has a cursor, which must
     /// not pass what may yet be read.
     pub(crate) fn restart(&mut self) {
-        (self.held, self.is_patient) = (None, true);
+        self.held = None;
+        self.is_patient = true;
     }
 
     pub(crate) fn held(&self) -> Option<&Message> {
@@ -174,7 +184,8 @@ impl Unsealer {
 
     fn give_up(&self, message: Message) -> Option<Incoming> {
         self.sealing.message_keys.failures.fetch_add(1, Ordering::Relaxed);
-        let (is_reliable, hearsay) = (message.lane == Lane::Reliable, message.listed);
+        let is_reliable = message.lane == Lane::Reliable;
+        let hearsay = message.listed;
         let gap = Gap { undecryptable: true, hearsay, ..Gap::of(message, GapReason::Filtered) };
         is_reliable.then_some(Incoming::Gap(gap))
     }
@@ -192,7 +203,7 @@ impl Unsealer {
         if is_deletion && message.headers.is_empty() && message.id.is_none() {
             return Outcome::Opened;
         }
-        let header = message.headers.get(DELETION_HEADER).filter(|_| is_deletion);
+        let header = if is_deletion { message.headers.get(DELETION_HEADER) } else { None };
         let header = header.and_then(|text| BASE64.decode(text.as_bytes()).ok());
         let Some(sealed) = SealedMessage::split(header.as_deref().unwrap_or(&message.payload)) else {
             return Outcome::Invalid;
@@ -207,7 +218,9 @@ impl Unsealer {
                 Outcome::Invalid
             }
             Ok((Attributes { id, headers, .. }, payload)) => {
-                (message.id, message.headers, message.payload) = (id, headers, payload);
+                message.id = id;
+                message.headers = headers;
+                message.payload = payload;
                 Outcome::Opened
             }
             Err(outcome) => outcome,
@@ -249,7 +262,9 @@ impl Unsealer {
         if progress.is_none() {
             let Some(lookup) = self.sealing.lookups.start(wanted.clone(), own.is_known) else {
                 // The queue drains as soon as its task runs.
-                waker.into_iter().for_each(Waker::wake_by_ref);
+                if let Some(waker) = waker {
+                    waker.wake_by_ref();
+                }
                 return Err(Outcome::Missing(Progress::default()));
             };
             self.lookups.push_front((wanted.clone(), lookup));
@@ -262,7 +277,9 @@ impl Unsealer {
 
     fn progress(&self, wanted: &Wanted, waker: Option<&Waker>) -> Option<Progress> {
         let (_, lookup) = self.lookups.iter().find(|(other, _)| other == wanted)?;
-        waker.into_iter().for_each(|waker| lookup.register(waker));
+        if let Some(waker) = waker {
+            lookup.register(waker);
+        }
         Some(lookup.take())
     }
 }

@@ -49,7 +49,8 @@ impl KeyedWrites {
     /// Checks writes for conflicting values whenever a channel is due, until the node leaves the mesh.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut tasks, mut busy) = (JoinSet::new(), HashMap::<_, ChannelName>::new());
-        let (mut readiness, mut next_poll) = (self.host.watches().readiness(), Instant::now());
+        let mut readiness = self.host.watches().readiness();
+        let mut next_poll = Instant::now();
         loop {
             while busy.len() < CHECKS_MAX {
                 let due = self.lock().take_due(|channel| busy.values().any(|other| other == channel));
@@ -102,7 +103,8 @@ impl KeyedWrites {
                 Verdict::Republish => self.republish(host, &subject).await?,
                 Verdict::Undecided => None,
             };
-            let (mut table, mut slot) = (self.lock(), subject.slot.lock());
+            let mut table = self.lock();
+            let mut slot = subject.slot.lock();
             let is_provisional =
                 !subject.is_trusted && !findings.has_remote && !host.members().has_legacy_neighbor();
             let is_met = message.is_some() && findings.archives >= archives_min;
@@ -139,7 +141,8 @@ impl KeyedWrites {
         archives_min: usize,
     ) -> Result<(Vec<Subject>, BTreeMap<Bytes, Claim>), Left> {
         let slots = self.lock().slots_of(channel);
-        let (mut subjects, mut claims) = (Vec::new(), BTreeMap::new());
+        let mut subjects = Vec::new();
+        let mut claims = BTreeMap::new();
         for (key, slot) in slots {
             let mut state = slot.lock();
             let Some(number) = state.latest.as_ref().map(|write| write.number) else { continue };
@@ -147,9 +150,13 @@ impl KeyedWrites {
                 (state.is_demanded && checked.archives < archives_min)
                     || (checked.is_provisional && self.host.is_online())
             });
-            let Some(write) = state.latest.as_mut().filter(|_| is_open) else { continue };
+            if !is_open {
+                continue;
+            }
+            let Some(write) = &mut state.latest else { continue };
             claims.insert(key.clone(), claim(&self.host, write)?);
-            let (message, is_trusted) = (write.accepted.clone(), write.is_trusted());
+            let message = write.accepted.clone();
+            let is_trusted = write.is_trusted();
             drop(state);
             subjects.push(Subject { key: (channel.clone(), key), slot, number, message, is_trusted });
         }
@@ -178,7 +185,8 @@ impl KeyedWrites {
             .publish(channel, payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait)
             .await?;
         if let Some(write) = &mut subject.slot.lock().latest {
-            (write.accepted, write.dating.stamp_ms) = (accepted.clone(), stamp_ms);
+            write.accepted = accepted.clone();
+            write.dating.stamp_ms = stamp_ms;
         }
         Ok(Some(accepted))
     }

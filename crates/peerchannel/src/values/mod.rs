@@ -126,7 +126,8 @@ impl KeyedWrites {
     /// Returns the message whose delivery the caller must still await: the write itself, its republished
     /// copy, or a later write of the key. Cancel safe.
     pub(crate) async fn checked(&self, write: &KeyedWrite, archives: usize) -> Result<Accepted, Left> {
-        let (mut checks, mut readiness) = (self.checks.subscribe(), self.host.watches().readiness());
+        let mut checks = self.checks.subscribe();
+        let mut readiness = self.host.watches().readiness();
         loop {
             if let Some(message) = write.checked(archives) {
                 return Ok(message);
@@ -181,7 +182,9 @@ impl KeyedWrites {
         message: Unsent,
         accepted: Option<&Accepted>,
     ) -> Option<KeyedWrite> {
-        let (mut table, mut state, number) = (self.lock(), write.slot.lock(), write.number);
+        let mut table = self.lock();
+        let mut state = write.slot.lock();
+        let number = write.number;
         let is_sent = |accepted: &&Accepted| accepted.queued.is_some() || accepted.position > Sequence::ZERO;
         let Some(accepted) = accepted.filter(is_sent).cloned() else {
             state.begun -= u64::from(state.begun == number);
@@ -195,9 +198,15 @@ impl KeyedWrites {
                 table.pin(write.key.clone(), write.slot.clone(), bytes);
                 self.wanted.notify_one();
             }
-            let (is_awaited, doubt, was_outranked) = Default::default();
-            state.latest =
-                Some(Write { number, message, accepted, dating, is_awaited, doubt, was_outranked });
+            state.latest = Some(Write {
+                number,
+                message,
+                accepted,
+                dating,
+                is_awaited: Default::default(),
+                doubt: Default::default(),
+                was_outranked: Default::default(),
+            });
         }
         drop(state);
         Some(write)

@@ -100,7 +100,8 @@ pub(super) async fn find(
     claims: BTreeMap<Bytes, Claim>,
     archives_min: usize,
 ) -> Findings {
-    let (claims, mut sources) = (Arc::new(claims), value_sources(host, &Channels::One(channel.clone())));
+    let claims = Arc::new(claims);
+    let mut sources = value_sources(host, &Channels::One(channel.clone()));
     sources.retain(|source| archives_min == 0 || source.tier == Tier::Archive);
     let answers =
         ask_all(sources, archives_min, |source| ask(host.clone(), source, channel.clone(), claims.clone()))
@@ -137,8 +138,8 @@ async fn ask(
         after: claims.keys().next().map(|first| (channel.clone(), key_before(first))),
         ..ReplayQuery::new(Channels::One(channel.clone()))
     };
-    let (last, mut answer) =
-        (claims.keys().next_back().map(|last| (channel, last.clone())), Answer::default());
+    let last = claims.keys().next_back().map(|last| (channel, last.clone()));
+    let mut answer = Answer::default();
     let select = |value: &Value| {
         let Some((key, claim)) = claims.get_key_value(&value.key.1) else { return false };
         let sighting = claim.sight(value);
@@ -149,7 +150,9 @@ async fn ask(
     // The earliest sent write is the most likely to have arrived.
     let writes = claims.values().map(|claim| &claim.message);
     let own = writes.min_by_key(|message| (message.sequence.get() == 0, message.sequence));
-    if let Some(own) = own.filter(|_| answer.values.values().any(|value| value.is_rival && !value.is_own)) {
+    if let Some(own) = own
+        && answer.values.values().any(|value| value.is_rival && !value.is_own)
+    {
         answer.clock = timeout(ANSWER_WAIT, read_clock(&host, source, own)).await.unwrap_or_default();
     }
     Ok(answer)
@@ -162,7 +165,8 @@ async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option
         let channels = Channels::One(own.stream.channel.clone());
         let mut scan =
             Scan::new(ReplayQuery { publisher: Some(own.stream.origin), ..ReplayQuery::new(channels) }, None);
-        (scan.streams, scan.age_ms) = (vec![own.stream.clone()], Some(0));
+        scan.streams = vec![own.stream.clone()];
+        scan.age_ms = Some(0);
         let asked = Instant::now();
         let mut reading =
             Reading::open(host, source, ReplayRequest::Scan(source.tier, Box::new(scan))).await.ok()?;
@@ -200,8 +204,9 @@ fn key_before(key: &[u8]) -> Bytes {
 
 impl Claim {
     fn sight(&self, Value { stamp, sequence, logged, .. }: &Value) -> Sighting {
-        let (ours, theirs, published_ms) =
-            (&self.message.stream, &logged.stream, logged.batch.published_ms());
+        let ours = &self.message.stream;
+        let theirs = &logged.stream;
+        let published_ms = logged.batch.published_ms();
         let is_own = theirs.origin == ours.origin;
         let is_rival = if is_own {
             published_ms > self.stamp_ms && (theirs.epoch, *sequence) < (ours.epoch, self.message.sequence)
@@ -222,7 +227,8 @@ impl Claim {
             now_ms.saturating_sub(age_ms(answered) + 1)
                 ..=now_ms.saturating_sub(age_ms(asked)).saturating_add(1)
         });
-        let (own_ms, trusts_storage_time) = (self.published_ms, self.trusts_storage_time);
+        let own_ms = self.published_ms;
+        let trusts_storage_time = self.trusts_storage_time;
         Publication { own_ms, source_ms, age_ms: age_ms(Instant::now()), trusts_storage_time }
             .compare(rival.dates)
     }

@@ -111,14 +111,15 @@ impl ValueClock {
     }
 
     fn fetch_of(&self, host: &Host, channel: &ChannelName) -> Option<Fetch> {
-        let (disruptions, state) = (*host.watches().disruptions().borrow(), self.lock());
+        let disruptions = *host.watches().disruptions().borrow();
+        let state = self.lock();
         let fetch = state.fetches.iter().find(|fetch| fetch.channels.contains(channel));
-        fetch.filter(|_| state.since == disruptions).cloned()
+        if state.since == disruptions { fetch.cloned() } else { None }
     }
 
     fn start(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<Fetch, Left> {
-        let (since, window) =
-            (*host.watches().disruptions().borrow(), Window::Since(host.sender().value_stamp(channel, &[])?));
+        let since = *host.watches().disruptions().borrow();
+        let window = Window::Since(host.sender().value_stamp(channel, &[])?);
         let mut state = self.lock();
         if state.since != since {
             *state = State { since, ..State::default() };
@@ -149,7 +150,8 @@ async fn fetch_until_answered(
     since: Disruptions,
     progress: watch::Sender<Progress>,
 ) {
-    let (mut answered, mut backoff) = (Vec::new(), BACKOFF_MIN);
+    let mut answered = Vec::new();
+    let mut backoff = BACKOFF_MIN;
     while !host.has_left() && *host.watches().disruptions().borrow() == since {
         let sources = value_sources(&host, &query.channels);
         answered.retain(|source| sources.contains(source));

@@ -112,7 +112,8 @@ impl CheckedChoice {
             })
             .flat_map(|ticket| {
                 let directories = ticket.directories().iter().filter_map(|uri| parse_resolver_uri(uri).ok());
-                let urls = ticket.websocket_urls().iter().filter(|_| !HAS_UDP).cloned();
+                let urls = if HAS_UDP { &[] } else { ticket.websocket_urls() };
+                let urls = urls.iter().cloned();
                 let directories = directories.filter(|uri| matches!(uri, ResolverUri::Service(_)));
                 directories.chain(urls.map(ResolverUri::WebSocket))
             })
@@ -262,7 +263,8 @@ fn check_without_udp(choices: &[CheckedChoice]) -> Result<(), JoinError> {
 fn check_ticket(ticket: &Ticket, mesh: &MeshName) -> Result<(), JoinError> {
     let facts = ticket.facts();
     if facts.mesh.normalized() != mesh.normalized() {
-        let (ticket, mesh) = (facts.mesh.as_str().to_owned(), mesh.as_str().to_owned());
+        let ticket = facts.mesh.as_str().to_owned();
+        let mesh = mesh.as_str().to_owned();
         return Err(JoinError::TicketOfOtherMesh { ticket, mesh });
     }
     if ticket.is_expired(wall_ms()) {

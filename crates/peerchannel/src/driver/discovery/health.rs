@@ -64,7 +64,8 @@ impl Health {
             }
             _ => None,
         };
-        (info.error, info.proxy_failed) = (error, proxy_failed);
+        info.error = error;
+        info.proxy_failed = proxy_failed;
         drop(resolvers);
         if let Some(event) = event {
             self.registry.event(event);

@@ -69,11 +69,15 @@ impl Discovery {
         let mut rendezvous = Rendezvous::new(key);
         let secrets: Vec<_> = password.into_iter().flat_map(secrets_of).map(watch::Sender::new).collect();
         let health = Health::new(registry);
-        let (mut resolvers, mut lan) = (Vec::new(), None);
+        let mut resolvers = Vec::new();
+        let mut lan = None;
         for choice in choices.into_iter().filter(CheckedChoice::finds_nodes) {
             // The DHT uses a separate location for each secret, so it gets one resolver per secret.
-            let again =
-                secrets.get(1).filter(|_| choice.is_public()).map(|secret| (choice.clone(), Some(secret)));
+            let again = if choice.is_public() {
+                secrets.get(1).map(|secret| (choice.clone(), Some(secret)))
+            } else {
+                None
+            };
             for (choice, secret) in std::iter::once((choice, secrets.first())).chain(again) {
                 let is_lan = choice.is_lan();
                 let resolver = choice.open(local, secret, &mut rendezvous)?;

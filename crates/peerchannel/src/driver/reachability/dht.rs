@@ -69,7 +69,8 @@ impl Meeting {
     async fn keep_holes_open(&self, mesh: MeshKey, mut observed: watch::Receiver<Vec<SocketAddr>>) {
         // A DHT on loopback observes no address, and involves no NAT.
         let _ = observed.wait_for(|observed| !observed.is_empty()).await;
-        let (joined, mut found) = (Instant::now(), Vec::new());
+        let joined = Instant::now();
+        let mut found = Vec::new();
         let mut lookup_due = joined;
         loop {
             if self.is_needed() {
@@ -78,7 +79,9 @@ impl Meeting {
                     lookup_due =
                         Instant::now() + (joined.elapsed() / 4).clamp(LOOKUP_INTERVAL.0, LOOKUP_INTERVAL.1);
                 }
-                found.iter().for_each(|found| self.knock(found));
+                for found in found.iter() {
+                    self.knock(found);
+                }
             }
             sleep(lookup_due.saturating_duration_since(Instant::now()).clamp(LOOKUP_INTERVAL.0, REFRESH))
                 .await;

@@ -80,7 +80,8 @@ pub(super) async fn maintain(
     let mut known: VecDeque<Known> = VecDeque::new();
     let mut homes = mesh.relays().homes();
     // One task per address in `used`, while it dials and while its relay is a home.
-    let (mut sessions, mut used) = (JoinSet::new(), Vec::new());
+    let mut sessions = JoinSet::new();
+    let mut used = Vec::new();
     let mut is_translated = false;
     loop {
         let observed: Vec<_> = homes.borrow().iter().filter_map(|home| home.session.observed()).collect();
@@ -102,16 +103,15 @@ pub(super) async fn maintain(
         let homes_now = others.len();
         taken.extend(others.into_iter().flatten());
         let free = known.iter().enumerate().filter(|(_, relay)| !taken.contains(&relay.address));
-        let next = free
-            .map(|(index, relay)| (relay.next_dial(homes_now), index))
-            .min()
-            .filter(|_| is_needed && count < HOMES_WANTED);
+        let dials = free.map(|(index, relay)| (relay.next_dial(homes_now), index));
+        let next = if is_needed && count < HOMES_WANTED { dials.min() } else { None };
         tokio::select! {
             Some(address) = suggested.recv() => remember(&mut known, address),
             Some(Ok((address, was_home))) = sessions.join_next() => {
                 used.retain(|other| *other != address);
                 if let Some(relay) = known.iter_mut().find(|relay| was_home && relay.address == address) {
-                    (relay.was_home, relay.backoff) = (true, BACKOFF.0);
+                    relay.was_home = true;
+                    relay.backoff = BACKOFF.0;
                 }
             }
             Ok(()) = exposure.changed() => {}

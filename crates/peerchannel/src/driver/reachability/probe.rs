@@ -29,7 +29,8 @@ impl NetworkProbe {
             targets.extend(service.lookup().await.into_iter().flatten().map(|address| (address, true)));
         }
         targets.extend(self.members.iter().map(|address| (*address, false)));
-        let (mut tests, mut tested) = (JoinSet::new(), Vec::new());
+        let mut tests = JoinSet::new();
+        let mut tested = Vec::new();
         for (address, is_directory) in targets {
             if !address.ip().is_loopback() && !tested.contains(&address) && tested.len() < HOSTS_MAX {
                 tested.push(address);

@@ -29,7 +29,8 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::fro
 const UDP_TEST_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn maintain(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service: Service) {
-    let (mut backoff, mut network) = (BACKOFF.0, node.network().subscribe());
+    let mut backoff = BACKOFF.0;
+    let mut network = node.network().subscribe();
     loop {
         if let Some(home) = connect(&node, &mesh, &service).await {
             let since = Instant::now();
@@ -52,7 +53,9 @@ pub(super) async fn maintain(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service
 async fn connect(node: &Arc<NodeState>, mesh: &Arc<MeshEntry>, service: &Service) -> Option<Home> {
     let mut hosts = JoinSet::new();
     for (turn, instance) in (0..).zip(service.instances.iter().take(HOSTS_MAX).cloned()) {
-        let (node, mesh, mut proven) = (node.clone(), mesh.clone(), service.proven_key.clone());
+        let node = node.clone();
+        let mesh = mesh.clone();
+        let mut proven = service.proven_key.clone();
         hosts.spawn(async move {
             sleep(STAGGER * turn).await;
             let expected = match instance.proof {
@@ -81,11 +84,9 @@ async fn connect_to_host(
     };
     let mut attempts = JoinSet::new();
     for (turn, address) in (0..).zip(addresses.into_iter().take(ADDRESSES_MAX)) {
-        let (node, mesh, target) = (
-            node.clone(),
-            mesh.clone(),
-            RelayTarget { address, host: host.host(), expected, may_use_tcp: true, url: None },
-        );
+        let node = node.clone();
+        let mesh = mesh.clone();
+        let target = RelayTarget { address, host: host.host(), expected, may_use_tcp: true, url: None };
         attempts.spawn(async move {
             sleep(STAGGER * turn).await;
             let session = relay_session(&node, &mesh, &target).await;
@@ -99,7 +100,9 @@ async fn connect_to_host(
 
 /// Completes when the relay of a WebSocket session becomes reachable over UDP. Hole punching needs UDP.
 async fn udp_works_again(node: &NodeState, home: &Home) {
-    if let Some(address) = home.address.filter(|_| home.session.is_websocket()) {
+    if let Some(address) = home.address
+        && home.session.is_websocket()
+    {
         // A whole handshake, since some firewalls pass UDP but filter QUIC.
         while node.endpoint().dial(Dial::to(address.get()).protocols(&[RELAY_ALPN])).await.is_err() {
             sleep(UDP_TEST_INTERVAL).await;

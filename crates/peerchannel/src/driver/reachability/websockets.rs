@@ -57,7 +57,8 @@ pub(super) async fn maintain(node: Arc<NodeState>, mesh: Arc<MeshEntry>) {
 
 /// Advertises a member's relay until its session ends. Returns the member, and whether the session opened.
 async fn use_as_home(node: Arc<NodeState>, mesh: Arc<MeshEntry>, member: WebSocketMember) -> (NodeId, bool) {
-    let (id, address) = (member.node, member.relay);
+    let id = member.node;
+    let address = member.relay;
     match relay_session(&node, &mesh, &RelayTarget::of_member(member)).await {
         Ok(session) => {
             mesh.relays().keep_home(Home { session, address }).await;
