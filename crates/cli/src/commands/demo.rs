@@ -17,7 +17,7 @@ use peerchannel::{Mesh, MeshStats, Node};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
 
-use self::checks::{Progress, Receiver, Verdict, Workload};
+use self::checks::{DeliveryCounts, Receiver, Verdict, Workload};
 use self::figures::{Figures, grouped, millis};
 use self::payload::{Clock, Phase};
 use crate::args::{DEMO_NODES_MAX, DemoArgs};
@@ -113,7 +113,7 @@ async fn demo(args: &DemoArgs) -> Result<(), Failure> {
     let clock = Clock::start();
     let load_messages = args.messages.unwrap_or_else(|| load_messages(nodes));
     let workload = Workload { members: nodes, latency: LATENCY_MESSAGES, load: load_messages };
-    let progress = Progress::default();
+    let progress = DeliveryCounts::default();
     let mut receivers = JoinSet::new();
     for (index, mesh) in members.iter().enumerate() {
         let receiver =
@@ -240,7 +240,7 @@ async fn publish(
     messages: u32,
     bytes: usize,
     clock: Clock,
-    progress: &Progress,
+    progress: &DeliveryCounts,
     workload: Workload,
 ) -> Result<Duration, Failure> {
     let began = Instant::now();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use peerchannel::{Incoming, IncompleteReason, Mesh};
 
-use self::checkpoint::Checkpoint;
+use self::checkpoint::SavedCursors;
 use self::format::Format;
 pub(super) use self::selection::Start;
 use self::selection::{Merged, Selection};
@@ -51,7 +51,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let goal = Goal { count: args.count, is_catching_up: args.until_caught_up };
     let format = Format::new(&args, &selections);
     let name = || session::mesh_name(args.mesh.as_deref(), &settings.complete(args.options.clone()));
-    let read = |file| Checkpoint::read(file, &name()?, &selections);
+    let read = |file| SavedCursors::read(file, &name()?, &selections);
     let mut checkpoint = args.cursor.map(read).transpose()?;
     if let Some(checkpoint) = checkpoint.as_mut().filter(|_| start.is_none()) {
         checkpoint.start_now(&selections).await?;
@@ -138,7 +138,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     match read {
         // A closed stdout, as after `head`, is a normal end.
         Err(Ended::Closed) => complete,
-        Err(Ended::Checkpoint(failure)) => Err(failure),
+        Err(Ended::SavedCursors(failure)) => Err(failure),
         Ok(()) if timed_out => {
             goal.check(printed, Cutoff::Timeout(args.timeout.unwrap_or_default())).and(complete)
         }
@@ -188,7 +188,7 @@ async fn begin(
     mesh: &Mesh,
     selections: &[Selection],
     start: Option<Start>,
-    checkpoint: Option<&Checkpoint>,
+    checkpoint: Option<&SavedCursors>,
     goal: Goal,
 ) -> Result<Merged, Failure> {
     // Only a subscription that begins with history has a cursor.
@@ -217,7 +217,7 @@ enum Ended {
     /// Stdout was closed.
     Closed,
     /// The cursor file cannot be written.
-    Checkpoint(Failure),
+    SavedCursors(Failure),
 }
 
 impl From<Closed> for Ended {
@@ -231,7 +231,7 @@ struct Printer {
     format: Format,
     printed: u64,
     subscription: Merged,
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Option<SavedCursors>,
     // Output taken from the subscription but not yet queued for stdout.
     unwritten: Option<Vec<u8>>,
     goal: Goal,
@@ -292,7 +292,7 @@ impl Printer {
         let Some(checkpoint) = &mut self.checkpoint else { return Ok(()) };
         let cursors = self.subscription.cursors();
         self.lines.flushed().await?;
-        checkpoint.save(cursors).await.map_err(Ended::Checkpoint)
+        checkpoint.save(cursors).await.map_err(Ended::SavedCursors)
     }
 
     /// Writes all messages received so far to stdout, however slowly stdout is read, and then saves the

@@ -27,7 +27,7 @@ use super::digest_ranges::{
 };
 use super::members::rank_of;
 use super::range_sums::Range;
-use super::snapshot::{self, Progress, Snapshot, Source, TableSize};
+use super::snapshot::{self, DownloadCheck, Snapshot, Source, TableSize};
 use super::table::Row;
 use super::{Env, Membership, MembershipEvent};
 use crate::context::{Context, Timer};
@@ -99,14 +99,14 @@ impl Membership {
         let Some(snapshot) = &mut self.snapshot else { return };
         env.cx.timers.set(Timer::Snapshot, snapshot.next_check(now));
         match snapshot.check(now, size) {
-            Progress::Advancing => {}
-            Progress::Stalled => {
+            DownloadCheck::Advancing => {}
+            DownloadCheck::Stalled => {
                 // The source of the baseline may have left before it sent its table.
                 self.is_founder |=
                     self.knows_baseline && env.cx.dials.is_empty() && self.has_no_upstream(env.links);
                 self.request_table_again(env, now);
             }
-            Progress::Done => self.mark_synced(env.cx),
+            DownloadCheck::Done => self.mark_synced(env.cx),
         }
     }
 

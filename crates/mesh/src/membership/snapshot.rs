@@ -63,7 +63,7 @@ pub(super) struct Source {
 
 /// The result of a periodic progress check of the member table download.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum DownloadCheck {
     Advancing,
     Stalled,
     /// The download is over: this node's member table has as many live members as a neighbor's, or the
@@ -149,17 +149,17 @@ impl Snapshot {
     /// The local table must reach the neighbor's size at two consecutive checks. One check is not enough:
     /// records of newly joined nodes could bring the table to that size while records of older members are
     /// still in flight.
-    pub(super) fn check(&mut self, now: Time, size: TableSize) -> Progress {
+    pub(super) fn check(&mut self, now: Time, size: TableSize) -> DownloadCheck {
         let previous = std::mem::replace(&mut self.size, size);
         let is_reached = |reported: TableSize| {
             reported.level == size.level && reported.members <= size.members.min(previous.members)
         };
         if now >= self.deadline || (self.missing.is_empty() && self.reported.is_some_and(is_reached)) {
-            Progress::Done
+            DownloadCheck::Done
         } else if size.members > previous.members {
-            Progress::Advancing
+            DownloadCheck::Advancing
         } else {
-            Progress::Stalled
+            DownloadCheck::Stalled
         }
     }
 
@@ -242,17 +242,17 @@ mod tests {
     #[test]
     fn download_is_reported_as_stalled_when_the_table_stops_growing() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
-        assert_eq!(snapshot.check(Time::ZERO + RETRY, size(3)), Progress::Advancing);
-        assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(3)), Progress::Stalled);
-        assert_eq!(snapshot.check(Time::ZERO + LIMIT, size(4)), Progress::Done);
+        assert_eq!(snapshot.check(Time::ZERO + RETRY, size(3)), DownloadCheck::Advancing);
+        assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(3)), DownloadCheck::Stalled);
+        assert_eq!(snapshot.check(Time::ZERO + LIMIT, size(4)), DownloadCheck::Done);
     }
 
     #[test]
     fn table_is_complete_once_two_checks_find_it_as_large_as_the_neighbors_table() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         snapshot.on_size(size(70));
-        assert_eq!(snapshot.check(Time::ZERO + RETRY, size(69)), Progress::Advancing);
-        assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(70)), Progress::Advancing);
-        assert_eq!(snapshot.check(Time::ZERO + RETRY * 3, size(71)), Progress::Done);
+        assert_eq!(snapshot.check(Time::ZERO + RETRY, size(69)), DownloadCheck::Advancing);
+        assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(70)), DownloadCheck::Advancing);
+        assert_eq!(snapshot.check(Time::ZERO + RETRY * 3, size(71)), DownloadCheck::Done);
     }
 }

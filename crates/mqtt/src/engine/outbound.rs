@@ -6,7 +6,7 @@ use super::checkpoints::{Checkpoints, Slot};
 use super::connection::Peer;
 use super::context::{Context, Effect, Incident, Ticket};
 use super::flights::{self, Flights};
-use super::progress::{Progress, ReplayId};
+use super::progress::{ReplayId, SessionPosition};
 use super::queue::{Entry, Queue, Source};
 use crate::record::{Key, ProgressRecord};
 
@@ -30,11 +30,11 @@ pub(super) struct Outbound {
     queue: Queue,
     flights: Flights,
     /// `None` unless the session is persistent.
-    progress: Option<Box<Progress>>,
+    progress: Option<Box<SessionPosition>>,
 }
 
 impl Outbound {
-    pub(super) fn persistent(progress: Progress, flights: Flights) -> Self {
+    pub(super) fn persistent(progress: SessionPosition, flights: Flights) -> Self {
         Self { queue: Queue::default(), flights, progress: Some(Box::new(progress)) }
     }
 
@@ -190,7 +190,7 @@ impl Outbound {
         );
     }
 
-    pub(super) fn progress(&self) -> Option<&Progress> {
+    pub(super) fn progress(&self) -> Option<&SessionPosition> {
         self.progress.as_deref()
     }
 

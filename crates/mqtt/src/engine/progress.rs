@@ -60,7 +60,7 @@ enum Backlog {
 }
 
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct SessionPosition {
     /// The session's checkpoint, if the listener's floor is too new for it.
     pin: Option<Arc<Checkpoint>>,
     marks: BTreeMap<u64, Mark>,
@@ -72,7 +72,7 @@ pub(super) struct Progress {
     is_new: bool,
 }
 
-impl Progress {
+impl SessionPosition {
     pub(super) fn new() -> Self {
         Self {
             pin: None,

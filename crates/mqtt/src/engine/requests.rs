@@ -12,7 +12,7 @@ use mqtt_proto::{Pid, QoS, QosPid, TopicFilter};
 use super::connection::Connection;
 use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
-use super::progress::Progress;
+use super::progress::SessionPosition;
 use super::publisher::{Published, Publisher, Rejection, Sender, Uplink};
 use super::session::{Options, Session, Start};
 use super::sessions::Sessions;
@@ -123,7 +123,7 @@ impl<U: Uplink> Request<'_, U> {
             packet.topic_name.clone(),
             session.subscriptions.has_no_local().then(|| session.client_id.clone()),
         );
-        let is_lagging = session.outbound.progress().is_some_and(Progress::is_lagging);
+        let is_lagging = session.outbound.progress().is_some_and(SessionPosition::is_lagging);
         let result = if !self.sessions.hub().allows(self.id, Access::Write, &topic) {
             Err(Rejection::Refused(PubackReasonCode::NotAuthorized, "the ACL denies writing".to_owned()))
         } else if retry.is_some_and(|(_, id)| self.publisher.is_published(id)) {
@@ -264,7 +264,7 @@ impl<U: Uplink> Request<'_, U> {
     fn start_now(&mut self) -> Start {
         let wall_ms = self.cx.now.wall_ms;
         let margin_ms = if self.publisher.uplink().is_alone() { 0 } else { CLOCK_MARGIN_MS };
-        let is_lagging = self.session().outbound.progress().is_some_and(Progress::is_lagging);
+        let is_lagging = self.session().outbound.progress().is_some_and(SessionPosition::is_lagging);
         let skips_before_ms = if is_lagging { wall_ms.saturating_sub(margin_ms) } else { 0 };
         Start { last_publish: self.publisher.position(), wall_ms, skips_before_ms }
     }

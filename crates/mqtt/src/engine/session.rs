@@ -12,7 +12,7 @@ use super::connection::ConnectionId;
 use super::context::Now;
 use super::flights::Flights;
 use super::outbound::Outbound;
-use super::progress::Progress;
+use super::progress::SessionPosition;
 use crate::auth::{Client, Login, PolicyId};
 use crate::message::{Message, Position, Replayed, hash};
 use crate::record::{ClientKey, Key, Owner, SessionRecord, SubscriptionRecord, WillRecord};
@@ -122,7 +122,7 @@ impl Session {
     pub(super) fn new(client_id: Arc<str>, owner: Owner, expiry_s: u32, now: Now) -> Self {
         let outbound = match expiry_s {
             0 => Outbound::default(),
-            _ => Outbound::persistent(Progress::new(), Flights::default()),
+            _ => Outbound::persistent(SessionPosition::new(), Flights::default()),
         };
         let count = hash(&[client_id.as_bytes(), &owner.generation.to_be_bytes(), &owner.run.to_be_bytes()]);
         Self {
@@ -143,7 +143,7 @@ impl Session {
 
     /// Continues the session of another listener from `pin`.
     pub(super) fn restore(&mut self, record: SessionRecord, pin: Arc<Checkpoint>, now_ms: u64) {
-        let progress = Progress::restore(&record.progress, pin, now_ms);
+        let progress = SessionPosition::restore(&record.progress, pin, now_ms);
         self.outbound = Outbound::persistent(progress, Flights::restore(record.progress.flights));
         let pids = record.received_pids.into_iter().filter_map(|pid| pid.try_into().ok()).collect();
         self.inbound = Inbound { pids, count: record.received_count };

@@ -18,7 +18,7 @@ use super::directory::{Directory, Written};
 use super::holds::{Hold, Needs};
 use super::hub::{Hub, Origin, SessionId};
 use super::late_wills;
-use super::progress::{Progress, ReplayId};
+use super::progress::{ReplayId, SessionPosition};
 use super::retained::Retained;
 use super::session::{Options, Session, Will};
 use crate::auth::{Access, Login, PolicyId};
@@ -485,7 +485,7 @@ impl Sessions {
         let from = checkpoint(first)?.clone();
         sessions.retain(|id| checkpoint(*id).is_some_and(|other| Arc::ptr_eq(other, &from)));
         let is_first =
-            sessions.iter().any(|id| self.hub[*id].outbound.progress().is_some_and(Progress::is_new));
+            sessions.iter().any(|id| self.hub[*id].outbound.progress().is_some_and(SessionPosition::is_new));
         self.last_replay += 1;
         cx.stats.replays += 1;
         sessions.iter().for_each(|id| self.hub[*id].outbound.begin_replay(self.last_replay));

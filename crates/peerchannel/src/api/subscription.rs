@@ -11,7 +11,7 @@ use futures_core::Stream;
 use peerchannel_mesh::History;
 use peerchannel_wire::{Channels, Cursor, NameError};
 
-use super::progress::{Mode, Progress};
+use super::read_state::{Mode, ReadState};
 use crate::dispatch::{QueueReceiver, Queued, RecentIds, Screening};
 use crate::driver::{Command, DriverHandle, Started};
 use crate::sealing::Unsealer;
@@ -44,7 +44,7 @@ pub struct Subscribed<T> {
     // The channels whose messages are yielded.
     channels: Result<Channels, NameError>,
     // Set only if the subscription began with history.
-    progress: Option<Box<Progress<T>>>,
+    progress: Option<Box<ReadState<T>>>,
     recent_ids: RecentIds,
     // `Queued::as_message`, as a pointer because the public type cannot have that bound.
     as_message: fn(&T) -> Option<&Message>,
@@ -413,7 +413,7 @@ impl Subscribed<Incoming> {
             History::From(cursor) => RecentIds::take_from(cursor),
             _ => RecentIds::default(),
         };
-        let progress = Progress::new(&channels, &history, mode, driver.registry().clock().now_ms());
+        let progress = ReadState::new(&channels, &history, mode, driver.registry().clock().now_ms());
         let begin = |reply| Command::History {
             channels: channels.clone(),
             largest,

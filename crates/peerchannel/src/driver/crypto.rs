@@ -28,7 +28,7 @@ pub(super) enum Job {
     },
     Verify {
         job: JobId,
-        claim: Claim,
+        claim: SignatureCheck,
     },
     /// Verifies a member record, which may require the mesh's certificate authorities.
     VerifyMember {
@@ -52,13 +52,13 @@ impl Job {
 
 /// A signature to verify, with its signer and the signed data.
 #[derive(Debug)]
-pub(super) struct Claim {
+pub(super) struct SignatureCheck {
     pub(super) signer: NodeId,
     pub(super) transcript: Transcript,
     pub(super) signature: Signature,
 }
 
-impl Claim {
+impl SignatureCheck {
     fn is_valid(&self) -> bool {
         verify(&self.signer, self.transcript.as_bytes(), &self.signature)
     }
@@ -76,19 +76,19 @@ pub(super) async fn verify_backlog(jobs: &mut VecDeque<Job>, count_max: usize) -
         return Vec::new();
     }
     let claim = |job| if let Job::Verify { job, claim } = job { Some((job, claim)) } else { None };
-    let (ids, claims): (Vec<JobId>, Vec<Claim>) = jobs.drain(..count).filter_map(claim).unzip();
+    let (ids, claims): (Vec<JobId>, Vec<SignatureCheck>) = jobs.drain(..count).filter_map(claim).unzip();
     let results = verify_in_parts(claims.into(), parts).await;
     ids.into_iter().zip(results).map(|(job, valid)| Input::Verified { job, valid }).collect()
 }
 
 /// Verifies the signatures in `parts` parallel tasks, and returns whether each one is valid.
-async fn verify_in_parts(claims: Arc<[Claim]>, parts: usize) -> Vec<bool> {
+async fn verify_in_parts(claims: Arc<[SignatureCheck]>, parts: usize) -> Vec<bool> {
     let size = claims.len().div_ceil(parts);
     let mut tasks = JoinSet::new();
     for start in (0..claims.len()).step_by(size) {
         let claims = claims.clone();
         tasks.spawn(async move {
-            (start, claims[start..].iter().take(size).map(Claim::is_valid).collect::<Vec<_>>())
+            (start, claims[start..].iter().take(size).map(SignatureCheck::is_valid).collect::<Vec<_>>())
         });
     }
     let mut results = vec![None; claims.len()];
@@ -127,7 +127,7 @@ mod tests {
         let genuine: Vec<bool> = (0..41).map(|n| n % 3 != 0 && n != 40).collect();
         let claim = |genuine: &bool| {
             let signature = identity.sign(if *genuine { transcript.as_bytes() } else { b"other" });
-            Claim { signer, transcript: transcript.clone(), signature }
+            SignatureCheck { signer, transcript: transcript.clone(), signature }
         };
         assert_eq!(verify_in_parts(genuine.iter().map(claim).collect(), 3).await, genuine);
     }

@@ -14,8 +14,8 @@
 //! [`Driver`] only routes. This file has its event loop, `execute` dispatches commands, and `outputs` dispatches
 //! the core's outputs. All state belongs to its parts, which take what they need as arguments and never call back.
 //!
-//! This layer owns the core, the links and the helper tasks of a mesh, its resolvers and its certificate
-//! files. [`start()`] returns a [`DriverHandle`], which is the only entry point for the layers above.
+//! This layer owns the core, the links, the helper tasks and the resolvers of a mesh, and is the only one that
+//! assembles the layers below it. [`start()`] returns a [`DriverHandle`], the entry point for the layers above.
 //!
 //! # Invariants
 //! * The core's time never goes backwards, and its lock is never held across an await.

@@ -5,7 +5,7 @@ use peerchannel_wire::Attributes;
 use tracing::field::display;
 
 use super::context::Context;
-use super::crypto::{Claim, Job};
+use super::crypto::{Job, SignatureCheck};
 use super::history::Gathered;
 use super::queues::JOBS_PER_WAKE;
 use super::tasks::{Done, Purpose};
@@ -77,7 +77,7 @@ impl Driver {
             }
             Output::Sign { job, transcript } => queues.push_job(Job::Sign { job, transcript }),
             Output::Verify { job, signer, transcript, signature } => {
-                queues.push_job(Job::Verify { job, claim: Claim { signer, transcript, signature } });
+                queues.push_job(Job::Verify { job, claim: SignatureCheck { signer, transcript, signature } });
             }
             Output::VerifyMember { job, record } => queues.push_job(Job::VerifyMember { job, record }),
             Output::Deliver(first) => {

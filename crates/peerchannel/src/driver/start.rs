@@ -260,7 +260,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         }
         // The folder holds no more than the table of an earlier run.
         for expulsion in expulsions.iter() {
-            core.add_expulsion(now, expulsion);
+            let _ = core.add_expulsion(now, expulsion);
         }
     }
     if let Some(store) = &archive {

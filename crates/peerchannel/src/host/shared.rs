@@ -35,7 +35,7 @@ pub(crate) trait Journal: Send + Sync {
 
     /// Stores the signature of a batch whose first message is at `position`. Returns `true` if the batch may
     /// be sent immediately, and `false` if it must wait until the signature is on disk.
-    fn seal(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool;
+    fn store_signature(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool;
 
     /// Records that a custodian has acknowledged a channel's messages up to a position.
     fn note_committed(&self, channel: &ChannelName, through: Sequence);
@@ -126,7 +126,7 @@ impl SharedCore {
         if let Some(input) = input {
             state.core.handle(state.now, input);
         }
-        state.seal_signed();
+        state.store_signatures();
         take(&mut state.core, state.now);
     }
 
@@ -292,7 +292,7 @@ fn log_published(accepted: &Accepted, bytes: usize) {
 }
 
 impl State {
-    fn seal_signed(&mut self) {
+    fn store_signatures(&mut self) {
         let Some(outbox) = &self.outbox else { return };
         // Sending a batch can cause the next one to be signed.
         while let Some(signed) = Some(self.core.take_signed()).filter(|signed| !signed.is_empty()) {
@@ -300,7 +300,7 @@ impl State {
                 let first = logged.batch.first();
                 let position =
                     self.channels.get(&logged.stream.channel).map_or(first, |own| own.position(first));
-                if outbox.seal(&self.core, &logged, position) {
+                if outbox.store_signature(&self.core, &logged, position) {
                     self.core.send_signed(self.now, &logged.stream, first);
                 }
             }

@@ -154,11 +154,29 @@ type StreamListener = mpsc::Sender<MemberStream>;
 /// The request counters of one mesh; see [`MeshStats`](crate::types::MeshStats).
 #[derive(Debug, Default)]
 pub(crate) struct RequestCounters {
-    pub(crate) refused: Counter,
-    pub(crate) declined: Counter,
-    pub(crate) failovers: Counter,
+    pub(super) refused: Counter,
+    pub(super) declined: Counter,
+    pub(super) failovers: Counter,
     /// Streams, requests and direct messages whose sender lacks a right.
-    pub(crate) forbidden: Counter,
+    pub(super) forbidden: Counter,
+}
+
+impl RequestCounters {
+    pub(crate) const fn refused(&self) -> &Counter {
+        &self.refused
+    }
+
+    pub(crate) const fn declined(&self) -> &Counter {
+        &self.declined
+    }
+
+    pub(crate) const fn failovers(&self) -> &Counter {
+        &self.failovers
+    }
+
+    pub(crate) const fn forbidden(&self) -> &Counter {
+        &self.forbidden
+    }
 }
 
 /// A count that any task may increment.

@@ -15,8 +15,8 @@ use crate::platform::addresses;
 /// A node's NAT traversal state. Exists only if the node bound its own port, on an address other than
 /// loopback.
 pub(crate) struct Nat {
-    pub(crate) traversal: Traversal,
-    pub(crate) echo: EchoService,
+    pub(super) traversal: Traversal,
+    pub(super) echo: EchoService,
     exposure: watch::Sender<Exposure>,
     #[cfg(feature = "port-mapping")]
     mapper: Mutex<Option<PortMapper>>,
@@ -46,6 +46,14 @@ impl Exposure {
 }
 
 impl Nat {
+    pub(crate) const fn traversal(&self) -> &Traversal {
+        &self.traversal
+    }
+
+    pub(crate) const fn echo(&self) -> &EchoService {
+        &self.echo
+    }
+
     pub(super) fn new(endpoint: &Endpoint, advertise: &[SocketAddr]) -> Self {
         Self {
             traversal: Traversal::new(endpoint),

@@ -59,16 +59,16 @@ impl InFlight {
     /// Marks all entries as unsigned, because the core signs them again after a rejoin. Returns the entries
     /// that had been signed.
     pub(super) fn restart(&mut self) -> Vec<EntryRef> {
-        let mut unsealed = Vec::new();
+        let mut unsigned = Vec::new();
         for channel in self.channels.values_mut() {
             while let Some((first, sent)) = channel.signed.pop_back() {
                 for (index, kept) in sent.entries.iter().enumerate().rev() {
                     channel.unsigned.push_front((first.plus(index as u64), *kept));
                 }
-                unsealed.extend(sent.entries);
+                unsigned.extend(sent.entries);
             }
         }
-        unsealed
+        unsigned
     }
 
     fn update<T: Default>(&mut self, name: &ChannelName, change: impl FnOnce(&mut Channel) -> T) -> T {

@@ -9,10 +9,10 @@
 //! written in the background. The *pump* is the task that sends queued messages. The *settlement* decides
 //! when a sent message can leave the outbox.
 //!
-//! The outbox also stores the signature of each batch (its *seal*). With it, a later run can rebuild the
+//! The outbox also stores the signature of each batch. With it, a later run can rebuild the
 //! batch and let archives fetch it under its original sequence numbers (docs/protocol.md section 9.4).
 //!
-//! The modules `backlog`, `in_flight`, `settlement` and `seen` make the decisions without I/O. `pump`, `seal`
+//! The modules `backlog`, `in_flight`, `settlement` and `seen` make the decisions without I/O. `pump`, `signature`
 //! and `settle` execute them.
 
 mod backlog;
@@ -24,8 +24,8 @@ mod inquiry;
 mod lineage;
 mod path;
 mod pump;
-mod seal;
 mod settle;
+mod signature;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -41,9 +41,9 @@ use self::backlog::{Backlog, Queue};
 use self::in_flight::InFlight;
 use self::lineage::Lineage;
 pub(crate) use self::path::PublishPath;
-use self::seal::{Staged, Syncing};
 pub(crate) use self::settle::Settler;
 use self::settlement::{Disposition, EntryRef, Sent};
+use self::signature::{Staged, Syncing};
 use crate::archive::Writer;
 use crate::host::{Accepted, Host, Receipt, WhenBusy};
 use crate::types::{Left, MeshEvent, PublishError, StoreOptions};
@@ -65,11 +65,11 @@ pub(crate) struct Outbox {
     lineage: Lineage,
     /// `queued` wakes the sending task when `backlog` has entries to send.
     ///
-    /// Likewise, `staged`, `sealed` and `arrived` each wake a task when an item is added to `State::staged`,
+    /// Likewise, `staged`, `syncing` and `arrived` each wake a task when an item is added to `State::staged`,
     /// `State::syncing` and `State::arrivals`, respectively.
     queued: Notify,
     staged: Notify,
-    sealed: Notify,
+    syncing: Notify,
     arrived: Notify,
     /// Notified when the core, after being busy, can accept messages again.
     publish_ready: Notify,
@@ -134,7 +134,7 @@ impl Outbox {
             lineage,
             queued: Notify::new(),
             staged: Notify::new(),
-            sealed: Notify::new(),
+            syncing: Notify::new(),
             arrived: Notify::new(),
             publish_ready: Notify::new(),
             emptied: watch::Sender::default(),
@@ -248,7 +248,7 @@ impl Outbox {
     pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>, settler: Arc<Settler>) {
         let _ = tokio::join!(
             pump::run(&host, &self),
-            self.send_sealed(&host),
+            self.send_stored(&host),
             self.write_overdue(),
             settler.run()
         );

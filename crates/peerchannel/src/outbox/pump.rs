@@ -138,7 +138,7 @@ fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Page, Sto
     }
     let rows = intact.into_iter().take_while(|(id, ..)| *id < next).map(|(id, message)| {
         let sent = if id < inherited {
-            store.outbox_batch(id)?.and_then(sealed).or_else(|| marked(id, &message))
+            store.outbox_batch(id)?.and_then(signed).or_else(|| marked(id, &message))
         } else {
             None
         };
@@ -147,12 +147,12 @@ fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Page, Sto
     Ok(Page { damaged, rows: rows.collect::<Result<_, StoreError>>()?, next })
 }
 
-fn sealed(SealedBatch { ids, logged, .. }: SealedBatch) -> Option<Sent> {
+fn signed(SealedBatch { ids, logged, .. }: SealedBatch) -> Option<Sent> {
     let messages = ids.into_iter().zip(logged.batch.messages());
     let entries =
-        messages.map(|(id, (at, _))| EntryRef { id, cost: super::seal::message_of(&logged, at).cost() });
+        messages.map(|(id, (at, _))| EntryRef { id, cost: super::signature::message_of(&logged, at).cost() });
     let range = StreamRange::new(logged.stream.clone(), logged.batch.first(), logged.batch.last())?;
-    Some(Sent::new(range, entries.collect(), Proof::Sealed))
+    Some(Sent::new(range, entries.collect(), Proof::Signed))
 }
 
 fn marked(id: u64, message: &OutboxMessage) -> Option<Sent> {

@@ -138,10 +138,10 @@ impl Settler {
 
     async fn offer(&self, channel: &ChannelName, id: u64) -> Result<(), Left> {
         // If the store cannot be read, a later round repeats the offer.
-        let Ok(sealed) = self.outbox.writer.read(move |store| store.outbox_batch(id)).await else {
+        let Ok(signed) = self.outbox.writer.read(move |store| store.outbox_batch(id)).await else {
             return Ok(());
         };
-        let Some(SealedBatch { logged, publisher, .. }) = sealed.filter(|sealed| self.is_admitted(sealed))
+        let Some(SealedBatch { logged, publisher, .. }) = signed.filter(|signed| self.is_admitted(signed))
         else {
             self.lock().note_unusable(channel, id);
             return Ok(());
@@ -160,11 +160,11 @@ impl Settler {
 
     /// Returns whether an archive would accept a batch. The publisher's certificate may have been revoked
     /// since the batch was signed.
-    fn is_admitted(&self, sealed: &SealedBatch) -> bool {
+    fn is_admitted(&self, signed: &SealedBatch) -> bool {
         let mut verifier = Verifier::default();
-        sealed.publisher.clone().is_none_or(|publisher| verifier.learn(&self.host, publisher).is_ok())
+        signed.publisher.clone().is_none_or(|publisher| verifier.learn(&self.host, publisher).is_ok())
             && verifier
-                .check(&self.host, Source::memory(None), &sealed.logged)
+                .check(&self.host, Source::memory(None), &signed.logged)
                 .is_ok_and(|checked| checked.propagates())
     }
 
@@ -177,7 +177,7 @@ impl Settler {
             }
         };
         self.withdraw(sent);
-        self.outbox.unseal(&sent.entries);
+        self.outbox.remove_signatures(&sent.entries);
         let mut damaged = sent.entries.clone();
         damaged.retain(|kept| entries.iter().all(|(id, ..)| *id != kept.id));
         self.outbox.discard_damaged(&damaged);

@@ -1,11 +1,11 @@
 //! The rules that decide whether a sent batch leaves the outbox, stays in it, or is resent. No I/O.
 //!
 //! To *release* a batch is to stop tracking it. To *offer* it is to load it into memory, from where archives
-//! fetch it. Only a *sealed* batch, whose signature is on disk, can be offered. To *trace* a batch is to ask
+//! fetch it. Only a batch whose signature is on disk can be offered. To *trace* a batch is to ask
 //! archives and other members whether they have it.
 //! ```text
 //!           ┌─ an archive has it ───────────────────────────────────────────► release
-//!  sent ────┼─ an archive lacks it, and it is sealed ───────────────────────► offer the same batch
+//!  sent ────┼─ an archive lacks it, and it is signed ───────────────────────► offer the same batch
 //!           ├─ an archive is expected ──────────────────────────────────────► wait
 //!           └─ no archive can take it ─► trace ─┬─ a member has it ─────────► release
 //!                                               └─ no source lists it ───────► resend under a new number
@@ -84,7 +84,7 @@ pub(super) enum Proof {
     /// This run sent the batch, and a custodian acknowledged it.
     Committed,
     /// An earlier run signed the batch, and may have sent it.
-    Sealed,
+    Signed,
     /// An earlier run stored the message's sequence number but not its signature, so the batch cannot be
     /// rebuilt.
     Marked,
@@ -419,7 +419,7 @@ mod tests {
 
     #[test]
     fn signed_batch_of_an_earlier_run_is_offered_to_the_archive_instead_of_resent() {
-        let state = &mut settlement(&[("c", Proof::Sealed)]);
+        let state = &mut settlement(&[("c", Proof::Signed)]);
         let nobody = Some(Trace { archives_answered: true, ..Trace::default() });
         check(state, 0, Mesh { trace: nobody, ..ABSENT }, "");
         check(state, 60, ABSENT, "Report c");
@@ -431,12 +431,12 @@ mod tests {
 
     #[test]
     fn batches_offered_to_archives_do_not_exceed_the_byte_budget() {
-        check(&mut settlement(&[("c", Proof::Sealed); 3]), 0, LACKING, "Offer 1, Offer 2");
+        check(&mut settlement(&[("c", Proof::Signed); 3]), 0, LACKING, "Offer 1, Offer 2");
     }
 
     #[test]
     fn waiting_for_the_archive_of_one_channel_does_not_delay_other_channels() {
-        let state = &mut settlement(&[("c", Proof::Sealed), ("d", Proof::Sealed), ("e", Proof::Committed)]);
+        let state = &mut settlement(&[("c", Proof::Signed), ("d", Proof::Signed), ("e", Proof::Committed)]);
         check(
             state,
             0,
@@ -447,7 +447,7 @@ mod tests {
 
     #[test]
     fn channel_is_unblocked_without_its_archive_once_members_have_the_pending_batch() {
-        let state = &mut settlement(&[("c", Proof::Sealed)]);
+        let state = &mut settlement(&[("c", Proof::Signed)]);
         check(state, 0, Mesh { has_passed: true, ..LACKING }, "Offer 1");
         check(state, 1, Mesh { has_passed: true, ..ABSENT }, "Follow 1, Resume c");
         check(state, 2, STORED, "Removed 1");
@@ -470,7 +470,7 @@ mod tests {
             (Trace { is_stored: true, ..silent }, "Follow 1, Removed 1, Resume c"),
             (Trace { is_delivered: true, ..silent }, "Follow 1, Postponed 1, Resume c"),
         ] {
-            for (proof, custody) in [(Proof::Marked, Custody::Lacking), (Proof::Sealed, Custody::Unsupported)]
+            for (proof, custody) in [(Proof::Marked, Custody::Lacking), (Proof::Signed, Custody::Unsupported)]
             {
                 check(
                     &mut settlement(&[("c", proof)]),
@@ -484,7 +484,7 @@ mod tests {
 
     #[test]
     fn batch_is_not_resent_while_an_earlier_batch_waits_for_the_archive() {
-        let state = &mut settlement(&[("c", Proof::Sealed), ("c", Proof::Marked)]);
+        let state = &mut settlement(&[("c", Proof::Signed), ("c", Proof::Marked)]);
         let trace = Some(Trace::default());
         check(state, 0, Mesh { trace, ..LACKING }, "Offer 1");
         check(state, 1, Mesh { trace, ..STORED }, "Follow 1, Removed 1, Resend 2, Resume c");

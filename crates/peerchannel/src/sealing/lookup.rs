@@ -49,7 +49,7 @@ pub(super) enum Age {
 
 /// The state of a lookup.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct LookupState {
     /// The candidates that a member has sent.
     pub(super) keys: Vec<Zeroizing<[u8; 32]>>,
     pub(super) age: Age,
@@ -59,7 +59,7 @@ pub(super) struct Progress {
     pub(super) has_ended: bool,
 }
 
-type Shared = Arc<Mutex<(Progress, Option<Waker>)>>;
+type Shared = Arc<Mutex<(LookupState, Option<Waker>)>>;
 
 /// A subscription's handle of a lookup, which ends when this is dropped.
 pub(super) struct Lookup {
@@ -74,9 +74,9 @@ impl Lookup {
     }
 
     /// Returns the state, and takes the keys out of it.
-    pub(super) fn take(&self) -> Progress {
+    pub(super) fn take(&self) -> LookupState {
         let progress = &mut lock(&self.shared).0;
-        Progress { keys: std::mem::take(&mut progress.keys), ..*progress }
+        LookupState { keys: std::mem::take(&mut progress.keys), ..*progress }
     }
 }
 
@@ -88,7 +88,7 @@ struct Search {
 }
 
 impl Search {
-    fn update(&self, change: impl FnOnce(&mut Progress)) {
+    fn update(&self, change: impl FnOnce(&mut LookupState)) {
         let mut shared = lock(&self.shared);
         change(&mut shared.0);
         let waker = shared.1.take();

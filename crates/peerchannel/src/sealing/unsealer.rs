@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 use super::Sealing;
 use super::keys::lock;
-use super::lookup::{Age, Lookup, Progress};
+use super::lookup::{Age, Lookup, LookupState};
 use super::sealers::{CHANNELS_MAX, DELETION_HEADER};
 use super::session::Wanted;
 use crate::dispatch::Queued as _;
@@ -97,7 +97,7 @@ struct Held {
 enum Outcome {
     Opened,
     Invalid,
-    Missing(Progress),
+    Missing(LookupState),
 }
 
 impl Unsealer {
@@ -167,7 +167,7 @@ impl Unsealer {
     }
 
     /// A run of messages whose keys nobody has causes one delay, and not one for each key.
-    fn is_worth_waiting(&mut self, message: &Message, progress: &Progress) -> bool {
+    fn is_worth_waiting(&mut self, message: &Message, progress: &LookupState) -> bool {
         self.abandoned.retain(|(_, since)| since.elapsed() < ABANDONED_FOR);
         let was_abandoned = self.abandoned.iter().any(|(name, _)| *name == message.name);
         let gives_up = if self.is_patient {
@@ -265,7 +265,7 @@ impl Unsealer {
                 if let Some(waker) = waker {
                     waker.wake_by_ref();
                 }
-                return Err(Outcome::Missing(Progress::default()));
+                return Err(Outcome::Missing(LookupState::default()));
             };
             self.lookups.push_front((wanted.clone(), lookup));
             self.lookups.truncate(LOOKUPS_MAX);
@@ -275,7 +275,7 @@ impl Unsealer {
         Err(Outcome::Missing(progress.unwrap_or_default()))
     }
 
-    fn progress(&self, wanted: &Wanted, waker: Option<&Waker>) -> Option<Progress> {
+    fn progress(&self, wanted: &Wanted, waker: Option<&Waker>) -> Option<LookupState> {
         let (_, lookup) = self.lookups.iter().find(|(other, _)| other == wanted)?;
         if let Some(waker) = waker {
             lookup.register(waker);

@@ -1,7 +1,7 @@
 //! The `tracing` and `metrics` target names that differ from the path of the module that uses them.
 //!
-//! Applications filter by target, as in `peerchannel::admit=debug`, so a target must not change when
-//! its code moves. Modules without a constant here use the default, their module path.
+//! Applications filter by target, as in `peerchannel::admit=debug`, so these targets must not change when
+//! their code moves. Modules without a constant here use the default, their module path.
 
 pub(crate) const ADDRESSES: &str = "peerchannel::addresses";
 pub(crate) const ADMIT: &str = "peerchannel::admit";

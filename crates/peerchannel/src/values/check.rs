@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
 use super::KeyedWrites;
-use super::rivals::{Claim, find};
+use super::rivals::{OwnValue, find};
 use super::slot::{Checked, Slot, Verdict, Write};
 use crate::host::{Accepted, Host, PublishLane, WhenBusy};
 use crate::replay::ANSWER_WAIT;
@@ -139,7 +139,7 @@ impl KeyedWrites {
         &self,
         channel: &ChannelName,
         archives_min: usize,
-    ) -> Result<(Vec<Subject>, BTreeMap<Bytes, Claim>), Left> {
+    ) -> Result<(Vec<Subject>, BTreeMap<Bytes, OwnValue>), Left> {
         let slots = self.lock().slots_of(channel);
         let mut subjects = Vec::new();
         let mut claims = BTreeMap::new();
@@ -192,12 +192,12 @@ impl KeyedWrites {
     }
 }
 
-fn claim(host: &Host, write: &mut Write) -> Result<Claim, Left> {
+fn claim(host: &Host, write: &mut Write) -> Result<OwnValue, Left> {
     let sent = write.sent().unwrap_or_else(|| write.accepted.clone());
     let dating = &mut write.dating;
     dating.slept += dating.sleep.take();
     let skips_echo = dating.was_synced && write.message.payload.len() > ECHO_BYTES_MAX;
-    Ok(Claim {
+    Ok(OwnValue {
         message: host.sender().locate(&sent)?,
         stamp_ms: dating.stamp_ms,
         since_ms: dating.stamp_ms.saturating_add(skips_echo.into()),

@@ -28,7 +28,7 @@ const READING_DELAYS: [Duration; 3] =
 
 /// A write of this node, with the data needed to find the values that supersede it.
 #[derive(Debug, Clone)]
-pub(super) struct Claim {
+pub(super) struct OwnValue {
     /// The message that carries the write. Its sequence number is zero while it waits in the outbox.
     pub(super) message: Published,
     /// A lower bound on the write's timestamp, in ms since 1970.
@@ -97,7 +97,7 @@ impl ClockReading {
 pub(super) async fn find(
     host: &Arc<Host>,
     channel: &ChannelName,
-    claims: BTreeMap<Bytes, Claim>,
+    claims: BTreeMap<Bytes, OwnValue>,
     archives_min: usize,
 ) -> Findings {
     let claims = Arc::new(claims);
@@ -106,7 +106,7 @@ pub(super) async fn find(
     let answers =
         ask_all(sources, archives_min, |source| ask(host.clone(), source, channel.clone(), claims.clone()))
             .await;
-    let rival = |(key, claim): (&Bytes, &Claim)| {
+    let rival = |(key, claim): (&Bytes, &OwnValue)| {
         let sightings =
             || answers.iter().filter_map(|(_, answer)| Some((answer.values.get(key)?, answer.clock)));
         let values = sightings().map(|(sighting, _)| sighting);
@@ -131,7 +131,7 @@ async fn ask(
     host: Arc<Host>,
     source: Source,
     channel: ChannelName,
-    claims: Arc<BTreeMap<Bytes, Claim>>,
+    claims: Arc<BTreeMap<Bytes, OwnValue>>,
 ) -> Result<Answer, SessionError> {
     let query = ReplayQuery {
         window: Window::Since(claims.values().map(|claim| claim.since_ms).min().unwrap_or_default()),
@@ -202,7 +202,7 @@ fn key_before(key: &[u8]) -> Bytes {
     before.into()
 }
 
-impl Claim {
+impl OwnValue {
     fn sight(&self, Value { stamp, sequence, logged, .. }: &Value) -> Sighting {
         let ours = &self.message.stream;
         let theirs = &logged.stream;

@@ -56,11 +56,11 @@ struct Fetch {
     channels: Channels,
     /// The deadline after which writers stop waiting for this fetch.
     limit: Instant,
-    progress: watch::Receiver<Progress>,
+    progress: watch::Receiver<FetchState>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Progress {
+enum FetchState {
     Asking,
     Retrying,
     Answered,
@@ -86,8 +86,8 @@ impl ValueClock {
                 self.start(host, channel)?
             }
         };
-        if *progress.borrow() == Progress::Asking && Instant::now() < limit {
-            let _ = timeout_at(limit, progress.wait_for(|progress| *progress != Progress::Asking)).await;
+        if *progress.borrow() == FetchState::Asking && Instant::now() < limit {
+            let _ = timeout_at(limit, progress.wait_for(|progress| *progress != FetchState::Asking)).await;
         }
         Ok(())
     }
@@ -107,7 +107,7 @@ impl ValueClock {
         host.is_online()
             && self
                 .fetch_of(host, channel)
-                .is_some_and(|fetch| *fetch.progress.borrow() == Progress::Answered)
+                .is_some_and(|fetch| *fetch.progress.borrow() == FetchState::Answered)
     }
 
     fn fetch_of(&self, host: &Host, channel: &ChannelName) -> Option<Fetch> {
@@ -129,7 +129,7 @@ impl ValueClock {
         }
         let channels =
             if state.fetches.len() < CHANNELS_MAX { Channels::One(channel.clone()) } else { Channels::All };
-        let (sender, progress) = watch::channel(Progress::Asking);
+        let (sender, progress) = watch::channel(FetchState::Asking);
         let query = ReplayQuery { window, ..ReplayQuery::new(channels.clone()) };
         state.tasks.spawn(fetch_until_answered(host.clone(), query, since, sender));
         let fetch = Fetch { channels, limit: Instant::now() + ANSWER_WAIT, progress };
@@ -148,7 +148,7 @@ async fn fetch_until_answered(
     host: Arc<Host>,
     query: ReplayQuery,
     since: Disruptions,
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<FetchState>,
 ) {
     let mut answered = Vec::new();
     let mut backoff = BACKOFF_MIN;
@@ -161,10 +161,10 @@ async fn fetch_until_answered(
         if archives.all(|archive| answered.contains(archive))
             && (!answered.is_empty() || host.members().has_legacy_neighbor())
         {
-            progress.send_replace(Progress::Answered);
+            progress.send_replace(FetchState::Answered);
             return;
         }
-        progress.send_replace(Progress::Retrying);
+        progress.send_replace(FetchState::Retrying);
         sleep(backoff).await;
         backoff = BACKOFF_MAX.min(2 * backoff);
     }

@@ -28,7 +28,7 @@ pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time to wait for a custodian in a mesh without an archive (a guess).
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(250);
 
-pub(super) struct Progress {
+pub(super) struct ProgressLog {
     mesh: Mesh,
     names: Names,
     subscription: Subscription,
@@ -61,7 +61,7 @@ impl From<Checkpoint> for Foreign {
     }
 }
 
-impl Progress {
+impl ProgressLog {
     /// Loads a group's checkpoints, the preferable one first; there are none for a new group. Retries until the mesh
     /// has answered and they are readable, because starting without them would repeat or skip messages.
     pub(super) async fn load(

@@ -44,19 +44,19 @@ impl Workload {
 /// Shared counters of the deliveries that the demo's members have verified, one for each phase (latency and
 /// load).
 #[derive(Debug, Clone)]
-pub(super) struct Progress {
+pub(super) struct DeliveryCounts {
     counts: Arc<[AtomicU64; 2]>,
     changed: Arc<Notify>,
     stop: watch::Sender<bool>,
 }
 
-impl Default for Progress {
+impl Default for DeliveryCounts {
     fn default() -> Self {
         Self { counts: Arc::default(), changed: Arc::default(), stop: watch::Sender::new(false) }
     }
 }
 
-impl Progress {
+impl DeliveryCounts {
     pub(super) fn received(&self, phase: Phase) -> u64 {
         self.count(phase).load(Ordering::Acquire)
     }
@@ -106,7 +106,7 @@ pub(super) struct Receiver {
     subscription: Subscription,
     workload: Workload,
     clock: Clock,
-    progress: Progress,
+    progress: DeliveryCounts,
     // Each publisher's last sequence number and the member index in its payloads.
     publishers: BTreeMap<NodeId, (u64, u32)>,
     verdict: Verdict,
@@ -118,7 +118,7 @@ impl Receiver {
         subscription: Subscription,
         workload: Workload,
         clock: Clock,
-        progress: Progress,
+        progress: DeliveryCounts,
     ) -> Self {
         let (publishers, verdict) = (BTreeMap::new(), Verdict::default());
         Self { index, subscription, workload, clock, progress, publishers, verdict }

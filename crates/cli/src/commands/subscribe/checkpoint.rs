@@ -28,7 +28,7 @@ const NO_CURSOR: &str = "-";
 
 /// The saved cursors and their file. The file has two lines for each selection (`--channel` or `--match`):
 /// its cursor and its description.
-pub(super) struct Checkpoint {
+pub(super) struct SavedCursors {
     file: PathBuf,
     // Held until a save has ended, even if its caller was cancelled.
     writer: Arc<Mutex<CursorFile>>,
@@ -42,7 +42,7 @@ pub(super) struct Checkpoint {
     starts: Vec<Option<Cursor>>,
 }
 
-impl Checkpoint {
+impl SavedCursors {
     /// Locks the cursor file, and reads it if it exists.
     pub(super) fn read(file: PathBuf, mesh: &str, selections: &[Selection]) -> Result<Self, Failure> {
         // Mesh names are case-insensitive.
@@ -170,7 +170,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("place");
         let read = |mesh: &str, channel: &str| {
-            Checkpoint::read(file.clone(), mesh, &[Selection::Channel(ChannelName::new(channel).unwrap())])
+            SavedCursors::read(file.clone(), mesh, &[Selection::Channel(ChannelName::new(channel).unwrap())])
         };
         assert!(read("kitchen", "chat").unwrap().cursor(0).is_none(), "there is no file yet");
         let of = read("kitchen", "chat").unwrap().of;
@@ -192,17 +192,20 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [a, b] = ["a", "b"].map(|name| ChannelName::new(name).unwrap());
         let selections = [Selection::Channel(a), Selection::Channel(b.clone())];
-        let read = || Checkpoint::read(folder.path().join("place"), "m", &selections).unwrap();
+        let read = || SavedCursors::read(folder.path().join("place"), "m", &selections).unwrap();
         let cursor = Cursor { channel: b, since_ms: 0, positions: BTreeMap::new() };
         read().save(vec![None, Some(cursor.clone())]).await.unwrap();
         assert_eq!(read().saved, [None, Some(cursor)]);
         assert!(read().start_now(&selections).await.unwrap_err().to_string().contains("did not finish"));
     }
 
-    fn open(folder: &tempfile::TempDir, channels: &[&str]) -> Result<(Checkpoint, Vec<Selection>), Failure> {
+    fn open(
+        folder: &tempfile::TempDir,
+        channels: &[&str],
+    ) -> Result<(SavedCursors, Vec<Selection>), Failure> {
         let selections: Vec<_> =
             channels.iter().map(|name| Selection::Channel(ChannelName::new(name).unwrap())).collect();
-        Ok((Checkpoint::read(folder.path().join("place"), "m", &selections)?, selections))
+        Ok((SavedCursors::read(folder.path().join("place"), "m", &selections)?, selections))
     }
 
     #[tokio::test]
@@ -223,7 +226,7 @@ mod tests {
     async fn new_channel_is_rejected_if_a_saved_pattern_covers_it() {
         let folder = tempfile::tempdir().unwrap();
         let selections = Selection::list(&["a/b".to_owned()], &["a/#".parse().unwrap()]).unwrap();
-        let read = |selections| Checkpoint::read(folder.path().join("place"), "m", selections);
+        let read = |selections| SavedCursors::read(folder.path().join("place"), "m", selections);
         read(&selections[1..]).unwrap().start_now(&selections[1..]).await.unwrap();
         assert!(read(&selections).err().unwrap().to_string().contains("overlaps"));
     }

@@ -42,7 +42,7 @@ pub struct Outcome<T = Bytes> {
 
 /// How far a request has got, which decides its error when the timeout expires.
 #[derive(Default)]
-struct Progress {
+struct AnyStage {
     /// When the request began to wait for a session to its worker, while it waits.
     connecting: Option<Instant>,
     /// The worker that the request was sent to, until it responds.
@@ -113,9 +113,9 @@ impl<T> RequestAny<T> {
 
     async fn send(&self, channel: &ChannelName) -> Outcome {
         let workers = self.spec.channel.driver().requester().workers(channel);
-        let mut progress = Progress::default();
+        let mut progress = AnyStage::default();
         let ended = self.spec.until_timeout(self.dispatch(channel, &workers, &mut progress)).await;
-        let Progress { connecting, sent, lost } = progress;
+        let AnyStage { connecting, sent, lost } = progress;
         let worker = sent.or(lost.as_ref().map(|(worker, _)| *worker));
         // A request that gets a worker just before its timeout has failed for lack of one, not of a session.
         let is_connection_slow = connecting.is_some_and(|since| since.elapsed() >= self.spec.within / 2);
@@ -137,7 +137,7 @@ impl<T> RequestAny<T> {
         &self,
         channel: &ChannelName,
         workers: &Arc<Workers>,
-        progress: &mut Progress,
+        progress: &mut AnyStage,
     ) -> Result<Bytes, RequestError> {
         let (driver, ticket) = (self.spec.channel.driver(), workers.ticket());
         let sessions = driver.requester().sessions();
@@ -150,7 +150,7 @@ impl<T> RequestAny<T> {
                 Ok(reply) => return Ok(reply),
                 Err(Unserved::Error(error @ RequestError::Gone(_))) if self.has_failover => {
                     tracing::debug!(target: log_target::REQUEST, worker = %worker.short(), %error, "failing over");
-                    driver.listeners().counters().failovers.increment();
+                    driver.listeners().counters().failovers().increment();
                     sessions.close_idle(worker);
                     progress.lost = Some((worker, error));
                 }
@@ -168,7 +168,7 @@ impl<T> RequestAny<T> {
         &self,
         channel: &ChannelName,
         worker: NodeId,
-        progress: &mut Progress,
+        progress: &mut AnyStage,
     ) -> Result<Bytes, Unserved> {
         let sessions = self.spec.channel.driver().requester().sessions();
         let turn = sessions.prompt_turn(worker, Lane::Offer).await.ok_or(Unserved::Declined)?;

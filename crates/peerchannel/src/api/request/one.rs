@@ -32,7 +32,7 @@ pub struct Request<T = Bytes> {
 
 /// How far a request has got, which decides its error when the timeout expires.
 #[derive(Default)]
-struct Progress {
+struct OneStage {
     /// Whether the request was sent and the member has not responded yet.
     is_sent: bool,
     /// Why the latest attempt did not reach the application.
@@ -78,7 +78,7 @@ impl<T> Request<T> {
     }
 
     pub(super) async fn send(self) -> Result<T, RequestError> {
-        let (channel, mut progress) = (self.spec.check()?, Progress::default());
+        let (channel, mut progress) = (self.spec.check()?, OneStage::default());
         let interruption = match self.spec.until_timeout(self.retry(channel, &mut progress)).await {
             Ok(result) => return self.spec.decode(result?),
             Err(interruption) if progress.is_sent => return Err(interruption.after_sending()),
@@ -89,7 +89,7 @@ impl<T> Request<T> {
         Err(interruption.before_sending(cause.unwrap_or_else(RequestError::no_connection)))
     }
 
-    async fn retry(&self, channel: &ChannelName, progress: &mut Progress) -> Result<Bytes, RequestError> {
+    async fn retry(&self, channel: &ChannelName, progress: &mut OneStage) -> Result<Bytes, RequestError> {
         let (mut delay, mut has_expired) = (RETRY_DELAY_MIN, false);
         loop {
             let result = self.attempt(channel, progress).await;
@@ -113,7 +113,7 @@ impl<T> Request<T> {
         }
     }
 
-    async fn attempt(&self, channel: &ChannelName, progress: &mut Progress) -> Result<Bytes, Unserved> {
+    async fn attempt(&self, channel: &ChannelName, progress: &mut OneStage) -> Result<Bytes, Unserved> {
         let sessions = self.spec.channel.driver().requester().sessions();
         let mut lease = sessions.lease(sessions.turn(self.member, Lane::Directed).await).await?;
         if progress.refusal.is_some() {

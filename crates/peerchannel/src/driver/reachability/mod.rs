@@ -120,7 +120,7 @@ impl Reachability {
         let Some(nat) = &self.node.nat() else { return local.to_vec() };
         let homes = self.homes.borrow();
         let mapped = self.mapped();
-        nat.traversal.set_candidates(&[mapped.as_slice(), &RelayAddress::split(local).0].concat());
+        nat.traversal().set_candidates(&[mapped.as_slice(), &RelayAddress::split(local).0].concat());
         let mut observed: Vec<SocketAddr> = homes.iter().filter_map(|home| home.session.observed()).collect();
         observed.extend(&*self.observed_by_dht.borrow());
         if !self.node.advertise().is_empty() {

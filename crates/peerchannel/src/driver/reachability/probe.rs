@@ -36,7 +36,7 @@ impl NetworkProbe {
                 tested.push(address);
                 let node = self.node.clone();
                 tests.spawn(async move {
-                    Some(PathReport { address, is_directory, udp: node.nat()?.echo.test(address).await })
+                    Some(PathReport { address, is_directory, udp: node.nat()?.echo().test(address).await })
                 });
             }
         }

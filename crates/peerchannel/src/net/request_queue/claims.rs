@@ -27,12 +27,12 @@ const CLAIMS_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     // Oldest first, at most one per member. A claim outlasts its watches, so renewing one costs no position.
-    waiting: VecDeque<Claim>,
+    waiting: VecDeque<Claimant>,
     reservation: Option<Reservation>,
 }
 
 #[derive(Debug)]
-struct Claim {
+struct Claimant {
     member: NodeId,
     since: Instant,
     rtt: Duration,
@@ -55,7 +55,7 @@ impl Claims {
         if self.waiting.len() >= CLAIMS_MAX {
             self.waiting.retain(|claim| claim.watches > 0);
         }
-        self.waiting.push_back(Claim { member, since: now, rtt, watches: 1 });
+        self.waiting.push_back(Claimant { member, since: now, rtt, watches: 1 });
     }
 
     pub(super) fn watch_ended(&mut self, member: NodeId) {
@@ -99,10 +99,10 @@ impl Claims {
     fn move_to_back(&mut self, member: NodeId, now: Instant) {
         let index = self.waiting.iter().position(|claim| claim.member == member);
         let watching = index.and_then(|index| self.waiting.remove(index)).filter(|claim| claim.watches > 0);
-        self.waiting.extend(watching.map(|claim| Claim { since: now, ..claim }));
+        self.waiting.extend(watching.map(|claim| Claimant { since: now, ..claim }));
     }
 
-    fn find(&mut self, member: NodeId) -> Option<&mut Claim> {
+    fn find(&mut self, member: NodeId) -> Option<&mut Claimant> {
         self.waiting.iter_mut().find(|claim| claim.member == member)
     }
 }

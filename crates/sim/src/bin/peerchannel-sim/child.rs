@@ -9,7 +9,7 @@ use peerchannel_sim::suite::Job;
 use peerchannel_sim::{Outcome, World};
 
 use crate::args::OneOptions;
-use crate::progress::Progress;
+use crate::progress::ProgressLines;
 use crate::{Failure, Verdict};
 
 /// The environment variable that configures glibc's allocator.
@@ -57,7 +57,7 @@ pub(crate) fn run_in_child(options: &OneOptions) -> Result<Verdict, Failure> {
             scenario.name
         )));
     }
-    let (started, mut progress) = (Instant::now(), Progress::new(&job.plan));
+    let (started, mut progress) = (Instant::now(), ProgressLines::new(&job.plan));
     let outcome = World::run_observed(job.plan, |sample| {
         if let Some(line) = progress.on_sample(sample, started.elapsed()) {
             eprintln!("{line}");

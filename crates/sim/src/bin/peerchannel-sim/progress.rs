@@ -11,14 +11,14 @@ const INTERVAL: Duration = Duration::from_secs(30);
 const TICKS_PER_SECOND: u64 = 100;
 
 /// Decides when a run reports its progress, and formats the lines.
-pub(crate) struct Progress {
+pub(crate) struct ProgressLines {
     name: String,
     duration: Duration,
     /// The real time of the last line since the start of the run.
     reported: Option<Duration>,
 }
 
-impl Progress {
+impl ProgressLines {
     pub(crate) fn new(plan: &Plan) -> Self {
         Self { name: format!("{} seed {}", plan.name, plan.seed), duration: plan.duration, reported: None }
     }
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn only_a_long_run_reports_progress_and_totals() {
         let duration = Duration::from_secs(180);
-        let mut progress = Progress { name: "flood seed 1".to_owned(), duration, reported: None };
+        let mut progress = ProgressLines { name: "flood seed 1".to_owned(), duration, reported: None };
         let sample = Sample { at: 12.0, up: 500, ..Sample::default() };
         let outcome = Outcome { peak_memory_bytes: Some(3 << 20), ..Outcome::default() };
         let after = Duration::from_secs;

@@ -27,7 +27,7 @@ use super::election::Roster;
 use super::frames::{Frame, Outcome};
 use super::link::Duplex;
 use super::position::{Position, unix_ms};
-use super::progress::{CONFIRM_TIMEOUT, Foreign, Progress, Update};
+use super::progress::{CONFIRM_TIMEOUT, Foreign, ProgressLog, Update};
 use super::reader::{Read, Reader};
 use super::schedule::{JOBS_MAX, Loaded, Schedule};
 use super::worker::Worker;
@@ -75,7 +75,7 @@ struct Dispatcher {
     reader: Reader,
     schedule: Schedule,
     links: Links,
-    progress: Progress,
+    progress: ProgressLog,
     saver: Saver,
     returns: Returns,
     purges: Purges,
@@ -113,7 +113,7 @@ pub(super) async fn run(
 
 impl Dispatcher {
     async fn load(settings: Arc<Settings>, worker: Arc<Worker>) -> Result<Self, GroupError> {
-        let (progress, checkpoints) = Progress::load(&settings, &worker).await?;
+        let (progress, checkpoints) = ProgressLog::load(&settings, &worker).await?;
         let control = progress.control();
         let newest_ms = checkpoints.first().map_or(0, |checkpoint| checkpoint.reset_ms);
         let is_current =

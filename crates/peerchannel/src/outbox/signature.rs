@@ -1,4 +1,4 @@
-//! Storage of each outgoing batch's signature (its *seal*) in the outbox.
+//! Storage of each outgoing batch's signature in the outbox.
 //!
 //! # Invariant
 //! An entry that is on disk without a signature has not been sent, unless the store has failed.
@@ -65,7 +65,7 @@ impl Journal for Outbox {
         }
     }
 
-    fn seal(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool {
+    fn store_signature(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool {
         let LoggedBatch { stream, batch, .. } = logged;
         let Some(range) = StreamRange::new(stream.clone(), batch.first(), batch.last()) else { return true };
         if batch.first().get() == 1 {
@@ -105,7 +105,7 @@ impl Journal for Outbox {
         state.in_flight.note_signed(position, range, entries);
         if !is_written_behind {
             state.syncing.push_back(Syncing { stream: stream.clone(), first: batch.first(), receipt });
-            self.sealed.notify_one();
+            self.syncing.notify_one();
         }
         is_written_behind
     }
@@ -119,7 +119,7 @@ impl Journal for Outbox {
 
     fn note_rejoined(&self) {
         let signed = self.lock().in_flight.restart();
-        self.unseal(&signed);
+        self.remove_signatures(&signed);
     }
 
     fn take_tail(&self, channel: &ChannelName) -> Option<Position> {
@@ -129,7 +129,7 @@ impl Journal for Outbox {
 
 impl Outbox {
     /// Removes the stored signatures of entries that are about to get new sequence numbers.
-    pub(super) fn unseal(&self, entries: &[EntryRef]) {
+    pub(super) fn remove_signatures(&self, entries: &[EntryRef]) {
         self.writer.submit(|changes| {
             for kept in entries {
                 changes.unseal_outbox(kept.id);
@@ -138,10 +138,10 @@ impl Outbox {
     }
 
     /// Runs the task that lets the core send each waiting batch once its signature is on disk.
-    pub(super) async fn send_sealed(&self, host: &Host) -> Result<(), Left> {
+    pub(super) async fn send_stored(&self, host: &Host) -> Result<(), Left> {
         loop {
             let Some(Syncing { stream, first, receipt }) = self.lock().syncing.pop_front() else {
-                self.sealed.notified().await;
+                self.syncing.notified().await;
                 continue;
             };
             // Send even on failure: a full disk must not keep the outbox from draining. The writer retries

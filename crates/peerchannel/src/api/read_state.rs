@@ -1,4 +1,4 @@
-//! [`Progress`], the read state of a subscription that began with history: its replay, its cursor and its registers.
+//! [`ReadState`], the read state of a subscription that began with history: its replay, its cursor and its registers.
 
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
@@ -23,7 +23,7 @@ pub(super) enum Mode {
     Since(SystemTime),
 }
 
-pub(super) struct Progress<T> {
+pub(super) struct ReadState<T> {
     // The replayed history; `None` once reading has switched to the live queue.
     prelude: Option<Prelude<T>>,
     // The report to yield if the cursor reaches its limit of streams.
@@ -47,7 +47,7 @@ pub(super) struct Progress<T> {
 /// messages have such items.
 type ToItem<T> = fn(Incomplete) -> T;
 
-impl Progress<Incoming> {
+impl ReadState<Incoming> {
     pub(super) fn new(channels: &Channels, history: &History, mode: Mode, now_ms: u64) -> Self {
         let from = if let History::From(cursor) = history { Some(cursor.clone()) } else { None };
         let latest = *history == History::Latest;
@@ -73,7 +73,7 @@ impl Progress<Incoming> {
     }
 }
 
-impl<T> Progress<T> {
+impl<T> ReadState<T> {
     pub(super) const fn take_report(&mut self) -> Option<T> {
         self.report.take()
     }
