@@ -4,11 +4,13 @@
 //! the rule and the remedy.
 
 mod api;
+mod cycles;
 mod edges;
 mod features;
 mod layers;
 mod links;
 mod named_tests;
+mod open_fields;
 mod parity;
 mod program;
 mod promises;
@@ -56,6 +58,8 @@ pub(crate) fn run() -> Result<(), String> {
     let mut findings = edges::check(&process::metadata()?);
     findings.extend(features::check(&files)?);
     findings.extend(layers::check(&files));
+    findings.extend(cycles::check(&files));
+    findings.extend(open_fields::check(&files));
     for file in &files {
         findings.extend(sources::check(file));
         findings.extend(api::check(file));

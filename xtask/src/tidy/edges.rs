@@ -22,6 +22,12 @@ const EFFECTS: &[&str] =
 const TABLE: &[Allowed] = &[
     Allowed { package: "peerchannel-wire", normal: &[], dev: &[], never: EFFECTS },
     Allowed { package: "peerchannel-mesh", normal: &["peerchannel-wire"], dev: &[], never: EFFECTS },
+    Allowed {
+        package: "peerchannel-catchup",
+        normal: &["peerchannel-mesh", "peerchannel-wire"],
+        dev: &["peerchannel-store"],
+        never: EFFECTS,
+    },
     Allowed { package: "peerchannel-runtime", normal: &[], dev: &[], never: &["quinn", "rustls"] },
     Allowed {
         package: "peerchannel-security",
@@ -81,6 +87,7 @@ const TABLE: &[Allowed] = &[
     Allowed {
         package: "peerchannel",
         normal: &[
+            "peerchannel-catchup",
             "peerchannel-mesh",
             "peerchannel-nat",
             "peerchannel-resolver",

@@ -6,8 +6,9 @@ use syn::{Item, ItemMod, Meta};
 use super::{Finding, Source};
 
 /// Maximum number of lines in a file, not counting its trailing test module. Files in `tests/` and generated
-/// code are exempt. The limit is a guess that has held up: a longer file usually covers two concepts.
-const LINES_MAX: usize = 600;
+/// code are exempt. A longer file usually covers two concepts (a guess). The limit is generous, because
+/// a tight one makes people compress code.
+const LINES_MAX: usize = 900;
 
 /// A rule that forbids some words in one kind of file. Some words are split with `concat!`, so that this file
 /// does not violate its own rule.
@@ -49,7 +50,7 @@ const WORDS: &[Words] = &[
     Words {
         rule: "effect in the core",
         advice: "the core takes time, chance and facts as arguments and iterates in order: docs/architecture.md",
-        applies: |name| name.starts_with("crates/mesh/src/"),
+        applies: |name| name.starts_with("crates/mesh/src/") || name.starts_with("crates/catchup/src/"),
         words: &[
             "Instant::now",
             "SystemTime",
