@@ -133,9 +133,6 @@ impl Attempt {
         }
         if survey.is_archived() {
             cx.planner.rely_on_archive();
-        } else {
-            // Only memory has the messages, so it must not overflow while they are read.
-            cx.env.apply_backpressure();
         }
         let (parts, additions) = cx.planner.adopt(draft, &self.cut);
         if *cx.stage == Stage::Unstarted {

@@ -6,8 +6,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use peerchannel_mesh::IncompleteReason;
-
 use crate::context::Context;
 use crate::doubts::{Doubts, RETRY_DELAYS};
 use crate::draft::Draft;
@@ -135,9 +133,7 @@ fn read(cx: &mut Context<'_>, survey: &Survey, draft: Draft, missing: Missing) -
     if survey.is_archived() {
         cx.planner.rely_on_archive();
     }
-    if survey.is_truncated() {
-        cx.outputs.report(IncompleteReason::HistoryTruncated);
-    }
+
     let (parts, additions) = cx.planner.adopt(draft, &Cut::new());
     let value_sources = cx.latest.is_resumed().then(|| value_sources(survey));
     Pass::new(cx, survey, parts, missing).begin_with(cx, additions, value_sources)

@@ -264,11 +264,12 @@ impl Follower {
 
 /// Waits for a hole, or else for `pause`. After a disruption, waits only until the mesh has settled.
 fn idle(cx: &mut Context<'_>, pause: Option<Duration>) -> State {
-    cx.outputs.wait_for(Wait::Hole);
     if *cx.freshness != Freshness::Current {
+        cx.outputs.cancel_wait();
         cx.wake_in(SETTLE);
         return State::Settling;
     }
+    cx.outputs.wait_for(Wait::Hole);
     if let Some(pause) = pause {
         cx.wake_in(pause);
     }

@@ -12,17 +12,18 @@ use crate::env::{Checked, Cut, Failure, Source};
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Options {
-    /// This node.
+    /// This node. No default.
     pub node: NodeId,
-    /// The subscribed channels.
+    /// The subscribed channels. No default.
     pub channels: Channels,
-    /// The subscription's start time, in ms since 1970.
+    /// The subscription's start time, in ms since 1970. No default.
     pub began_ms: u64,
     /// Whether the subscription yields this node's own messages. Off by default.
     pub echo: bool,
-    /// Whether the cursor to resume from belongs to a subscription to latest values.
+    /// Whether the cursor to resume from belongs to a subscription to latest values. Off by default.
     pub resumes_latest: bool,
     /// For a history in a hurry, how long it waits for further sources once an archive has answered.
+    /// By default 3 s, with retries.
     pub grace: Option<Duration>,
 }
 
@@ -93,7 +94,7 @@ pub enum Output {
         /// The request.
         request: ReplayRequest,
     },
-    /// Pass the next frame of a session in.
+    /// Pass in the next frame of the session with this number.
     Receive(usize),
     /// Close all sessions.
     CloseSessions,

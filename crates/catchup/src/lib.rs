@@ -13,6 +13,26 @@
 //! What takes no waiting, such as a look at the member table or a signature check, the machine gets from the [`Env`]
 //! that the driver lends to each call. `tests/model` has a complete driver in virtual time.
 //!
+//! # Example
+//! A [`Surveyor`] is the first step alone, and is driven in the same way.
+//! ```
+//! use peerchannel_catchup::{Input, Output, Source, Surveyor};
+//! use peerchannel_mesh::Time;
+//! use peerchannel_wire::{Channels, ReplayEnd, ReplayQuery, ReplayReply};
+//!
+//! let sources = vec![Source::archive(None).into()];
+//! let mut surveyor = Surveyor::new(ReplayQuery::new(Channels::All), sources, Vec::new());
+//! let mut survey = surveyor.handle(Time::ZERO, Input::Timeout);
+//! while let Some(output) = surveyor.poll_output() {
+//!     if let Output::Ask { session, .. } = output {
+//!         // An archive of all channels, which has no messages.
+//!         let end = ReplayEnd { archived: true, ..ReplayEnd::default() };
+//!         survey = surveyor.handle(Time::ZERO, Input::Replied { session, reply: Ok(ReplayReply::End(end)) });
+//!     }
+//! }
+//! assert!(survey.is_some_and(|survey| survey.is_archived()));
+//! ```
+//!
 //! # Invariants
 //! * Nothing from a source is delivered before [`Env::verify`] has accepted it.
 //! * Memory use grows with the number of streams, which is bounded, and not with the number of messages.

@@ -96,6 +96,7 @@ impl Listing {
             }
             (State::AwaitingTurn, _) => self.ask(cx),
             (_, Input::Replied { session, reply }) => {
+                self.merge.turn.age(cx.now);
                 if let Err(failure) = reply.and_then(|reply| self.receive(session, reply)) {
                     self.fail(cx, self.sources[session], failure);
                     return None;

@@ -44,6 +44,10 @@ impl Outputs {
         self.wait = Some(wait);
     }
 
+    pub(crate) const fn cancel_wait(&mut self) {
+        self.wait = None;
+    }
+
     pub(crate) const fn wake_at(&mut self, deadline: Time) {
         self.deadline = Some(deadline);
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 
-use peerchannel_mesh::GapReason;
+use peerchannel_mesh::{GapReason, IncompleteReason};
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
 use peerchannel_wire::{
     LoggedBatch, Position, ReplayReply, ReplayRequest, Sequence, StreamId, StreamRange, Tier,
@@ -67,6 +67,9 @@ pub(crate) struct Pass {
     /// keep waiting, because an archive may list their predecessor in a later page.
     overdue: Option<BTreeSet<StreamId>>,
     needs_lookup: bool,
+    /// Whether the survey had an archive of all channels, and whether it left streams out.
+    is_archived: bool,
+    is_truncated: bool,
     /// Whether a source supplied less than it listed.
     is_stale: bool,
     steps_before: u64,
@@ -114,6 +117,8 @@ impl Pass {
             deferred: BTreeMap::new(),
             overdue: None,
             needs_lookup: false,
+            is_archived: survey.is_archived(),
+            is_truncated: survey.is_truncated(),
             is_stale: false,
             steps_before: cx.outputs.steps(),
         }
@@ -131,7 +136,7 @@ impl Pass {
             Some(sources) if *cx.stage == Stage::Unstarted => {
                 self.state = State::Listing(Listing::new(cx, sources, Purpose::First), additions);
             }
-            _ => cx.start(&additions, None),
+            _ => self.start(cx, &additions, None),
         }
         self
     }
@@ -145,8 +150,7 @@ impl Pass {
         match std::mem::replace(&mut self.state, State::Selecting) {
             State::Listing(mut listing, additions) => match listing.handle(cx, input) {
                 Some(last_value) => {
-                    cx.start(&additions, last_value);
-                    self.steps_before = cx.outputs.steps();
+                    self.start(cx, &additions, last_value);
                     cx.outputs.wait_for(Wait::Room);
                 }
                 None => self.state = State::Listing(listing, additions),
@@ -160,6 +164,18 @@ impl Pass {
             },
         }
         None
+    }
+
+    fn start(&mut self, cx: &mut Context<'_>, additions: &CursorAdditions, last_value: Option<Item>) {
+        cx.start(additions, last_value);
+        if self.is_truncated {
+            cx.outputs.report(IncompleteReason::HistoryTruncated);
+        }
+        if !self.is_archived {
+            // Only memory has the messages, so the live queue must not overflow while they are read.
+            cx.env.apply_backpressure();
+        }
+        self.steps_before = cx.outputs.steps();
     }
 
     fn select(&mut self, cx: &mut Context<'_>) -> Option<Outcome> {

@@ -235,6 +235,25 @@ pub(crate) fn at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
+/// Measures the umask with an empty file in a private folder, which it creates at `scratch` and removes.
+///
+/// `umask(2)` would change the value for all threads while reading it, and ignore a default ACL.
+pub(crate) fn probe_umask(scratch: &Path) -> io::Result<Umask> {
+    if cfg!(not(unix)) {
+        return Ok(Umask::default());
+    }
+    remove_tree(scratch);
+    create_folder(scratch)?;
+    let measure = || {
+        let is_private = mode_of(&fs::metadata(scratch)?).is_some_and(|mode| mode & SHARED_BITS == 0);
+        let granted = mode_of(&create_file_with(&scratch.join("file"), MODE_BITS)?.metadata()?);
+        Ok(if is_private { Umask::granting(granted) } else { Umask::default() })
+    };
+    let umask = measure();
+    remove_tree(scratch);
+    umask
+}
+
 /// Renames a closed file or folder, even a read-only one.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     #[cfg(all(test, target_os = "linux"))]
@@ -382,23 +401,4 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let _ = rename(&file.path().with_extension("other"), file.path());
     }
-}
-
-/// Measures the umask with an empty file in a private folder, which it creates at `scratch` and removes.
-///
-/// `umask(2)` would change the value for all threads while reading it, and ignore a default ACL.
-pub(crate) fn probe_umask(scratch: &Path) -> io::Result<Umask> {
-    if cfg!(not(unix)) {
-        return Ok(Umask::default());
-    }
-    remove_tree(scratch);
-    create_folder(scratch)?;
-    let measure = || {
-        let is_private = mode_of(&fs::metadata(scratch)?).is_some_and(|mode| mode & SHARED_BITS == 0);
-        let granted = mode_of(&create_file_with(&scratch.join("file"), MODE_BITS)?.metadata()?);
-        Ok(if is_private { Umask::granting(granted) } else { Umask::default() })
-    };
-    let umask = measure();
-    remove_tree(scratch);
-    umask
 }

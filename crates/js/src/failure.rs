@@ -104,7 +104,7 @@ impl From<RequestError> for Failure {
         };
         Self::new("RequestError", message)
             .with("code", error.code())
-            .with("reason", error.code())
+            .with("reason", if matches!(error, RequestError::Name(_)) { "other" } else { error.code() })
             .with("mayHaveArrived", error.may_have_arrived())
     }
 }

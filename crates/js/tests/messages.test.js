@@ -168,7 +168,7 @@ h.test("requests go both ways, and between pages", async (t) => {
     ];
   });
   assert.deepEqual(shouted, ["HEY, bob", ann.nodeId]);
-  assert.deepEqual([failed.name, failed.reason], ["RequestError", "failed"]);
+  assert.deepEqual([failed.name, failed.reason, failed.code], ["RequestError", "failed", "failed"]);
   assert.match(failed.message, /nothing to shout/);
   assert.equal(unknown.name, "MemberError");
 });

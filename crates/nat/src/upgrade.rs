@@ -43,7 +43,7 @@ pub struct UpgradeRequest {
 }
 
 impl UpgradeRequest {
-    /// Reads the head of a request, for any path.
+    /// Reads the head of a request, for any path. Dropping the future may lose part of the head.
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] if the peer does not speak HTTP, or the head is incomplete or too long.
@@ -54,20 +54,21 @@ impl UpgradeRequest {
     /// Returns the last value of a header field, which is the one that the nearest proxy wrote.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&[u8]> {
-        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
-        let mut request = Request::new(&mut headers);
-        request.parse(&self.head).ok()?;
-        last_field(request.headers, name)
+        self.lines(name).pop()
     }
 
-    /// Returns whether the comma-separated list in a header field has `token`, in any case.
+    /// Returns the items of the comma-separated list in all lines of a header field.
     #[must_use]
-    pub fn lists(&self, name: &str, token: &str) -> bool {
-        let mut tokens = self.field(name).unwrap_or_default().split(|&byte| byte == b',');
-        tokens.any(|given| given.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
+    pub fn tokens(&self, name: &str) -> Vec<&[u8]> {
+        self.lines(name)
+            .into_iter()
+            .flat_map(|line| line.split(|&byte| byte == b','))
+            .map(<[u8]>::trim_ascii)
+            .collect()
     }
 
-    /// Upgrades the connection, and selects a subprotocol if one is given.
+    /// Upgrades the connection, and selects a subprotocol if one is given. Dropping the future may leave
+    /// the response incomplete.
     ///
     /// # Errors
     /// Those of the socket, and [`io::ErrorKind::InvalidData`] after it has refused an invalid request.
@@ -76,8 +77,8 @@ impl UpgradeRequest {
         socket: &mut (impl AsyncWrite + Unpin),
         protocol: Option<&str>,
     ) -> io::Result<()> {
-        let (Some(key), true) = (self.field("sec-websocket-key"), self.lists("sec-websocket-version", "13"))
-        else {
+        let is_supported = self.tokens("sec-websocket-version").contains(&&b"13"[..]);
+        let (Some(key), true) = (self.field("sec-websocket-key"), is_supported) else {
             return Err(Self::refuse(
                 socket,
                 "the request lacks `sec-websocket-key` or `sec-websocket-version: 13`",
@@ -92,7 +93,8 @@ impl UpgradeRequest {
         send(socket, &response).await
     }
 
-    /// Answers with status 400, and returns an error with the text `why`.
+    /// Answers with status 400, and returns an error with the text `why`. Dropping the future may leave
+    /// the response incomplete.
     pub async fn refuse(socket: &mut (impl AsyncWrite + Unpin), why: &str) -> io::Error {
         // The connection is closed either way.
         let _ = send(socket, "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n").await;
@@ -103,6 +105,20 @@ impl UpgradeRequest {
     #[must_use]
     pub fn into_head(self) -> Vec<u8> {
         self.head
+    }
+
+    fn lines(&self, name: &str) -> Vec<&[u8]> {
+        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
+        let mut request = Request::new(&mut headers);
+        if request.parse(&self.head).is_err() {
+            return Vec::new();
+        }
+        request
+            .headers
+            .iter()
+            .filter(|header| header.name.eq_ignore_ascii_case(name))
+            .map(|header| header.value)
+            .collect()
     }
 }
 

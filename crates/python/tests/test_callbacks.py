@@ -88,7 +88,7 @@ def test_the_failure_of_a_handler_is_the_answer(ann, bob, handler, reason):
         for _ in range(2):
             with pytest.raises(RequestError, match=reason) as raised:
                 bob.channel("c").request(timeout=PATIENCE)
-            assert raised.value.reason == "failed"
+            assert raised.value.reason == raised.value.code == "failed"
 
 
 def test_the_end_of_a_block_waits_for_the_running_handler(ann, bob, pool):

@@ -1,7 +1,7 @@
 //! Atomic, durable writes of small files: a crash leaves either the old content or the new.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use crate::text::Text;
@@ -48,7 +48,18 @@ impl<'a> AtomicFile<'a> {
             let _ = fs::remove_file(&temporary);
             return Err(error);
         }
-        sync_parent(self.path)
+        match sync_parent(self.path) {
+            // The folder is not readable, or its file system cannot sync folders. The file is replaced all the same.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::PermissionDenied | ErrorKind::InvalidInput | ErrorKind::Unsupported
+                ) =>
+            {
+                Ok(())
+            }
+            synced => synced,
+        }
     }
 }
 
@@ -72,7 +83,7 @@ pub(crate) fn create(path: &Path, content: &[u8]) -> io::Result<()> {
     // A hard link, unlike a rename, fails where there is a file already.
     let linked = match fs::hard_link(&temporary, path) {
         Ok(()) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(error),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(error),
         // A file system without hard links: create the file itself. A crash in between
         // leaves an incomplete one, which the reader reports as such.
         Err(_) => write_new(path, content, OWNER_ONLY),
@@ -118,7 +129,7 @@ fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 
 fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
@@ -145,7 +156,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         create(&path, b"one").unwrap();
-        assert_eq!(create(&path, b"two").unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(create(&path, b"two").unwrap_err().kind(), ErrorKind::AlreadyExists);
         assert_eq!(fs::read(&path).unwrap(), b"one");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     }

@@ -14,6 +14,7 @@ mod world;
 
 use self::world::Scenario;
 
+#[expect(clippy::disallowed_methods, reason = "the seeds select tests, and configure nothing")]
 fn check(scenario: Scenario, default: std::ops::Range<u64>) {
     let seeds = std::env::var("PEERCHANNEL_SEEDS").map_or(default, |seeds| {
         let (first, end) = seeds.split_once("..").expect("PEERCHANNEL_SEEDS is FIRST..END");

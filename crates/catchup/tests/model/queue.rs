@@ -49,7 +49,7 @@ impl LiveQueue {
         if !self.parked.contains_key(&stream) {
             match known {
                 None | Some(Sequence::ZERO) if awaits_predecessor => {
-                    _ = self.park(&stream, Sequence::ZERO, logged.batch.first())
+                    self.park(&stream, Sequence::ZERO, logged.batch.first());
                 }
                 None if before > Sequence::ZERO => {
                     self.parked.insert(
@@ -59,7 +59,7 @@ impl LiveQueue {
                     self.is_due = true;
                 }
                 Some(known) if before > known && self.passed.contains_key(&stream) => {
-                    _ = self.park(&stream, known, before)
+                    self.park(&stream, known, before);
                 }
                 Some(known) if before > known => {
                     self.parked.insert(

@@ -55,8 +55,8 @@ pub(super) async fn accept(
         let why = format!("a page from {origin:?} needs a password file, or anonymous clients to be allowed");
         return Err(UpgradeRequest::refuse(&mut stream, &why).await.to_string());
     }
-    let protocol =
-        ["mqtt", "mqttv3.1"].into_iter().find(|name| request.lists("sec-websocket-protocol", name));
+    let offered = request.tokens("sec-websocket-protocol");
+    let protocol = ["mqtt", "mqttv3.1"].into_iter().find(|name| offered.contains(&name.as_bytes()));
     let accepted = request.accept(&mut stream, protocol).await;
     accepted.map_err(|error| format!("its WebSocket upgrade failed: {error}"))?;
     // A message may hold several packets.
@@ -137,6 +137,12 @@ mod tests {
             (format!("GET http://[ HTTP/1.1\r\n{fields}\r\n"), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"),
             (
                 format!("GET / HTTP/1.1\r\n{fields}Sec-WebSocket-Protocol: x, mqtt\r\n\r\n"),
+                "Protocol: mqtt\r\n",
+            ),
+            (
+                format!(
+                    "GET / HTTP/1.1\r\nSec-WebSocket-Protocol: mqtt\r\n{fields}Sec-WebSocket-Protocol: x\r\n\r\n"
+                ),
                 "Protocol: mqtt\r\n",
             ),
             (format!("GET / HTTP/1.1\r\n{fields}Origin: http://192.0.2.1\r\n\r\n"), "400"),

@@ -214,7 +214,9 @@ impl Client<'_> {
             let connection = tokio::io::join(io::Cursor::new(request.into_head()).chain(reader), writer);
             return Ok(timeout(HTTP_TIMEOUT, (http.0)(Box::new(connection))).await?);
         }
-        if !request.lists("upgrade", "websocket") || !request.lists("connection", "upgrade") {
+        let lists =
+            |name, token: &[u8]| request.tokens(name).iter().any(|given| given.eq_ignore_ascii_case(token));
+        if !lists("upgrade", b"websocket") || !lists("connection", b"upgrade") {
             let why = "the request lacks `upgrade: websocket` or `connection: upgrade`";
             return Err(timeout_at(deadline, UpgradeRequest::refuse(&mut socket, why)).await?);
         }

@@ -344,7 +344,7 @@ impl Receipts {
         loop {
             let new: Vec<StreamId> = self.lock().order.iter().skip(named).cloned().collect();
             if !new.is_empty() {
-                for stream in new.iter() {
+                for stream in &new {
                     watched.insert(stream);
                 }
                 let look_up = writer.read(move |store| {

@@ -183,7 +183,7 @@ pub(super) fn disconnect(cx: &Context, node: NodeId) {
     state.clone().spawn(async move {
         sleep(DISCONNECT_DELAY).await;
         if state.meshes().len() <= 1 {
-            for connection in connections.iter() {
+            for connection in &connections {
                 connection.close(CloseReason::Refused);
             }
         }

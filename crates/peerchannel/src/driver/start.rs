@@ -182,7 +182,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
             });
         }
         // Stored expulsions must apply before any peer can be admitted.
-        for expulsion in expulsions.iter() {
+        for expulsion in &expulsions {
             certification.expel(expulsion);
         }
         if plan.checks_own_rights && certification.is_expelled(&certification.own()) {
@@ -259,7 +259,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
             core.require_publisher_records();
         }
         // The folder holds no more than the table of an earlier run.
-        for expulsion in expulsions.iter() {
+        for expulsion in &expulsions {
             let _ = core.add_expulsion(now, expulsion);
         }
     }

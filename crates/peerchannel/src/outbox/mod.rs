@@ -314,7 +314,7 @@ impl Outbox {
         let mut state = self.lock();
         state.backlog.hold(&sent.range.stream().channel);
         // The scan has yet to reach the other entries of the batch.
-        for kept in sent.entries.iter() {
+        for kept in &sent.entries {
             state.backlog.skip(kept.id);
         }
         state.arrivals.push(sent);
@@ -361,7 +361,7 @@ impl Outbox {
             });
             state.bytes = state.bytes.saturating_sub(entries.iter().map(|kept| kept.cost).sum());
         }
-        for kept in entries.iter() {
+        for kept in entries {
             state.waiting.remove(&kept.id);
         }
         state.pending = state.pending.saturating_sub(entries.len() as u64);

@@ -132,7 +132,7 @@ impl Contacts {
 
     fn save(&mut self, nodes: BTreeMap<MemberName, NodeId>) -> Result<(), ContactsError> {
         let text: String = nodes.iter().map(|(name, node)| format!("{node} {name}\n")).collect();
-        AtomicFile::locked(&self.path)
+        AtomicFile::new(&self.path)
             .readable_by_all()
             .replace(text.as_bytes())
             .map_err(|source| ContactsError::File { path: self.path.clone(), source })?;

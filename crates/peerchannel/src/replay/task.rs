@@ -61,7 +61,7 @@ impl Replays {
     fn task(&self, mut subscriber: Subscriber, begin: impl FnOnce(Time, &mut dyn Env) -> CatchUp) -> Task {
         let clock = Clock::new();
         let mut disruptions = self.host.watches().disruptions().clone();
-        let connects = disruptions.borrow_and_update().connects;
+        let disruptions_passed = *disruptions.borrow_and_update();
         let driver = Driver {
             machine: begin(clock.now(), &mut subscriber),
             subscriber,
@@ -71,7 +71,7 @@ impl Replays {
             turn: None,
             clock,
             disruptions,
-            connects,
+            disruptions_passed,
         };
         Box::pin(driver.run())
     }
@@ -86,8 +86,8 @@ struct Driver {
     turn: Option<OwnedSemaphorePermit>,
     clock: Clock,
     disruptions: watch::Receiver<Disruptions>,
-    /// How often this node had come online when the machine was last told.
-    connects: u64,
+    /// The counters as of the last input that reported them.
+    disruptions_passed: Disruptions,
 }
 
 impl Driver {
@@ -111,12 +111,33 @@ impl Driver {
         loop {
             while let Some(output) = self.machine.poll_output() {
                 self.execute(output).await;
-                self.subscriber.resend_reports().await;
+                self.resend_reports().await;
             }
             if is_done(&self.subscriber) {
                 return Ok(());
             }
+            self.resend_reports().await;
             let input = self.next_input().await?;
+            self.pass_disruptions();
+            if let Some(input) = input {
+                self.machine.handle(self.clock.now(), input, &mut self.subscriber);
+            }
+        }
+    }
+
+    /// Sending can wait for the application, which must not keep other subscriptions from their turn.
+    async fn resend_reports(&mut self) {
+        if self.turn.is_none() {
+            self.subscriber.resend_reports().await;
+        }
+    }
+
+    fn pass_disruptions(&mut self) {
+        let current = *self.disruptions.borrow_and_update();
+        let before = std::mem::replace(&mut self.disruptions_passed, current);
+        if before != current {
+            let input =
+                if before.connects == current.connects { Input::Disrupted } else { Input::Reconnected };
             self.machine.handle(self.clock.now(), input, &mut self.subscriber);
         }
     }
@@ -129,16 +150,28 @@ impl Driver {
             Output::Checkpoint(checkpoint) => self.subscriber.checkpoint(checkpoint).await,
             Output::GoLive(checkpoint) => self.subscriber.go_live(checkpoint).await,
             Output::Recovered(has_recovered) => self.subscriber.inlet().set_recovered(has_recovered),
+            Output::CloseSessions => {
+                self.sessions.execute(output);
+                // Only a survey does this. The records that one source then supplies serve the whole pass, because
+                // another source may lack them.
+                *self.subscriber.verifier() =
+                    Verifier::for_history(&self.host, self.subscriber.inlet().channels());
+            }
             Output::EndTurn => {
                 self.sessions.execute(output);
-                *self.subscriber.verifier() = Verifier::default();
                 self.turn = None;
             }
             output => self.sessions.execute(output),
         }
     }
 
-    async fn next_input(&mut self) -> Result<Input, Left> {
+    /// Waits for the next input. Returns `None` for a disruption, which interrupts only an idle follower: a restarted wait
+    /// would lose its place in the queue for a turn.
+    async fn next_input(&mut self) -> Result<Option<Input>, Left> {
+        let is_idle = self.machine.poll_wait() == Some(Wait::Hole);
+        if is_idle {
+            *self.subscriber.verifier() = Verifier::default();
+        }
         let timeout = async {
             match self.machine.poll_timeout() {
                 Some(deadline) => sleep_until(self.clock.instant(deadline)).await,
@@ -150,11 +183,8 @@ impl Driver {
             let channels = self.subscriber.inlet().channels();
             match wait {
                 Wait::Mesh => self.host.can_replay().await?,
-                Wait::Turn => {
-                    // The semaphore is never closed.
-                    self.turn = self.turns.clone().acquire_owned().await.ok();
-                    *self.subscriber.verifier() = Verifier::for_history(&self.host, channels);
-                }
+                // The semaphore is never closed.
+                Wait::Turn => self.turn = self.turns.clone().acquire_owned().await.ok(),
                 Wait::Room => self.subscriber.room().await,
                 Wait::Hole => self.subscriber.inlet().due().await,
                 Wait::Cut => return self.host.delivered(channels).await.map(Input::Cut),
@@ -164,14 +194,10 @@ impl Driver {
         };
         tokio::select! {
             biased;
-            changed = self.disruptions.changed() => {
-                changed.map_err(|_| Left)?;
-                let before = std::mem::replace(&mut self.connects, self.disruptions.borrow_and_update().connects);
-                Ok(if before == self.connects { Input::Disrupted } else { Input::Reconnected })
-            }
-            Some(frame) = self.sessions.next() => Ok(self.sessions.accept(frame, self.subscriber.verifier())),
-            input = ready => input,
-            () = timeout => Ok(Input::Timeout),
+            changed = self.disruptions.changed(), if is_idle => changed.map(|()| None).map_err(|_| Left),
+            Some(frame) = self.sessions.next() => Ok(Some(self.sessions.accept(frame, self.subscriber.verifier()))),
+            input = ready => input.map(Some),
+            () = timeout => Ok(Some(Input::Timeout)),
         }
     }
 }

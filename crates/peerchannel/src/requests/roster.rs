@@ -192,7 +192,7 @@ impl Roster {
 
     /// Marks all probes as ended without a result.
     pub(super) fn cancel_probes(&mut self) {
-        for member in self.members.iter_mut() {
+        for member in &mut self.members {
             member.probe = None;
         }
     }

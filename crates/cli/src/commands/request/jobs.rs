@@ -126,6 +126,7 @@ enum JsonLine<'a> {
         line: u64,
         worker: Option<String>,
         reason: &'static str,
+        code: &'static str,
         detail: &'a str,
         may_have_arrived: bool,
     },
@@ -142,7 +143,13 @@ impl Report {
             Err(NoReply { error, detail }) => JsonLine::JobFailed {
                 line,
                 worker,
-                reason: error.code(),
+                // Released without these codes.
+                reason: if matches!(error, RequestError::Left(_) | RequestError::Name(_)) {
+                    "other"
+                } else {
+                    error.code()
+                },
+                code: error.code(),
                 detail,
                 may_have_arrived: error.may_have_arrived(),
             },

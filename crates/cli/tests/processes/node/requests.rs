@@ -78,7 +78,7 @@ fn request_to_all_lists_replies_and_failures() {
     assert_eq!(outcome["replies"], json!([{ "from": bob.id(), "name": "bob", "payload": "yes" }]));
     assert_eq!(
         outcome["failures"],
-        json!([{ "from": cy.id(), "name": "cy", "reason": "rejected", "detail": "no\nway" }])
+        json!([{ "from": cy.id(), "name": "cy", "reason": "rejected", "code": "failed", "detail": "no\nway" }])
     );
 
     request(ann, "first", json!({ "all": true, "quorum": 1 }));
@@ -104,6 +104,7 @@ fn full_responder_gets_the_next_request_after_its_answer() {
     bob.send(&json!({ "cmd": "fail", "request": first, "reason": "sold out" }));
     let error = reply_to(&ann, "error", "first");
     assert_eq!([&error["error"], &error["reason"], &error["detail"]], ["request", "rejected", "sold out"]);
+    assert_eq!(error["code"], "failed");
     arrival(&bob, "second");
 }
 

@@ -79,7 +79,7 @@ impl Meeting {
                     lookup_due =
                         Instant::now() + (joined.elapsed() / 4).clamp(LOOKUP_INTERVAL.0, LOOKUP_INTERVAL.1);
                 }
-                for found in found.iter() {
+                for found in &found {
                     self.knock(found);
                 }
             }
