@@ -114,5 +114,5 @@ export class Monitor {
 }
 
 function joinError(reason: JoinErrorReason, message: string): JoinError {
-  return Object.assign(new JoinError(message), { reason });
+  return Object.assign(new JoinError(message), { reason, code: reason });
 }
