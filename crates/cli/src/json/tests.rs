@@ -10,7 +10,7 @@ fn lines_serialize_with_documented_field_names() {
     check(Line::Online, r#"{"event":"online"}"#);
     check(
         Line::error(Some(Value::from("r")), "malformed", &"no\nway"),
-        r#"{"event":"error","ref":"r","error":"malformed","reason":"malformed","detail":"no\nway"}"#,
+        r#"{"event":"error","ref":"r","error":"malformed","reason":"malformed","code":"malformed","detail":"no\nway"}"#,
     );
     check(
         Line::Published {
