@@ -69,7 +69,8 @@ impl PasswordFile {
     pub(crate) async fn follow(mut self, mesh: Mesh) {
         // `is_transient` marks a transient read or allocation failure, which is retried even if the file is
         // unchanged.
-        let (mut is_transient, mut missing) = (false, 0_u32);
+        let mut is_transient = false;
+        let mut missing = 0_u32;
         loop {
             sleep(POLL_INTERVAL).await;
             // The file may be missing briefly while it is being replaced.

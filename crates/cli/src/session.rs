@@ -150,7 +150,9 @@ async fn join_with(
     let ticket = mesh.filter(|text| text.parse::<Ticket>().is_ok());
     options.resolver.extend(ticket.map(|ticket| format!("ticket:{ticket}")));
     let mesh = &mesh_name(mesh, &options)?;
-    if let Some(hint) = channel_hint(mesh).filter(|_| options.literal_name != Some(true)) {
+    if options.literal_name != Some(true)
+        && let Some(hint) = channel_hint(mesh)
+    {
         tell(&hint);
     }
     options.member_file = credential::member_file(mesh, &options)?;
@@ -161,7 +163,7 @@ async fn join_with(
     // Record the file's state before reading it, so that a concurrent write is detected.
     let password_file = PasswordFile::of(&options);
     let slow_note = slow_join_note(mesh, options.has_store(), std::io::stderr().is_terminal());
-    let slow_note = slow_note.filter(|_| options.member_file.is_none());
+    let slow_note = if options.member_file.is_some() { None } else { slow_note };
     let has_outbox = options.outbox.is_some();
     let listener = std::mem::take(&mut options.listener).build()?.map(serve);
     let join = prepare(mesh, options, settings, stop).await?.role(role);
@@ -218,9 +220,9 @@ async fn prepare(
     MeshName::new(mesh).map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
     let mut join = Mesh::join(mesh).config(checked_config(&options)?);
     // A configured name is for the user's other meshes too, so it does not contradict a member file.
-    let configured = settings.complete(MeshOptions::default()).name.filter(|_| options.member_file.is_some());
-    let default_name =
-        options.default_name.filter(|_| options.member_file.is_none() && options.cert.is_none());
+    let has_member_file = options.member_file.is_some();
+    let configured = if has_member_file { settings.complete(MeshOptions::default()).name } else { None };
+    let default_name = if has_member_file || options.cert.is_some() { None } else { options.default_name };
     let name = options.name.clone().filter(|name| configured.as_ref() != Some(name));
     join = match Credential::find(mesh, &options, settings, stop).await? {
         Credential::Open => join.open(),
@@ -259,7 +261,7 @@ async fn prepare(
     if options.literal_name == Some(true) {
         join = join.literal_name();
     }
-    let outbox = options.outbox.filter(|_| options.keep.is_empty());
+    let outbox = if options.keep.is_empty() { options.outbox } else { None };
     let outbox = outbox.map(|folder| StoreOptions::new(folder).outbox_only());
     match options.store.map(StoreOptions::new).or(outbox) {
         Some(store) => {
@@ -268,7 +270,9 @@ async fn prepare(
             let store = forgotten.fold(store, |store, id| store.forget_archive(id.0));
             let store =
                 options.require_archive.into_iter().fold(store, |store, it| store.require_archive(it.0));
-            options.keep.iter().filter_map(Keep::note).for_each(|note| tell(&note));
+            for note in options.keep.iter().filter_map(Keep::note) {
+                tell(&note);
+            }
             let rules = options.keep.into_iter();
             join = join.store_with(rules.fold(store, |store, rule| store.keep(rule.pattern, rule.limits)));
         }

@@ -20,7 +20,8 @@ fn explain(error: &DirectError, receiver: Option<(MemberStatus, bool)>) -> (&'st
         error,
         DirectError::Failed(DirectFailureReason::Unreachable | DirectFailureReason::UnknownMember)
     );
-    let (word, text) = match receiver.filter(|_| missed) {
+    let missed_receiver = if missed { receiver } else { None };
+    let (word, text) = match missed_receiver {
         Some((MemberStatus::Left, _)) => ("left_mesh", "the member has left the mesh"),
         Some((MemberStatus::Failed, _)) => {
             ("failed", "the member has failed and is unreachable: try again when it is back")

@@ -71,7 +71,8 @@ impl Attributes {
 
     fn set_modified(self, file: &File) {
         let time = self.modified.and_then(|nanos| {
-            let (epoch, span) = (SystemTime::UNIX_EPOCH, Duration::from_nanos(nanos.unsigned_abs()));
+            let epoch = SystemTime::UNIX_EPOCH;
+            let span = Duration::from_nanos(nanos.unsigned_abs());
             if nanos < 0 { epoch.checked_sub(span) } else { epoch.checked_add(span) }
         });
         let _ = time.map(|time| file.set_modified(time));
@@ -171,7 +172,9 @@ pub(crate) fn exchange(a: &Path, b: &Path) -> io::Result<()> {
     [a, b].into_iter().for_each(tests::assert_renamable);
     let exchanged = exchange_names(a, b);
     let paths = if exchanged.is_ok() { [b, a] } else { [a, b] };
-    paths.into_iter().zip(modes).for_each(|(path, mode)| restore_mode(path, mode));
+    for (path, mode) in paths.into_iter().zip(modes) {
+        restore_mode(path, mode);
+    }
     exchanged
 }
 

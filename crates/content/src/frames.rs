@@ -223,11 +223,13 @@ impl InfoFrame {
     /// no offer id, as in version 0.1.0, calls `legacy` to build the offer.
     pub(crate) fn check(&self, kind: Kind, legacy: impl FnOnce(Info) -> Offer) -> Option<Offer> {
         let info = Info::new(ObjectId::from_slice(&self.id)?, self.size, &self.name, kind)?;
-        let (mode, modes) = (self.mode.map(|mode| mode & MODE_BITS), Modes::from_runs(&self.modes)?);
+        let mode = self.mode.map(|mode| mode & MODE_BITS);
+        let modes = Modes::from_runs(&self.modes)?;
         let attributes = Attributes { modified: self.modified, executable: self.executable, mode };
         let original = self.original.map(Original).or_else(|| Original::of(self.name.as_bytes(), &info.name));
         let Some(id) = self.offer else { return Some(Offer { original, ..legacy(info) }) };
-        let (offered, is_superseded) = (self.offered, self.superseded);
+        let offered = self.offered;
+        let is_superseded = self.superseded;
         let offer = Offer { id, modes, offered, is_superseded, original, ..Offer::new(info, attributes) };
         Some(offer.arrived(disk::now()))
     }

@@ -124,7 +124,8 @@ impl Inbox {
         self.add_holder(&key, request.by);
         match self.downloads.get_mut(&key) {
             None if may_start => {
-                let (holders, requests) = (watch::Sender::new(vec![request.by]), vec![request]);
+                let holders = watch::Sender::new(vec![request.by]);
+                let requests = vec![request];
                 self.downloads.insert(
                     key,
                     Download {

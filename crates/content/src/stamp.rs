@@ -41,7 +41,8 @@ impl Stamp {
 
     /// Decodes an id as the stamp whose time is closest to `now`. Returns `None` for a random id.
     pub(crate) fn from_id(id: OfferId, info: &Info, now: i64) -> Option<Self> {
-        let (bits, now) = (id ^ mask(info), now / RESOLUTION);
+        let bits = id ^ mask(info);
+        let now = now / RESOLUTION;
         let ahead = bits.cast_signed().wrapping_sub(now << TIME_SHIFT) >> TIME_SHIFT;
         (bits.trailing_zeros() >= RENAMED_SHIFT).then(|| Self {
             time: (now + ahead).saturating_mul(RESOLUTION),

@@ -56,7 +56,8 @@ impl Invitation {
         let mut invitee = Invitee::new(name, rights.parse().map_err(Failure::invalid)?);
         invitee.lifetime = lifetime.map_or(invitee.lifetime, |Seconds(lifetime)| lifetime);
         let invitation = joined.mesh.invite_member(invitee).await.map_err(|error| failure(&error))?;
-        let (ticket, (sender, outcome)) = (invitation.ticket().to_owned(), watch::channel(None));
+        let ticket = invitation.ticket().to_owned();
+        let (sender, outcome) = watch::channel(None);
         let task = tokio::spawn(async move {
             sender.send_replace(Some(invitation.enrolled().await.map_err(Arc::new)));
         });

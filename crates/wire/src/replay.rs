@@ -170,7 +170,9 @@ impl Listed {
         self.doubtful.remove(batch.first(), batch.last());
         if !batch.is_complete() {
             let withheld = batch.messages().map(|(at, _)| at).filter(|at| batch.payload_of(*at).is_none());
-            withheld.for_each(|at| self.doubtful.insert(at, at));
+            for at in withheld {
+                self.doubtful.insert(at, at);
+            }
         }
         self.held
             .coarsen(REPLAY_SPANS_MAX)

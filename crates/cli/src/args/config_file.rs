@@ -28,7 +28,8 @@ impl ConfigFile {
     /// default file, if the command reads one.
     pub(super) fn choose(global: &Global, default: Option<PathBuf>) -> Result<Self, Failure> {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-        let inherited = variable("PEERCHANNEL_CONFIG").filter(|_| !global.no_config).map(PathBuf::from);
+        let inherited =
+            if global.no_config { None } else { variable("PEERCHANNEL_CONFIG").map(PathBuf::from) };
         if let Some(path) = global.config.clone().or(inherited) {
             return Ok(Self::Named(expand_home(path)));
         }
@@ -41,7 +42,10 @@ impl ConfigFile {
             })?,
             None => false,
         };
-        Ok(match default.filter(|_| !is_off && !global.no_config) {
+        if is_off || global.no_config {
+            return Ok(Self::None);
+        }
+        Ok(match default {
             Some(path) if path.symlink_metadata().is_ok() => Self::Default(path),
             // This includes a home folder that cannot be searched, as under `sudo -u`.
             Some(path) => Self::Missing(path),

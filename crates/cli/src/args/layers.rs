@@ -204,13 +204,17 @@ fn from_default_file(path: &Path) -> Result<Layer, Failure> {
     let mut layer = read(&file).map_err(fault)?;
     default_file::warn_if_exposed(path, &file, &layer.mesh);
     // The file applies in every working directory, so its paths must not depend on that.
-    layer.mesh.paths_mut().for_each(|named| *named = path.with_file_name(&named));
+    for named in layer.mesh.paths_mut() {
+        *named = path.with_file_name(&named);
+    }
     Ok(layer)
 }
 
 fn from_named_file(path: &Path) -> Result<Layer, Failure> {
     let mut layer = open(path).and_then(|file| read(&file)).map_err(|why| file_failure(path, &why))?;
-    layer.mesh.paths_mut().for_each(|named| resolve_beside_config(path, named));
+    for named in layer.mesh.paths_mut() {
+        resolve_beside_config(path, named);
+    }
     Ok(layer)
 }
 

@@ -44,7 +44,7 @@ impl ListenerOptions {
             ws_listen: self.ws_listen.or(lower.ws_listen),
             ws_url: self.ws_url.or(lower.ws_url),
             // A key belongs to the certificate of its own source.
-            ws_key: self.ws_key.or(lower.ws_key.filter(|_| self.ws_cert.is_none())),
+            ws_key: if self.ws_cert.is_some() { self.ws_key } else { self.ws_key.or(lower.ws_key) },
             ws_cert: self.ws_cert.or(lower.ws_cert),
             ws_trusted_proxy: proxies.unwrap_or(lower.ws_trusted_proxy),
         }

@@ -343,11 +343,12 @@ impl MeshOptions {
         if self.outbox.is_none() {
             self.keep = list(self.keep, lower.keep);
             if self.store.is_none() {
-                (self.store, self.outbox) = (lower.store, lower.outbox);
+                self.store = lower.store;
+                self.outbox = lower.outbox;
             }
         }
         // A ticket names its mesh too.
-        let inherited_mesh = lower.mesh_name.filter(|_| self.ticket_file.is_none());
+        let inherited_mesh = if self.ticket_file.is_some() { None } else { lower.mesh_name };
         Self {
             mesh_name: with_ticket(self.mesh_name.as_deref(), inherited_mesh.as_deref()).map(str::to_owned),
             name: self.name.or(lower.name),

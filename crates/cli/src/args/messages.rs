@@ -183,7 +183,8 @@ fn parse_id(text: &str) -> Result<String, String> {
 /// Parses `--delimiter` and resolves its backslash escapes. Escapes are needed because an argument cannot
 /// contain NUL.
 fn parse_delimiter(text: &str) -> Result<String, &'static str> {
-    let (mut characters, mut delimiter) = (text.chars(), String::new());
+    let mut characters = text.chars();
+    let mut delimiter = String::new();
     while let Some(character) = characters.next() {
         delimiter.push(match character {
             '\\' => match characters.next() {

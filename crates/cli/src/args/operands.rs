@@ -92,7 +92,10 @@ pub(crate) struct Resolved {
 impl Operands {
     /// Returns the operand `MESH`, if it is given. `options` are those of the command line.
     pub(super) fn mesh(&self, options: &MeshOptions) -> Option<&str> {
-        self.first.as_ref().filter(|_| !self.is_message(options))?.to_str()
+        if self.is_message(options) {
+            return None;
+        }
+        self.first.as_ref()?.to_str()
     }
 
     /// Returns whether the first operand is the message.
@@ -160,7 +163,10 @@ impl Operands {
                         before -c, or give both MESH and MESSAGE";
             return if is_mesh { Err(Failure::usage(text)) } else { Ok(None) };
         }
-        let Some(configured) = configured.filter(|_| !is_mesh && self.file.is_none()) else {
+        if is_mesh || self.file.is_some() {
+            return Ok(None);
+        }
+        let Some(configured) = configured else {
             return Ok(None);
         };
         let message = if self.is_single() { "-c CHANNEL MESSAGE" } else { "-c CHANNEL 'THE WHOLE MESSAGE'" };

@@ -74,7 +74,8 @@ impl FromStr for Keep {
     /// channel pattern may contain commas. A limit needs no name if its unit is unambiguous.
     fn from_str(text: &str) -> Result<Self, String> {
         let named = with_limit_names(text);
-        let (mut rest, mut limits) = (named.as_str(), Limits::default());
+        let mut rest = named.as_str();
+        let mut limits = Limits::default();
         while let Some((before, last)) = rest.rsplit_once(',')
             && let Some((key, value)) = last.split_once('=')
         {
@@ -95,11 +96,14 @@ impl FromStr for Keep {
 
 /// Adds the names to the final limits of a rule that names none, as in `orders,30d`.
 fn with_limit_names(text: &str) -> String {
-    let (mut rest, mut limits) = (text, String::new());
-    while let Some((before, last)) = rest.rsplit_once(',').filter(|_| !text.contains('='))
+    let mut rest = text;
+    let mut limits = String::new();
+    while !text.contains('=')
+        && let Some((before, last)) = rest.rsplit_once(',')
         && let Some(name) = limit_name(last).filter(|name| !limits.contains(name))
     {
-        (rest, limits) = (before, format!(",{name}={}{limits}", last.trim()));
+        rest = before;
+        limits = format!(",{name}={}{limits}", last.trim());
     }
     format!("{rest}{limits}")
 }

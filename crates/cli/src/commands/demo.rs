@@ -195,7 +195,9 @@ fn name(index: usize) -> String {
 async fn form(members: &[Mesh], started: Instant) -> Result<Duration, Failure> {
     let count = members.len() as u64;
     loop {
-        let (mut links, mut known, mut complete) = (0, 0, 0);
+        let mut links = 0;
+        let mut known = 0;
+        let mut complete = 0;
         for mesh in members {
             let stats = mesh.stats().await?.mesh;
             links += stats.neighbors;

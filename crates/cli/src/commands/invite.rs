@@ -43,7 +43,8 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
         return Ok(());
     };
     let events = mesh.events();
-    let (lifetime, out) = (args.lifetime, args.out.as_deref());
+    let lifetime = args.lifetime;
+    let out = args.out.as_deref();
     let work = async {
         // Wait for other members. Otherwise the ticket would name only this short-lived process, and its
         // holders would be left without peers.

@@ -117,7 +117,8 @@ pub(super) async fn start(
 async fn report(mesh: &Mesh, broker: &Broker, json: bool) -> Result<(), Failure> {
     if !json {
         let endpoints: Vec<_> = broker.endpoints().iter().map(ToString::to_string).collect();
-        let (name, address) = (mesh.mesh_name().as_str(), mesh.local_address());
+        let name = mesh.mesh_name().as_str();
+        let address = mesh.local_address();
         say(&format!(
             "serving MQTT for {name:?} at {}; members connect at {address}",
             endpoints.join(" and ")

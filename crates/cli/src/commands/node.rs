@@ -67,7 +67,8 @@ const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Runs the node until a `leave` command or a signal.
 pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let role = if args.transient { peerchannel::Role::Transient } else { peerchannel::Role::Custodian };
-    let (broker, mut options) = (args.mqtt.build(None)?, args.options);
+    let broker = args.mqtt.build(None)?;
+    let mut options = args.options;
     if let Some(plan) = &broker {
         mqtt::prepare(&mut options, plan, settings, &stop)?;
     }
@@ -427,7 +428,8 @@ impl Node {
             );
             return self.fail(reference, "busy", &why).await;
         }
-        let (mesh, lines) = (self.mesh.clone(), self.lines.clone());
+        let mesh = self.mesh.clone();
+        let lines = self.lines.clone();
         self.sending.spawn(async move {
             let line = match mesh.send_direct(to, payload).await {
                 Ok(()) => Line::DirectSent { reference, to: to.to_string() },
@@ -520,7 +522,8 @@ impl Node {
         }
         sending.shutdown().await;
         responder.shutdown().await;
-        let (mut lost, mut writable) = (0u64, true);
+        let mut lost = 0u64;
+        let mut writable = true;
         while let Some(event) = events.try_next() {
             if let MeshEvent::Uncommitted { first, last, .. } = &event {
                 lost = lost.saturating_add(last.get().saturating_sub(first.get()).saturating_add(1));

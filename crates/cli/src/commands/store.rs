@@ -99,9 +99,12 @@ impl Tool {
     fn export(&self, channels: &Channels, export: Export) -> Result<(), Failure> {
         // Hide the bar if stdout is a terminal, where it would garble the output.
         let bar = (!io::stdout().is_terminal()).then(|| Bars::default().add_counter("exporting".to_owned()));
-        let (mut stdout, mut written) = (BufWriter::new(io::stdout().lock()), Ok(()));
+        let mut stdout = BufWriter::new(io::stdout().lock());
+        let mut written = Ok(());
         let sink = |message, progress: Progress| {
-            bar.iter().for_each(|bar| bar.set_progress(progress.done, progress.total));
+            if let Some(bar) = &bar {
+                bar.set_progress(progress.done, progress.total);
+            }
             written = json::write_message(&mut stdout, &message);
             if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
@@ -165,7 +168,8 @@ impl Tool {
     }
 
     fn no_match(&self, channels: &Channels) -> Failure {
-        let (channels, dir) = (text::channels(channels), shell_word(&self.args.dir));
+        let channels = text::channels(channels);
+        let dir = shell_word(&self.args.dir);
         Failure::runtime(format!(
             "nothing in the store matches {channels}: `peerchannel store info {dir}` lists its channels"
         ))

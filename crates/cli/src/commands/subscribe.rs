@@ -53,7 +53,9 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let name = || session::mesh_name(args.mesh.as_deref(), &settings.complete(args.options.clone()));
     let read = |file| SavedCursors::read(file, &name()?, &selections);
     let mut checkpoint = args.cursor.map(read).transpose()?;
-    if let Some(checkpoint) = checkpoint.as_mut().filter(|_| start.is_none()) {
+    if start.is_none()
+        && let Some(checkpoint) = &mut checkpoint
+    {
         checkpoint.start_now(&selections).await?;
     }
     let mut options = args.options;
@@ -80,7 +82,9 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         goal,
         losses: if args.raw { Losses::unthrottled() } else { Losses::default() },
     };
-    let (mut timed_out, mut stopped, mut refused) = (false, false, None);
+    let mut timed_out = false;
+    let mut stopped = false;
+    let mut refused = None;
     let member_timeout = (args.until_caught_up && args.timeout.is_none()).then_some(MEMBER_TIMEOUT);
     let work = async {
         tokio::select! {
@@ -114,7 +118,8 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     if printer.subscription.has_recovered() {
         printer.losses.note_recovered();
     }
-    let (printed, complete) = (printer.printed, printer.losses.verdict());
+    let printed = printer.printed;
+    let complete = printer.losses.verdict();
     // With a cursor or a start time, having nothing to read is routine.
     let reads_all = printer.checkpoint.is_none() && matches!(start, Some(Start::Last(1..) | Start::Latest));
     let has_caught_up = read.is_ok() && refused.is_none() && !timed_out && !stopped && goal.is_catching_up;

@@ -28,7 +28,8 @@ fn sections(part: &str) -> BTreeMap<String, Section> {
     let read = |text: &str| {
         let (title, body) = text.split_once('\n').unwrap();
         let mut section = Section::default();
-        let (mut fenced, mut in_fields) = (false, false);
+        let mut fenced = false;
+        let mut in_fields = false;
         for line in body.lines() {
             fenced ^= line.starts_with("```");
             in_fields = line.starts_with('|') && (in_fields || line.starts_with("| Field |"));
@@ -62,7 +63,9 @@ fn full_stats() -> peerchannel::MeshStats {
     stats.certificate_expiry = Some(std::time::UNIX_EPOCH);
     stats.sealing.get_or_insert_default();
     let store = stats.store.get_or_insert_default();
-    (store.archived_bytes, store.archived_bytes_max, store.free_bytes) = (Some(1), Some(1), Some(1));
+    store.archived_bytes = Some(1);
+    store.archived_bytes_max = Some(1);
+    store.free_bytes = Some(1);
     store.lag = Some(Duration::ZERO);
     stats
 }
@@ -257,7 +260,8 @@ fn kinds() -> usize {
 #[test]
 fn every_event_is_documented_with_its_fields() {
     let mut written: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let (requests, groups) = (RequestLine::samples(), GroupLine::samples());
+    let requests = RequestLine::samples();
+    let groups = GroupLine::samples();
     let others = requests.iter().map(RequestLine::text).chain(groups.iter().map(GroupLine::text));
     let others = others.chain(MqttLine::samples().map(|line| line.text()));
     let others = others.chain(PermissionLine::samples().map(|line| line.text()));
@@ -319,7 +323,8 @@ fn node_help_matches_commands_and_fields() {
 /// Checks that every reason code that a script may see appears in backticks in docs/json.md.
 #[test]
 fn every_reason_code_is_documented() {
-    let (text, mut count) = (document(), 0);
+    let text = document();
+    let mut count = 0;
     for word in WORDS.split('"').skip(1).step_by(2) {
         assert!(text.contains(&format!("`{word}`")), "the word {word:?} is not in docs/json.md");
         count += 1;

@@ -198,7 +198,8 @@ impl GroupLine {
     }
 
     pub(crate) fn answer(reference: Option<Value>, request: &GroupAction, answer: Answer) -> Self {
-        let (group, action) = (request.name.clone(), request.action);
+        let group = request.name.clone();
+        let action = request.action;
         match answer {
             Answer::Status(status) => Self::groups(reference, vec![status]),
             Answer::Changed => Self::GroupChanged { reference, group, action, count: None, left: None },
@@ -301,7 +302,8 @@ impl GroupLine {
 
     /// Returns samples with every field of every variant, for the comparison with docs/json.md.
     pub(super) fn samples() -> Vec<Self> {
-        let (text, reference) = (String::new, || Some(Value::from(1)));
+        let text = String::new;
+        let reference = || Some(Value::from(1));
         let mut headers = peerchannel::channel::Headers::new();
         headers.append("x", "x").unwrap();
         let attempt = || Attempt {

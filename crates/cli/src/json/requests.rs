@@ -80,7 +80,8 @@ impl RequestLine {
 
     /// Returns samples with every field of every variant, for the comparison with docs/json.md.
     pub(super) fn samples() -> Vec<Self> {
-        let (text, reference) = (String::new, || Some(Value::from(1)));
+        let text = String::new;
+        let reference = || Some(Value::from(1));
         let with_payload = |payload: &[u8]| {
             let body = || Body::new(payload);
             let reply = || MemberReply { from: text(), name: text(), body: body() };

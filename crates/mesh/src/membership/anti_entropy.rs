@@ -72,7 +72,8 @@ impl Membership {
             self.snapshot = Some(snapshot);
         }
         let Some(link) = env.links.get(id) else { return };
-        let (compares, ours) = (link.compares(), link.opened_by_us());
+        let compares = link.compares();
+        let ours = link.opened_by_us();
         let heals = link.heals_until.is_some();
         if heals && ours {
             env.cx.stats.reservoir_merges += 1;
@@ -162,7 +163,10 @@ impl Membership {
     }
 
     pub(super) fn request_table_again(&mut self, env: &mut Env<'_>, now: Time) {
-        let Some(snapshot) = self.snapshot.as_ref().filter(|_| !env.cx.is_closing()) else { return };
+        if env.cx.is_closing() {
+            return;
+        }
+        let Some(snapshot) = &self.snapshot else { return };
         let sources = env.links.iter().filter(|link| link.compares()).map(|link| self.source(link));
         if let Some(source) = snapshot.choose(sources) {
             self.request_table(env, now, source);
@@ -196,7 +200,7 @@ impl Membership {
     /// incomplete.
     pub(super) fn snapshot_from(&mut self, links: &Links, id: LinkId) -> Option<&mut Snapshot> {
         let is_established = links.get(id).is_some_and(|link| self.peers.of(link).is_established());
-        self.snapshot.as_mut().filter(|_| is_established)
+        if is_established { self.snapshot.as_mut() } else { None }
     }
 
     /// Returns whether to skip the member table comparison with the neighbor on link `id`.
@@ -310,7 +314,8 @@ impl Membership {
             return None;
         }
         let facts = self.record.as_ref()?.facts();
-        let (epoch, incarnation) = (facts.epoch, facts.incarnation);
+        let epoch = facts.epoch;
+        let incarnation = facts.incarnation;
         Some(MemberMark { node: me, epoch, incarnation, status: MemberStatus::Alive })
     }
 
@@ -335,7 +340,9 @@ impl Membership {
         if digest.ranges.is_empty() {
             return self.note_agreement(env, now, from, true);
         }
-        if let Some(link) = env.links.get(from).filter(|_| !is_hint(&digest)) {
+        if let Some(link) = env.links.get(from)
+            && !is_hint(&digest)
+        {
             self.peers.of_mut(link).exchanges_until = now + EXCHANGE_WITHIN;
         }
         // Equal tables may both be incomplete while both nodes are still joining.
@@ -512,7 +519,9 @@ impl Membership {
         theirs: &[MemberMark],
         whole: Option<Range>,
     ) -> (bool, Vec<MemberMark>) {
-        let (mut owed, mut wanted, mut conflicts) = (Vec::new(), Vec::new(), Vec::new());
+        let mut owed = Vec::new();
+        let mut wanted = Vec::new();
+        let mut conflicts = Vec::new();
         for mark in theirs {
             let known = if mark.node == env.cx.me.node {
                 self.own_mark(env.cx, level, (None, None))

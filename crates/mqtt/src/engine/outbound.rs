@@ -54,7 +54,9 @@ impl Outbound {
 
     pub(super) fn offer(&mut self, entry: Entry, limit: usize, now_ms: u64) -> Offer {
         let has_room = self.queue.has_room(&entry, limit);
-        if let Some(progress) = self.progress.as_mut().filter(|_| entry.tracking().is_some()) {
+        if let Some(progress) = &mut self.progress
+            && entry.tracking().is_some()
+        {
             if !progress.admit(&entry, has_room, now_ms) {
                 return Offer::Skipped;
             }
@@ -152,7 +154,9 @@ impl Outbound {
     }
 
     pub(super) fn begin_replay(&mut self, id: ReplayId) {
-        self.progress.iter_mut().for_each(|progress| progress.begin_replay(id));
+        if let Some(progress) = &mut self.progress {
+            progress.begin_replay(id);
+        }
     }
 
     pub(super) fn slot_in(&self, replay: ReplayId) -> Option<Slot> {
@@ -160,11 +164,15 @@ impl Outbound {
     }
 
     pub(super) fn leave_replay(&mut self) {
-        self.progress.iter_mut().for_each(|progress| progress.leave_replay());
+        if let Some(progress) = &mut self.progress {
+            progress.leave_replay();
+        }
     }
 
     pub(super) fn finish_replay(&mut self, limit: usize, now_ms: u64) {
-        self.progress.iter_mut().for_each(|progress| progress.finish_replay(&mut self.queue, limit, now_ms));
+        if let Some(progress) = &mut self.progress {
+            progress.finish_replay(&mut self.queue, limit, now_ms);
+        }
     }
 
     /// Moves the position after a new checkpoint. Returns whether the session's record is outdated.

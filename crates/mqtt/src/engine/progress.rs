@@ -150,7 +150,8 @@ impl SessionPosition {
         if self.marks.len() < MARKS_MAX || self.marks.contains_key(&id.series) {
             let margin = if self.is_live() { LIVE_MARGIN_MS } else { REPLAY_MARGIN_MS };
             let mark = self.marks.entry(id.series).or_default();
-            (mark.queued, mark.needed_until_ms) = (id.number, mark.needed_until_ms.max(now_ms + margin));
+            mark.queued = id.number;
+            mark.needed_until_ms = mark.needed_until_ms.max(now_ms + margin);
         }
         if let Some(message_id) = message_id {
             self.copies.insert(message_id, id);
@@ -198,7 +199,9 @@ impl SessionPosition {
                 queue.push(entry, now_ms);
             }
         }
-        if let Some(slot) = missed.filter(|_| self.is_live()) {
+        if let Some(slot) = missed
+            && self.is_live()
+        {
             self.backlog = Backlog::Behind(slot);
         }
     }

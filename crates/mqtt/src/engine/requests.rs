@@ -53,7 +53,8 @@ pub(super) struct Request<'a, U> {
 
 impl<U: Uplink> Request<'_, U> {
     pub(super) fn handle(mut self, packet: Packet) -> Result<Outcome, Fault> {
-        let (cx, session) = (&mut *self.cx, &mut self.sessions.hub_mut()[self.id]);
+        let cx = &mut *self.cx;
+        let session = &mut self.sessions.hub_mut()[self.id];
         let key = session.record_key();
         match packet {
             Packet::Publish(publish) => return self.publish(publish),
@@ -94,7 +95,8 @@ impl<U: Uplink> Request<'_, U> {
         if packet.topic_name.is_empty() || packet.properties.subscription_id.is_some() {
             return Err(Fault::protocol("a PUBLISH needs a topic, and no subscription identifier"));
         }
-        let (qos_pid, session) = (packet.qos_pid, self.session());
+        let qos_pid = packet.qos_pid;
+        let session = self.session();
         let mut retry = None;
         match qos_pid {
             QosPid::Level0 if packet.dup => {
@@ -119,10 +121,8 @@ impl<U: Uplink> Request<'_, U> {
             }
             QosPid::Level2(_) => self.connection.check_window()?,
         }
-        let (topic, client) = (
-            packet.topic_name.clone(),
-            session.subscriptions.has_no_local().then(|| session.client_id.clone()),
-        );
+        let topic = packet.topic_name.clone();
+        let client = session.subscriptions.has_no_local().then(|| session.client_id.clone());
         let is_lagging = session.outbound.progress().is_some_and(SessionPosition::is_lagging);
         let result = if !self.sessions.hub().allows(self.id, Access::Write, &topic) {
             Err(Rejection::Refused(PubackReasonCode::NotAuthorized, "the ACL denies writing".to_owned()))
@@ -148,7 +148,8 @@ impl<U: Uplink> Request<'_, U> {
             }
             Err(Rejection::Refused(code, problem)) => (*code, problem),
         };
-        let (client, topic) = (self.session().client_id.clone(), abbreviate(&topic));
+        let client = self.session().client_id.clone();
+        let topic = abbreviate(&topic);
         self.cx.report(Incident::Rejected, &client, format_args!("cannot publish on {topic:?}: {problem}"));
         let is_v3 = self.connection.peer.version == Version::V3;
         match result {
@@ -224,7 +225,8 @@ impl<U: Uplink> Request<'_, U> {
     ) -> SubscribeReasonCode {
         let earlier = self.session().subscriptions.get(filter).copied();
         if let Some((code, problem)) = self.check_filter(filter, earlier.is_none()) {
-            let (client, filter) = (self.session().client_id.clone(), abbreviate(filter));
+            let client = self.session().client_id.clone();
+            let filter = abbreviate(filter);
             self.cx.report(
                 Incident::Rejected,
                 &client,

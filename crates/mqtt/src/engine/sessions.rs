@@ -93,7 +93,8 @@ impl Sessions {
         (policy, login): (PolicyId, Login),
     ) -> (SessionId, bool) {
         let Connect { client_id, clean_start, properties, last_will, .. } = connect;
-        let (key, expiry_s) = (ClientKey::of(&client_id), properties.session_expiry_interval.unwrap_or(0));
+        let key = ClientKey::of(&client_id);
+        let expiry_s = properties.session_expiry_interval.unwrap_or(0);
         let local = self.hub.find(key);
         let known = [Key::Session(key), Key::Will(key)].map(|key| self.directory.owner(key));
         let previous = known.into_iter().chain([local.map(|id| self.hub[id].owner)]).flatten().max();
@@ -105,7 +106,9 @@ impl Sessions {
                 (id, true)
             }
             _ => {
-                local.into_iter().for_each(|id| self.end(cx, id));
+                if let Some(id) = local {
+                    self.end(cx, id);
+                }
                 let mut session = Session::new(client_id, owner, expiry_s, cx.now);
                 let is_present = self.adopt(cx, &mut session, clean_start);
                 (self.hub.insert(session), is_present)
@@ -116,7 +119,8 @@ impl Sessions {
         session.login = login;
         session.policy = policy;
         let had_will = session.will.take().is_some() | self.directory.forget(Key::Will(key));
-        (session.owner, session.expiry_s) = (owner, expiry_s);
+        session.owner = owner;
+        session.expiry_s = expiry_s;
         self.hub[id].will = last_will.and_then(|will| self.accept_will(cx, id, will));
         if had_will || self.hub[id].will.is_some() {
             cx.save(Key::Will(key));
@@ -139,7 +143,10 @@ impl Sessions {
         if self.directory.contains(session.record_key()) {
             cx.save(session.record_key());
         }
-        let record = self.directory.take_session(session.key, cx.now).filter(|_| !clean_start);
+        let record = self.directory.take_session(session.key, cx.now);
+        if clean_start {
+            return false;
+        }
         let Some(record) = record else { return false };
         let pin = self.checkpoints.adopt(cx, self.directory.checkpoint_of(&record));
         session.restore(record, pin, cx.now.ms);
@@ -235,7 +242,9 @@ impl Sessions {
         if session.is_recorded {
             cx.save(session.record_key());
         }
-        session.subscriptions.iter().for_each(|(filter, _)| self.reset_if_unused(cx, filter));
+        for (filter, _) in session.subscriptions.iter() {
+            self.reset_if_unused(cx, filter);
+        }
     }
 
     /// Adds or changes a subscription.
@@ -287,12 +296,14 @@ impl Sessions {
 
     /// Handles a record from the mesh. Returns a connection that must be closed for it.
     pub(super) fn on_record(&mut self, cx: &mut Context, written: Written) -> Option<(ConnectionId, Fault)> {
-        let (key, mut closing) = (written.key, None);
+        let key = written.key;
+        let mut closing = None;
         self.count_deletions(written.value.is_empty());
         match key {
             Key::Session(client) if let Some(id) = self.hub.find(client) => {
                 let owner = SessionRecord::decode(written.value.clone()).ok().map(|record| record.owner);
-                match owner.filter(|_| !written.value.is_empty()) {
+                let owner = if written.value.is_empty() { None } else { owner };
+                match owner {
                     Some(owner) if owner.run == self.run && self.is_current(&written) => return None,
                     Some(owner) if owner > self.hub[id].owner => closing = self.give_up(cx, id),
                     // The write is outdated, so this listener's state replaces it.
@@ -308,7 +319,12 @@ impl Sessions {
             }
             Key::Will(client) if let Some(id) = self.hub.find(client) => {
                 let session = &mut self.hub[id];
-                match WillRecord::decode(written.value.clone()).ok().filter(|_| !written.value.is_empty()) {
+                let will = if written.value.is_empty() {
+                    None
+                } else {
+                    WillRecord::decode(written.value.clone()).ok()
+                };
+                match will {
                     Some(will) if will.owner == session.owner && will.packet.is_empty() => {
                         // The mesh believes the client gone, so it must connect and announce itself again.
                         let text = "another listener has published the will during a partition";
@@ -375,7 +391,10 @@ impl Sessions {
 
     /// Returns the newest floor of any run, and keeps this listener's floor in the mesh for the next one.
     pub(super) fn inherit_floor(&mut self) -> Option<CheckpointRecord> {
-        let floor = self.directory.newest_floor().filter(|_| self.directory.has_sessions())?;
+        if !self.directory.has_sessions() {
+            return None;
+        }
+        let floor = self.directory.newest_floor()?;
         self.has_floor = true;
         Some(floor.clone())
     }
@@ -488,7 +507,9 @@ impl Sessions {
             sessions.iter().any(|id| self.hub[*id].outbound.progress().is_some_and(SessionPosition::is_new));
         self.last_replay += 1;
         cx.stats.replays += 1;
-        sessions.iter().for_each(|id| self.hub[*id].outbound.begin_replay(self.last_replay));
+        for id in &sessions {
+            self.hub[*id].outbound.begin_replay(self.last_replay);
+        }
         Some(Replay { id: self.last_replay, from, is_first, sessions })
     }
 
@@ -507,7 +528,9 @@ impl Sessions {
             } else {
                 session.outbound.leave_replay();
             }
-            session.connection().into_iter().for_each(|connection| cx.emit(Effect::Wake(connection)));
+            if let Some(connection) = session.connection() {
+                cx.emit(Effect::Wake(connection));
+            }
         }
         // The sessions' pins can be freed only at a checkpoint.
         self.checkpoints_due = SETTLING_CHECKPOINTS;

@@ -93,7 +93,8 @@ impl WebSocketListener {
         config: WebSocketConfig,
     ) -> io::Result<Self> {
         let listener = peerchannel_transport::bind_tcp(address)?;
-        let (local_address, mut accepting) = (listener.local_addr()?, JoinSet::new());
+        let local_address = listener.local_addr()?;
+        let mut accepting = JoinSet::new();
         let clients = Arc::new(Clients::new(config));
         accepting.spawn(accept(listener, protocols, endpoint.clone(), clients.clone()));
         Ok(Self { local_address, clients, _accepting: accepting })
@@ -180,7 +181,9 @@ async fn accept(
             let Some(share) = clients.admit(peer.ip()) else { continue };
             Some(share)
         };
-        let (protocols, endpoint, clients) = (protocols.clone(), endpoint.clone(), clients.clone());
+        let protocols = protocols.clone();
+        let endpoint = endpoint.clone();
+        let clients = clients.clone();
         sockets.spawn(async move {
             let client = Client { peer, share, clients: &clients };
             if let Err(error) = client.serve(socket, &protocols, &endpoint).await {
@@ -205,7 +208,8 @@ impl Client<'_> {
         protocols: &WebSocketProtocols,
         endpoint: &Endpoint,
     ) -> io::Result<()> {
-        let (clients, deadline) = (self.clients, Instant::now() + HANDSHAKE_TIMEOUT);
+        let clients = self.clients;
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
         let (mut socket, request) = timeout_at(deadline, read_request(socket, protocols)).await??;
         if let Some(http) = &protocols.http
             && request.field("sec-websocket-version").is_none()

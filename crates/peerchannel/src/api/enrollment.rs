@@ -85,7 +85,8 @@ impl MemberInvitation {
     async fn listen(mesh: &Mesh, invitee: Invitee) -> Result<Self, InviteMemberError> {
         let credential = mesh.credential().ok_or(InviteMemberError::NoCredential)?;
         credential.check_invitee(&invitee, unix_time())?;
-        let (secret, lifetime) = (rand::random(), invitee.lifetime.min(TICKET_LIFETIME_MAX));
+        let secret = rand::random();
+        let lifetime = invitee.lifetime.min(TICKET_LIFETIME_MAX);
         let invitation = Invitation::Enroll { lifetime, secret };
         let ticket = mesh.driver().ask(|reply| Command::Invite { invitation, reply }).await??;
         let node = mesh.driver().ask(Command::Node).await?;
@@ -93,7 +94,8 @@ impl MemberInvitation {
         let meeting = Mesh::new(meeting.map_err(|error| InviteMemberError::Listen(error.to_string()))?);
         let mut requests = meeting.channel(CHANNEL).requests();
         let mut inviter = Inviter { mesh: mesh.clone(), invitee, secret, issued: None };
-        let ((sender, outcome), mut task) = (oneshot::channel(), JoinSet::new());
+        let (sender, outcome) = oneshot::channel();
+        let mut task = JoinSet::new();
         task.spawn(async move {
             let mut deadline = Instant::now() + lifetime;
             let result = loop {
@@ -202,12 +204,15 @@ pub(super) async fn enroll(
     node: &LocalNode,
     ticket: &Ticket,
 ) -> Result<(MemberCredential, Vec<Bytes>), JoinError> {
-    let (secret, facts) = (ticket.enrollment().ok_or(EnrollError::OtherTicket)?, ticket.facts());
-    let (mut plan, inviter) =
-        (plan(secret, CheckedChoice::Uri(ResolverUri::Ticket(Box::new(ticket.clone())))), facts.inviter);
+    let secret = ticket.enrollment().ok_or(EnrollError::OtherTicket)?;
+    let facts = ticket.facts();
+    let mut plan = plan(secret, CheckedChoice::Uri(ResolverUri::Ticket(Box::new(ticket.clone()))));
+    let inviter = facts.inviter;
     CheckedChoice::add_resolvers_of_tickets(&mut plan.resolvers, false)?;
-    (plan.dials_only, plan.rule) = (true, Some(AdmissionRule::new(move |peer| peer.node == inviter)));
-    let (meeting, key) = (Mesh::new(driver::start(node.clone(), plan).await?), Identity::generate());
+    plan.dials_only = true;
+    plan.rule = Some(AdmissionRule::new(move |peer| peer.node == inviter));
+    let meeting = Mesh::new(driver::start(node.clone(), plan).await?);
+    let key = Identity::generate();
     let request = EnrollmentRequest::new(*secret, *key.node_id().as_bytes()).encode();
     let ask = async {
         loop {

@@ -213,7 +213,8 @@ impl NodeOptions {
             Some(options) => Some(listen_for_websockets(options, &endpoint).await?),
             None => None,
         };
-        let (advertise, clock) = (self.advertise, self.clock);
+        let advertise = self.advertise;
+        let clock = self.clock;
         let setup = NodeSetup { identity, endpoint, owns_port, offer, advertise, clock, websocket };
         let local = LocalNode::start(setup, epochs);
         #[cfg(feature = "port-mapping")]

@@ -42,7 +42,8 @@ impl std::panic::RefUnwindSafe for Published {}
 
 impl Published {
     pub(super) fn new((accepted, write): (Accepted, Option<KeyedWrite>), driver: &DriverHandle) -> Self {
-        let (epoch, sequence) = (accepted.published.stream.epoch, accepted.published.sequence);
+        let epoch = accepted.published.stream.epoch;
+        let sequence = accepted.published.sequence;
         Self {
             epoch,
             sequence,
@@ -122,7 +123,8 @@ impl Published {
         let sent = sent?;
         let within =
             if self.accepted.queued.is_some() { within.saturating_sub(began.elapsed()) } else { within };
-        let (channel, sequence) = (sent.published.stream.channel.clone(), sent.position);
+        let channel = sent.published.stream.channel.clone();
+        let sequence = sent.position;
         ask(&self.commands, |reply| Command::CountMembersWith { channel, sequence, within, reply }).await?
     }
 
@@ -176,8 +178,11 @@ impl Published {
     /// ```
     pub async fn stored_within(&self, copies: usize, within: Duration) -> Result<(), StoredError> {
         let parts = self.parts.upgrade().ok_or(Left)?;
-        let (began, write) = (Instant::now(), self.write.as_ref().filter(|_| copies > 0));
-        write.inspect(|write| write.note_awaited());
+        let began = Instant::now();
+        let write = if copies > 0 { self.write.as_ref() } else { None };
+        if let Some(write) = write {
+            write.note_awaited();
+        }
         parts.receipts().stored(parts.host(), &self.accepted, copies, within).await?;
         let rest = || within.saturating_sub(began.elapsed());
         if let Some(sealing) = parts.sealing()

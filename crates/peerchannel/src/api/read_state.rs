@@ -89,11 +89,14 @@ impl<T> ReadState<T> {
                 Next::Item(item) => return Poll::Ready(Some(item)),
                 Next::Start(reader) => (self.reader, self.latest) = (Some(*reader), false),
                 Next::Checkpoint(checkpoint) => {
-                    self.reader.iter_mut().for_each(|reader| checkpoint.apply(reader));
+                    if let Some(reader) = &mut self.reader {
+                        checkpoint.apply(reader);
+                    }
                 }
                 Next::Live(receiver) => {
                     receiver.inherit(live);
-                    (*live, self.prelude) = (receiver, None);
+                    *live = receiver;
+                    self.prelude = None;
                 }
                 Next::Abandoned => self.prelude = None,
             }
@@ -106,7 +109,9 @@ impl<T> ReadState<T> {
             && let Some(checkpoint) = live.take_checkpoint()
         {
             self.reader = self.reader.take().or_else(|| self.start.get().cloned());
-            self.reader.iter_mut().for_each(|reader| checkpoint.apply(reader));
+            if let Some(reader) = &mut self.reader {
+                checkpoint.apply(reader);
+            }
         }
     }
 
@@ -116,7 +121,10 @@ impl<T> ReadState<T> {
         if self.since.is_some_and(|since| message.history && message.published < since) {
             return Some(Screening::Skip);
         }
-        let (registers, to_item) = self.registers.as_mut().filter(|_| Registers::is_value(message))?;
+        if !Registers::is_value(message) {
+            return None;
+        }
+        let (registers, to_item) = self.registers.as_mut()?;
         let (screening, overflow) = registers.screen(message);
         self.report = overflow.map(*to_item).or_else(|| self.report.take());
         Some(screening)
@@ -128,7 +136,8 @@ impl<T> ReadState<T> {
             self.reader = self.start.get().cloned();
         }
         let Some(reader) = &mut self.reader else { return true };
-        let (since_ms, is_new) = (reader.cursor().since_ms, live.read(item, reader));
+        let since_ms = reader.cursor().since_ms;
+        let is_new = live.read(item, reader);
         if reader.cursor().since_ms != since_ms {
             self.report = self.overflow.take();
         }
@@ -136,7 +145,9 @@ impl<T> ReadState<T> {
     }
 
     pub(super) fn close(&mut self) {
-        self.prelude.iter_mut().for_each(Prelude::close);
+        if let Some(prelude) = &mut self.prelude {
+            prelude.close();
+        }
     }
 
     /// `held` is the message that has left `live` or the prelude, but waits for its key.
@@ -156,10 +167,12 @@ impl<T> ReadState<T> {
         }
         let reader = self.reader.as_ref().or_else(|| self.start.get());
         let mut cursor = reader.map(|reader| reader.cursor().clone()).or_else(|| self.from.clone())?;
-        match self.registers.as_ref().filter(|_| cursor.relies_on_archive()) {
-            Some((registers, _)) => cursor.set_value_dates(registers.yielded().dates()),
+        match &self.registers {
+            Some((registers, _)) if cursor.relies_on_archive() => {
+                cursor.set_value_dates(registers.yielded().dates());
+            }
             // Drop the value timestamps of an earlier run: they do not cover the values read in this one.
-            None => _ = cursor.take_value_dates(),
+            _ => _ = cursor.take_value_dates(),
         }
         Some(cursor)
     }

@@ -24,7 +24,9 @@ pub(super) fn check(
     let mut resolvers =
         choices.into_iter().map(|choice| choice.check(mesh)).collect::<Result<Vec<_>, _>>()?;
     let other_spelling = resolvers.iter().filter_map(CheckedChoice::mesh_name).find(|name| *name != mesh);
-    if let Some(ticket) = other_spelling.filter(|_| spelling == Spelling::Literal) {
+    if let Some(ticket) = other_spelling
+        && spelling == Spelling::Literal
+    {
         return Err(JoinError::TicketOfOtherMesh { ticket: ticket.to_string(), mesh: mesh.to_string() });
     }
     CheckedChoice::add_resolvers_of_tickets(&mut resolvers, has_authorities)?;

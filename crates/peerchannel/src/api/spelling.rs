@@ -40,7 +40,8 @@ pub(super) async fn choose(node: &LocalNode, plan: &mut Plan) -> Result<(), Join
         plan.mesh = member.credential().mesh().clone();
         return Ok(());
     }
-    let (written, normalized) = (plan.mesh.clone(), plan.mesh.normalized());
+    let written = plan.mesh.clone();
+    let normalized = plan.mesh.normalized();
     if normalized == written {
         return Ok(());
     }

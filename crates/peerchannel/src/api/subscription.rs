@@ -165,8 +165,10 @@ impl<T> Subscribed<T> {
     }
 
     fn apply_checkpoints(&mut self) {
-        if self.held().is_none() {
-            self.progress.iter_mut().for_each(|progress| progress.apply_checkpoints(&self.receiver));
+        if self.held().is_none()
+            && let Some(progress) = &mut self.progress
+        {
+            progress.apply_checkpoints(&self.receiver);
         }
     }
 
@@ -239,7 +241,9 @@ impl Subscribed<Incoming> {
     /// # Ok(()) }
     /// ```
     pub fn lossless(mut self) -> Self {
-        self.unsealer.iter_mut().for_each(|(unsealer, _)| unsealer.wait_for_keys());
+        if let Some((unsealer, _)) = &mut self.unsealer {
+            unsealer.wait_for_keys();
+        }
         self.driver.registry().make_lossless(&self.receiver);
         self
     }
@@ -261,8 +265,12 @@ impl Subscribed<Incoming> {
     /// ```
     pub fn close(&mut self) {
         self.receiver.drain();
-        self.unsealer.iter_mut().for_each(|(unsealer, _)| unsealer.close());
-        self.progress.iter_mut().for_each(|progress| progress.close());
+        if let Some((unsealer, _)) = &mut self.unsealer {
+            unsealer.close();
+        }
+        if let Some(progress) = &mut self.progress {
+            progress.close();
+        }
     }
 
     /// Makes a subscription to a channel or a pattern start with past messages. It can start with the most
@@ -395,9 +403,12 @@ impl Subscribed<Incoming> {
         grace: Option<Duration>,
     ) -> Result<Self, HistoryError> {
         let Self { receiver: before, driver, channels, as_message, mut unsealer, .. } = self;
-        unsealer.iter_mut().for_each(|(unsealer, _)| unsealer.restart());
+        if let Some((unsealer, _)) = &mut unsealer {
+            unsealer.restart();
+        }
         let resumes_latest = mode == Mode::ResumeLatest;
-        let (largest, lossless) = (before.largest(), before.is_lossless());
+        let largest = before.largest();
+        let lossless = before.is_lossless();
         let channels = channels?;
         driver.info().rights().check_read(&channels)?;
         let name = match &channels {
@@ -407,7 +418,8 @@ impl Subscribed<Incoming> {
         };
         let recent_ids = match &mut history {
             History::From(cursor) if cursor.channel != *name => {
-                let (cursor, channel) = (cursor.channel.to_string(), name.to_string());
+                let cursor = cursor.channel.to_string();
+                let channel = name.to_string();
                 return Err(HistoryError::OtherChannel { cursor, channel });
             }
             History::From(cursor) => RecentIds::take_from(cursor),

@@ -300,7 +300,8 @@ impl Receipts {
             while self.lock().order.is_empty() {
                 let _ = wanted.changed().await;
             }
-            let (mut tasks, mut sessions) = (JoinSet::new(), HashMap::<_, AbortHandle>::new());
+            let mut tasks = JoinSet::new();
+            let mut sessions = HashMap::<_, AbortHandle>::new();
             if let Some(writer) = own.clone() {
                 tasks.spawn(self.clone().follow_own(host.info().node(), writer));
             }

@@ -60,7 +60,8 @@ pub(crate) async fn serve(
         answers: Semaphore::new(ANSWERS_MAX),
         pages: Semaphore::new(PAGES_MAX),
     });
-    let (mut tasks, mut members) = (JoinSet::new(), HashMap::<_, NodeId>::new());
+    let mut tasks = JoinSet::new();
+    let mut members = HashMap::<_, NodeId>::new();
     while let Some(stream) = sessions.recv().await {
         while let Some(ended) = tasks.try_join_next_with_id() {
             members.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));

@@ -64,7 +64,9 @@ impl Backlog {
             }
         }
         if self.entries.len() > ENTRIES_MAX {
-            self.pop_entry(all_gone).iter().for_each(|item| self.miss(item));
+            for item in &self.pop_entry(all_gone) {
+                self.miss(item);
+            }
         }
     }
 
@@ -121,10 +123,14 @@ impl Backlog {
         };
         let items = items.into_iter().map(incoming).collect();
         let rest = StreamRange::new(range.stream().clone(), pending.consumed.next(), range.last());
-        match rest.filter(|_| pending.consumed < range.last()) {
-            Some(rest) => self.entries.push_front(Entry::Retained(rest)),
-            None if pending.ranges > 1 => pending.ranges -= 1,
-            None => _ = self.streams.remove(range.stream()),
+        if let Some(rest) = rest
+            && pending.consumed < range.last()
+        {
+            self.entries.push_front(Entry::Retained(rest));
+        } else if pending.ranges > 1 {
+            pending.ranges -= 1;
+        } else {
+            self.streams.remove(range.stream());
         }
         items
     }
@@ -141,6 +147,8 @@ impl Backlog {
 
 /// Returns a `Gone` gap that covers a range which can no longer be read back.
 pub(crate) fn all_gone(range: &StreamRange) -> Vec<Replayed> {
-    let (stream, first, last) = (range.stream().clone(), range.first(), range.last());
+    let stream = range.stream().clone();
+    let first = range.first();
+    let last = range.last();
     vec![(PastItem::Gap { stream, first, last, reason: GapReason::Gone, hearsay: false }, Attributes::NONE)]
 }

@@ -92,11 +92,15 @@ impl Sink<Incoming> for Feed {
     fn send(&mut self, items: Vec<Incoming>) -> bool {
         let arrivals = self.arrivals.upgrade();
         if let Some(arrivals) = &arrivals {
-            items.iter().for_each(|item| arrivals.note(item));
+            for item in &items {
+                arrivals.note(item);
+            }
         }
         let Some(rest) = self.inlet.offer(items) else { return arrivals.is_some() };
         let before = (self.backlog.is_empty(), self.backlog.positions().len());
-        rest.for_each(|item| self.backlog.push(item));
+        for item in rest {
+            self.backlog.push(item);
+        }
         if before != (self.backlog.is_empty(), self.backlog.positions().len()) {
             self.inlet.queue().request_catch_up();
         }

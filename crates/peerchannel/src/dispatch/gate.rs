@@ -126,7 +126,9 @@ impl Gate {
     /// duplicates in those streams.
     pub(super) fn take_over(&mut self, positions: Vec<(StreamId, Sequence)>, horizon_ms: u64) {
         self.horizon_ms = horizon_ms;
-        positions.into_iter().for_each(|(stream, position)| self.place(&stream, position));
+        for (stream, position) in positions {
+            self.place(&stream, position);
+        }
     }
 
     pub(super) const fn set_parks(&mut self, parks: bool) {
@@ -177,7 +179,8 @@ impl Gate {
         track.is_live = true;
         let is_new = first > track.delivered;
         if is_new {
-            (track.passed, track.delivered) = (last, last);
+            track.passed = last;
+            track.delivered = last;
         }
         is_new
     }
@@ -340,7 +343,8 @@ impl Gate {
     fn place(&mut self, stream: &StreamId, position: Sequence) {
         let was_changed = self.changed.contains(stream);
         let track = self.track(stream);
-        (track.passed, track.delivered) = (track.passed.max(position), track.delivered.max(position));
+        track.passed = track.passed.max(position);
+        track.delivered = track.delivered.max(position);
         if !was_changed || track.passed == position {
             self.changed.remove(stream);
         }

@@ -70,7 +70,9 @@ impl Inlet {
     pub(super) fn offer(&self, items: Vec<Incoming>) -> Option<std::vec::IntoIter<Incoming>> {
         self.with_gate(|gate| {
             let refused = self.queue.offer_with(items, |item| gate.admit(item))?;
-            refused.as_slice().iter().for_each(|item| gate.defer(item));
+            for item in refused.as_slice() {
+                gate.defer(item);
+            }
             Some(refused)
         })
     }
@@ -195,7 +197,9 @@ impl Inlet {
 
     fn with_gate<T>(&self, change: impl FnOnce(&mut Gate) -> T) -> T {
         let mut gate = self.lock();
-        let (before, changed, result) = (gate.parked(), gate.changed(), change(&mut gate));
+        let before = gate.parked();
+        let changed = gate.changed();
+        let result = change(&mut gate);
         if gate.parked() != before {
             let report = Incomplete::new(self.channels.name().cloned(), IncompleteReason::HistoryInterrupted);
             self.queue.set_last((gate.parked() > 0).then_some(Incoming::Incomplete(report)));

@@ -171,7 +171,12 @@ impl<T: Queued> QueueSender<T> {
     ///
     /// Returns whether the queue is still open.
     pub(crate) fn push(&self, items: impl IntoIterator<Item = T>) -> bool {
-        self.update(|state| items.into_iter().for_each(|item| state.append(item, self.limits))).is_some()
+        let appended = self.update(|state| {
+            for item in items {
+                state.append(item, self.limits);
+            }
+        });
+        appended.is_some()
     }
 
     /// Appends items until a lossless queue is full, and returns the rest, or `None` if the queue is closed.
@@ -204,7 +209,8 @@ impl<T: Queued> QueueSender<T> {
         run: R,
         admit: impl FnOnce() -> bool,
     ) -> Result<(), R> {
-        let (state, limits) = (lock(&self.shared), self.limits);
+        let state = lock(&self.shared);
+        let limits = self.limits;
         let fits = state.items.len() + run.len() <= limits.entries
             && state.bytes + run.total_size() <= limits.bytes
             && run.largest() <= limits.largest;
@@ -346,7 +352,9 @@ impl<T> State<T> {
 
     fn note_closed(&mut self) {
         self.request_catch_up();
-        self.awaits_close.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = self.awaits_close.take() {
+            waker.wake();
+        }
     }
 
     fn has_room(&self, limits: QueueLimits) -> bool {
@@ -354,7 +362,9 @@ impl<T> State<T> {
     }
 
     fn request_catch_up(&self) {
-        if let Some(driver) = self.lossless.as_ref().filter(|_| self.behind) {
+        if let Some(driver) = &self.lossless
+            && self.behind
+        {
             driver.notify_one();
         }
     }
@@ -396,7 +406,9 @@ impl<T: Queued> Beginning<T> {
     /// Closes the queue, leaving only its fallback item, because another queue replaces it.
     pub(crate) fn abandon(&self) {
         let mut state = lock(&self.shared);
-        (state.closed, state.items, state.bytes) = (true, Items::default(), 0);
+        state.closed = true;
+        state.items = Items::default();
+        state.bytes = 0;
         state.note_closed();
     }
 
@@ -483,7 +495,8 @@ impl<T> QueueReceiver<T> {
 
     /// Copies the lossless and draining settings from the queue that this one replaces.
     pub(crate) fn inherit(&self, former: &Self) {
-        let (former, mut state) = (lock(&former.shared), lock(&self.shared));
+        let former = lock(&former.shared);
+        let mut state = lock(&self.shared);
         state.lossless.clone_from(&former.lossless);
         state.draining = former.draining;
     }
@@ -534,9 +547,13 @@ impl<T> QueueReceiver<T> {
         };
         state.beginning = state.beginning.saturating_sub(1);
         let cost = self.limits.cost((self.size)(&item));
-        (state.bytes, state.unpaid) = (state.bytes - cost, state.unpaid.saturating_sub(cost));
-        if state.awaits_room.is_some() && state.has_paced_room(self.limits) {
-            state.awaits_room.take().into_iter().for_each(Waker::wake);
+        state.bytes -= cost;
+        state.unpaid = state.unpaid.saturating_sub(cost);
+        if state.awaits_room.is_some()
+            && state.has_paced_room(self.limits)
+            && let Some(waker) = state.awaits_room.take()
+        {
+            waker.wake();
         }
         if state.has_room(self.limits) {
             state.request_catch_up();

@@ -84,7 +84,8 @@ impl Registers {
     /// The second result is a loss report to yield after the value. It is set only for the first value that
     /// exceeds the key limit.
     pub(crate) fn screen(&mut self, message: &Message) -> (Screening, Option<Incomplete>) {
-        let (had_room, screening) = (!self.overflowed, self.admit(message));
+        let had_room = !self.overflowed;
+        let screening = self.admit(message);
         let report = || Incomplete::new(Some(message.channel.clone()), IncompleteReason::HistoryTruncated);
         (screening, (had_room && self.overflowed).then(report))
     }
@@ -94,13 +95,14 @@ impl Registers {
             ValueStamp::from_parts(message.from, message.epoch, message.sequence, message.published_ms());
         // A copy, because the key is a slice of its batch.
         let key = (message.channel.clone(), Bytes::copy_from_slice(&message.key));
-        let (known, is_set) = (self.keys.get(&key).copied(), !message.payload.is_empty());
+        let known = self.keys.get(&key).copied();
+        let is_set = !message.payload.is_empty();
         if known.is_some_and(|known| !known.admits(&stamp, message))
             || (message.baseline.is_none() && !self.yielded.admit(message))
         {
             return Screening::Skip;
         }
-        let id = message.id().filter(|_| message.baseline.is_none());
+        let id = if message.baseline.is_none() { message.id() } else { None };
         let identity = id.and_then(|id| NonZeroU64::new(hash(&[id.as_bytes(), &[0], &message.payload])));
         if known.is_some() || self.keys.len() < KEYS_MAX {
             self.keys.insert(key, Register { stamp, is_set, baseline: message.baseline, identity });

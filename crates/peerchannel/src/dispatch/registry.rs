@@ -186,7 +186,8 @@ impl Registry {
         arrivals: &Arc<Arrivals>,
     ) -> (Beginning<Incoming>, Weak<Inlet>, QueueReceiver<Incoming>) {
         let (inlet, receiver) = self.inlet(channels, largest);
-        let (beginning, mut subscribed) = (inlet.queue().hold(), self.lock());
+        let beginning = inlet.queue().hold();
+        let mut subscribed = self.lock();
         subscribed.await_follower(&inlet);
         self.add_feed(&mut subscribed, channels, Feed::new(inlet.clone(), Arc::downgrade(arrivals)));
         (beginning, Arc::downgrade(&inlet), receiver)
@@ -264,7 +265,11 @@ impl Registry {
         let items = vec![Incoming::Incomplete(report)];
         match channel {
             Some(channel) => self.deliver(&channel, &items),
-            None => self.lock().feeds().for_each(|feed| _ = feed.send(items.clone())),
+            None => {
+                for feed in self.lock().feeds() {
+                    feed.send(items.clone());
+                }
+            }
         }
     }
 
@@ -320,7 +325,13 @@ impl Registry {
             |feed| {
                 if needs_echo && !feed.inlet().echoes() { feed.is_open() } else { feed.send(items.to_vec()) }
             },
-            |early| items.iter().filter(|_| !needs_echo).for_each(|item| early.keep(channel, item.clone())),
+            |early| {
+                if !needs_echo {
+                    for item in items {
+                        early.keep(channel, item.clone());
+                    }
+                }
+            },
         );
     }
 

@@ -54,7 +54,8 @@ impl Yielded {
     /// Returns `false` if the subscription has yielded a newer value of the key from another stream. Within
     /// one stream, the cursor's position determines the order instead.
     pub(super) fn admit(&mut self, message: &Message) -> bool {
-        let (key, published_ms) = (key_hash(&message.channel, &message.key), message.published_ms());
+        let key = key_hash(&message.channel, &message.key);
+        let published_ms = message.published_ms();
         let stream = hash(&[message.from.as_bytes(), &message.epoch.get().to_be_bytes()]);
         if let Some((known_ms, known_stream)) = self.dates.keys.get(&key) {
             if *known_ms > published_ms && *known_stream != stream {

@@ -118,7 +118,8 @@ pub(crate) async fn serve(node: Arc<NodeState>, connection: Connection, uses: Ar
 /// Runs the responder side of one admission.
 async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
     let began = Instant::now();
-    let (peer, address) = (control.connection().peer(), control.connection().remote_address());
+    let peer = control.connection().peer();
+    let address = control.connection().remote_address();
     let mut responder = Responder::new(node.now(), peer, address.ip(), &mut node.gate(), rand::random());
     // Deadline for sends, so that a peer cannot stall the admission through flow control.
     let send_until = began + ADMISSION_DEADLINE;
@@ -212,10 +213,15 @@ async fn hand_over(
 async fn relay(node: &NodeState, admitted: &Admitted, control: ControlStream) {
     // A node on loopback relays only between the clients of its WebSocket listener.
     let is_relay = node.nat.is_some() || node.open_websockets().is_some();
-    let Some(entry) = node.mesh(&admitted.mesh).filter(|_| is_relay) else {
+    if !is_relay {
+        return control.reject(CloseReason::Abandoned);
+    }
+    let Some(entry) = node.mesh(&admitted.mesh) else {
         return control.reject(CloseReason::Abandoned);
     };
-    let (relay, mesh, inbox) = (entry.relays.own.clone(), entry.relays.mesh, entry.inbox.clone());
+    let relay = entry.relays.own.clone();
+    let mesh = entry.relays.mesh;
+    let inbox = entry.inbox.clone();
     drop(entry);
     // Check the local address too: a restarted node dialed its members first, so their connections do not
     // prove reachability.

@@ -92,7 +92,8 @@ pub(crate) async fn serve<F>(
 ) where
     F: Future<Output = Result<Diagnostics, Left>> + Send + 'static,
 {
-    let (mut sessions, mut readers) = (JoinSet::new(), HashMap::<_, NodeId>::new());
+    let mut sessions = JoinSet::new();
+    let mut readers = HashMap::<_, NodeId>::new();
     let mut refusals = JoinSet::new();
     while let Some(stream) = streams.recv().await {
         while let Some(ended) = sessions.try_join_next_with_id() {

@@ -102,10 +102,12 @@ pub(crate) async fn dial(
     if node.nat.is_some() && connection.opened_by_us() {
         match connection.path() {
             Path::Direct => mesh.relays.suggest(connection.remote_address()),
-            _ => RelayAddress::split(&candidate.addresses)
-                .1
-                .into_iter()
-                .for_each(|relay| mesh.relays.suggest(relay)),
+            _ => {
+                let (_, relays) = RelayAddress::split(&candidate.addresses);
+                for relay in relays {
+                    mesh.relays.suggest(relay);
+                }
+            }
         }
     }
     let peer = connection.peer();
@@ -246,7 +248,7 @@ async fn connect_by_address(
     let has_relays = addresses.len() < candidate.addresses.len() || !HAS_UDP;
     let mut direct = pin!(connect_directly(node, candidate.node, &addresses));
     let mut relayed = pin!(async {
-        let peer = candidate.node.filter(|_| node.nat.is_some())?;
+        let peer = if node.nat.is_some() { candidate.node? } else { return None };
         let delay = if addresses.is_empty() || !HAS_UDP { Duration::ZERO } else { RELAY_DELAY };
         let connecting = async {
             sleep(delay).await;

@@ -51,9 +51,12 @@ pub(crate) struct Opened {
 
 impl Opened {
     pub(super) fn new(dial: Option<DialId>, control: ControlStream, admitted: &Peer, usage: Use) -> Self {
-        let (features, rights) = (admitted.features, rights_of(admitted.certificate.as_deref()).clone());
+        let features = admitted.features;
+        let rights = rights_of(admitted.certificate.as_deref()).clone();
         let connection = control.connection();
-        let (peer, address, rtt) = (connection.peer(), connection.remote_address(), connection.rtt());
+        let peer = connection.peer();
+        let address = connection.remote_address();
+        let rtt = connection.rtt();
         let (link, reader) = control.into_link();
         Self { dial, link, reader, peer, address, rtt, features, rights, usage }
     }

@@ -89,7 +89,9 @@ impl Listeners {
     /// Ends all listeners, including those that are added later.
     pub(crate) fn close(&self) {
         let tables = std::mem::replace(&mut *self.lock(), Tables { closed: true, ..Tables::default() });
-        tables.requests.values().for_each(|queue| queue.close());
+        for queue in tables.requests.values() {
+            queue.close();
+        }
         self.expire_sessions();
     }
 

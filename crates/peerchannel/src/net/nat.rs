@@ -76,7 +76,8 @@ impl Nat {
         network: watch::Receiver<u64>,
     ) -> impl Future<Output = ()> + use<> {
         let mapper = PortMapper::start(port, network);
-        let (mut mapping, exposure) = (mapper.mapping(), self.exposure.clone());
+        let mut mapping = mapper.mapping();
+        let exposure = self.exposure.clone();
         *self.mapper.lock().unwrap_or_else(PoisonError::into_inner) = Some(mapper);
         async move {
             while mapping.changed().await.is_ok() {

@@ -51,7 +51,9 @@ impl LocalNode {
         let state = &self.owner.state;
         let relayed = state.pool.relayed();
         if !relayed.is_empty() {
-            relayed.iter().for_each(|connection| connection.close(CloseReason::Shutdown));
+            for connection in &relayed {
+                connection.close(CloseReason::Shutdown);
+            }
             peerchannel_runtime::time::sleep(RELAY_FLUSH).await;
         }
         state.shut_down_tasks().await;
@@ -101,7 +103,8 @@ impl LocalNode {
     /// Allocates the epoch of a new join. If the identity has a file, writes and syncs the epoch before
     /// returning it.
     pub(crate) async fn next_epoch(&self, mesh: MeshId, at_least: u64) -> Result<Epoch, StartError> {
-        let (epochs, now) = (self.owner.epochs.clone(), self.owner.state.clock.now_ms());
+        let epochs = self.owner.epochs.clone();
+        let now = self.owner.state.clock.now_ms();
         let epoch = blocking_if(self.has_file(), move || {
             let mut epochs = epochs.lock().unwrap_or_else(PoisonError::into_inner);
             epochs.next_epoch(&mesh, now.max(at_least)).and_then(|epoch| {

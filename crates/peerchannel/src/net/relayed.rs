@@ -34,10 +34,13 @@ impl RelayTarget {
     /// Creates a target for a relay that another node advertised. The relay may be a member that has no
     /// WebSocket listener.
     pub(crate) fn named(address: SocketAddr, mesh: &MeshEntry) -> Self {
-        if let Some(member) = mesh.relays.websockets.of_relay(address).filter(|_| !mesh.relays.has_udp()) {
+        if let Some(member) = mesh.relays.websockets.of_relay(address)
+            && !mesh.relays.has_udp()
+        {
             return Self::of_member(member);
         }
-        let (host, may_use_tcp) = (address.ip().to_string(), !mesh.relays.has_udp());
+        let host = address.ip().to_string();
+        let may_use_tcp = !mesh.relays.has_udp();
         Self { address, host, expected: None, may_use_tcp, url: None }
     }
 
@@ -116,7 +119,8 @@ pub(super) async fn connect_through_relays(
     node.nat.as_ref()?;
     let mut attempts = JoinSet::new();
     for address in relays.iter().copied().take(RELAYS_MAX) {
-        let (node, mesh) = (node.clone(), mesh.clone());
+        let node = node.clone();
+        let mesh = mesh.clone();
         attempts.spawn(async move {
             let session = relay_session(&node, &mesh, &RelayTarget::named(address, &mesh)).await;
             let session =

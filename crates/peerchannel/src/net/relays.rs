@@ -59,11 +59,14 @@ impl Relays {
         websockets: Arc<WebSockets>,
     ) -> (Arc<Self>, mpsc::Receiver<SocketAddr>) {
         let mut limits = RelayLimits::default();
-        (limits.clients_max, limits.bytes_per_second) = (CLIENTS_MAX, BYTES_PER_SECOND);
+        limits.clients_max = CLIENTS_MAX;
+        limits.bytes_per_second = BYTES_PER_SECOND;
         limits.total_bytes_per_second = TOTAL_BYTES_PER_SECOND;
         let (suggestions, suggested) = mpsc::channel(SUGGESTIONS_MAX);
-        let (own, homes) = (Relay::new(limits), watch::Sender::default());
-        let (slots, proxy_failure) = (Mutex::default(), Mutex::default());
+        let own = Relay::new(limits);
+        let homes = watch::Sender::default();
+        let slots = Mutex::default();
+        let proxy_failure = Mutex::default();
         let expects_home = has_service || websockets.are_used();
         (
             Arc::new(Self { mesh, own, websockets, expects_home, slots, homes, suggestions, proxy_failure }),
@@ -140,8 +143,10 @@ impl Relays {
 
     /// Returns a clause that names the proxy and its failure, if that is why relays cannot be reached.
     pub(super) fn proxy_failure(&self) -> Option<String> {
-        let failure = self.proxy_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        failure.filter(|_| !self.has_udp())
+        if self.has_udp() {
+            return None;
+        }
+        self.proxy_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(super) fn slot(&self, address: SocketAddr) -> Slot {

@@ -99,9 +99,11 @@ impl OwnListener {
                 Some(blocking(move || TlsIdentity::reloading(paths, move || read(&files))).await??);
         }
         let is_tls = protocols.tls.is_some();
-        (protocols.plain, protocols.http) = (!is_tls, options.http);
+        protocols.plain = !is_tls;
+        protocols.http = options.http;
         let mut config = WebSocketConfig::default();
-        (config.clients_max, config.trusted_proxies) = (SOCKETS_MAX, options.trusted_proxies);
+        config.clients_max = SOCKETS_MAX;
+        config.trusted_proxies = options.trusted_proxies;
         let listener = WebSocketListener::serve(options.listen, protocols, endpoint, config)?;
         Ok(Self { listener, url: options.url, is_tls })
     }

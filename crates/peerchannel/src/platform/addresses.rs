@@ -213,7 +213,8 @@ fn of_interfaces(mut ranked: Vec<(Rank, IpAddr)>, listening: SocketAddr) -> Vec<
         ranked.iter().filter(|(rank, _)| is_external(*rank)).map(|(_, ip)| Scope::of(*ip)).max();
     let mut chosen = Vec::new();
     for (rank, ip) in ranked {
-        let (scope, address) = (Some(Scope::of(ip)), SocketAddr::new(ip, listening.port()));
+        let scope = Some(Scope::of(ip));
+        let address = SocketAddr::new(ip, listening.port());
         let is_cable = is_external(rank) && scope == Some(Scope::Link) && scope == widest_external;
         if (scope == widest || is_cable) && !chosen.contains(&address) {
             chosen.push(address);

@@ -44,7 +44,9 @@ mod linux {
 
         /// Sets the alarm, and returns whether that succeeded. It fails if tokio's clock is not the system's.
         pub(crate) fn set(&self, deadline: Instant) -> bool {
-            let (before, now, after) = (std::time::Instant::now(), Instant::now(), std::time::Instant::now());
+            let before = std::time::Instant::now();
+            let now = Instant::now();
+            let after = std::time::Instant::now();
             // A delay of zero would disarm the timer.
             let delay = deadline.saturating_duration_since(now).max(Duration::from_nanos(1));
             let Ok(it_value) = Timespec::try_from(delay) else { return false };

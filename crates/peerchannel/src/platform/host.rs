@@ -53,8 +53,10 @@ fn parse_with(
     if let Ok(address) = text.parse() {
         return Ok(address);
     }
-    let (host, port) =
-        text.rsplit_once(':').filter(|_| !text.ends_with(']')).ok_or(ParseAddressError::Syntax)?;
+    if text.ends_with(']') {
+        return Err(ParseAddressError::Syntax);
+    }
+    let (host, port) = text.rsplit_once(':').ok_or(ParseAddressError::Syntax)?;
     let port: u16 = port.parse().map_err(|_| ParseAddressError::Port(port.to_owned()))?;
     if host.is_empty() {
         return Ok((Ipv6Addr::UNSPECIFIED, port).into());

@@ -41,9 +41,11 @@ pub(crate) struct PauseWatch {
 impl PauseWatch {
     /// Creates a watch that wakes at the endpoint's ticks, and in between unless the node saves power.
     pub(crate) fn new(clock: WallClock, endpoint: &Endpoint, alarm: Option<Alarm>) -> Self {
-        let (endpoint_ticks, now) = (endpoint.ticks(), Instant::now());
+        let endpoint_ticks = endpoint.ticks();
+        let now = Instant::now();
         let ticks = if endpoint.is_low_power() { endpoint_ticks } else { endpoint_ticks.every(TICK) };
-        let (monotonic, wall) = (clock.monotonic(), clock.now());
+        let monotonic = clock.monotonic();
+        let wall = clock.now();
         let mut watch =
             Self { ticks, tick: now, endpoint_ticks, alarm, timer_due: now, clock, monotonic, wall };
         watch.schedule(now);
@@ -62,7 +64,10 @@ impl PauseWatch {
 
     /// Waits for the alarm. Returns `None` at once if it is not set. Cancel safe.
     pub(crate) async fn alarm(&self) -> Option<()> {
-        self.alarm.as_ref().filter(|_| self.timer_due != self.tick)?.rung().await;
+        if self.timer_due == self.tick {
+            return None;
+        }
+        self.alarm.as_ref()?.rung().await;
         Some(())
     }
 
@@ -77,11 +82,14 @@ impl PauseWatch {
     /// paused, or `None` if CPU load could explain the delay. A forward step of the wall clock also counts as
     /// a pause, which is harmless.
     pub(crate) fn wake(&mut self, deadline: Instant) -> Option<Duration> {
-        let (now, monotonic, wall) = (Instant::now(), self.clock.monotonic(), self.clock.now());
+        let now = Instant::now();
+        let monotonic = self.clock.monotonic();
+        let wall = self.clock.now();
         let late = now.saturating_duration_since(deadline);
         let ahead =
             wall.duration_since(self.wall).unwrap_or_default().saturating_sub(monotonic - self.monotonic);
-        (self.monotonic, self.wall) = (monotonic, wall);
+        self.monotonic = monotonic;
+        self.wall = wall;
         if now >= self.tick {
             self.schedule(now);
         }

@@ -81,7 +81,8 @@ pub(super) async fn request(
 
 /// Serves sessions until the node leaves the mesh. A session over a limit is closed, and its member retries.
 pub(super) async fn serve(keys: Arc<Keys>, mut streams: mpsc::Receiver<MemberStream>) {
-    let (mut tasks, mut members) = (JoinSet::new(), HashMap::<_, NodeId>::new());
+    let mut tasks = JoinSet::new();
+    let mut members = HashMap::<_, NodeId>::new();
     while let Some(stream) = streams.recv().await {
         while let Some(ended) = tasks.try_join_next_with_id() {
             members.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));

@@ -273,7 +273,9 @@ pub fn reply(message: &impl prost::Message) -> Bytes {
 ///
 /// A channel has one service: a later one takes over its requests.
 pub fn serve<S: Service>(channel: &Channel, service: S) -> impl Future<Output = ()> + Send + use<S> {
-    let (calls, requests, driver) = (channel.subscribe(), channel.requests(), channel.driver().clone());
+    let calls = channel.subscribe();
+    let requests = channel.requests();
+    let driver = channel.driver().clone();
     let service = Arc::new(service);
     async move {
         tokio::join!(

@@ -364,7 +364,8 @@ impl fmt::Display for MeshEvent {
                 }
             }
             Self::HandoffFailed { channel, from, first, last, .. } => {
-                let (channel, from) = (Printable(channel.as_str()), from.short());
+                let channel = Printable(channel.as_str());
+                let from = from.short();
                 write!(
                     f,
                     "left before another member took over messages {first} to {last} of {from} in {channel}"

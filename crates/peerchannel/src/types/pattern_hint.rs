@@ -82,7 +82,8 @@ impl PatternHint {
         match &self.mistake {
             Mistake::Wildcards(pattern) => format!("write the pattern {:?}", pattern.as_str()),
             Mistake::FinalStar(pattern) => {
-                let (one, any) = (pattern.as_str(), any_levels(pattern));
+                let one = pattern.as_str();
+                let any = any_levels(pattern);
                 format!("write the pattern {one:?} for one level, or {any:?} for any number of levels")
             }
             Mistake::Dotted(pattern) => format!(
@@ -101,7 +102,8 @@ impl PatternHint {
 
 impl fmt::Display for PatternHint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (text, advice) = (&self.text, self.advice());
+        let text = &self.text;
+        let advice = self.advice();
         if self.is_name {
             write!(f, "{text:?} is one channel with exactly that name: {advice}")
         } else {
@@ -188,7 +190,8 @@ pub(super) fn translate_rule(pattern: &ChannelPattern) -> Option<ChannelPattern>
     match hint.mistake {
         Mistake::Wildcards(meant) => return Some(meant),
         Mistake::FinalStar(meant) => {
-            let (one, any) = (meant.as_str(), any_levels(&meant));
+            let one = meant.as_str();
+            let any = any_levels(&meant);
             tracing::warn!(
                 "the rule {text:?} archives one level, like {one:?}: write {any:?} for any number of levels"
             );
@@ -213,7 +216,9 @@ pub(crate) struct HintLog(Mutex<BTreeSet<Channels>>);
 impl HintLog {
     /// Logs the hint for a selection, if it has one that was not logged before.
     pub(crate) fn check(&self, channels: &Channels) {
-        if let Some(hint) = PatternHint::of(channels).filter(|_| self.is_new(channels)) {
+        if let Some(hint) = PatternHint::of(channels)
+            && self.is_new(channels)
+        {
             tracing::warn!(target: PatternHint::LOG_TARGET, "{hint}");
         }
     }

@@ -65,7 +65,8 @@ pub enum ParseQuantityError {
 pub fn parse_duration(text: &str) -> Result<Duration, ParseQuantityError> {
     let text = text.trim();
     let mut rest = text.strip_prefix('+').unwrap_or(text);
-    let (mut total_ns, mut previous_unit_ns) = (0_u128, None);
+    let mut total_ns = 0_u128;
+    let mut previous_unit_ns = None;
     loop {
         let (term, after) = Term::split(rest).ok_or(ParseQuantityError::Duration)?;
         let unit_ns = match term.unit {
@@ -78,7 +79,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, ParseQuantityError> {
         if after.is_empty() {
             break;
         }
-        (rest, previous_unit_ns) = (after, Some(unit_ns));
+        rest = after;
+        previous_unit_ns = Some(unit_ns);
     }
     if total_ns > Duration::from_millis(u64::MAX).as_nanos() {
         return Err(ParseQuantityError::TooLarge);
@@ -153,9 +155,11 @@ impl<'a> Term<'a> {
 
     /// Multiplies the number by `factor` and rounds to the nearest integer. Returns `None` on overflow.
     fn times(self, factor: u128) -> Option<u128> {
-        let (mut number, mut divisor) = (0_u128, 1_u128);
+        let mut number = 0_u128;
+        let mut divisor = 1_u128;
         for digit in self.decimals.bytes().take(DECIMALS_MAX) {
-            (number, divisor) = (number * 10 + u128::from(digit - b'0'), divisor * 10);
+            number = number * 10 + u128::from(digit - b'0');
+            divisor *= 10;
         }
         let fraction = (number.checked_mul(factor)? + divisor / 2) / divisor;
         let whole: u128 = if self.whole.is_empty() { 0 } else { self.whole.parse().ok()? };

@@ -153,7 +153,8 @@ impl StoreOptions {
 
     /// Logs a warning if a new rule has no effect, or takes channels from an earlier translated rule.
     fn warn_of_precedence(&self, pattern: &ChannelPattern, is_literal: bool) {
-        let (channels, text) = (Channels::Matching(pattern.clone()), pattern.as_str());
+        let channels = Channels::Matching(pattern.clone());
+        let text = pattern.as_str();
         let translated = self.translated.iter().map(|(earlier, _)| Channels::Matching(earlier.clone()));
         let (passed, ahead): (Vec<_>, Vec<_>) = translated.partition(|_| is_literal);
         let covering = self.rules.channels().chain(&ahead).find(|earlier| earlier.covers(&channels));

@@ -48,7 +48,8 @@ struct Subject {
 impl KeyedWrites {
     /// Checks writes for conflicting values whenever a channel is due, until the node leaves the mesh.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut tasks, mut busy) = (JoinSet::new(), HashMap::<_, ChannelName>::new());
+        let mut tasks = JoinSet::new();
+        let mut busy = HashMap::<_, ChannelName>::new();
         let mut readiness = self.host.watches().readiness();
         let mut next_poll = Instant::now();
         loop {

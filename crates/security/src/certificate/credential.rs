@@ -93,7 +93,8 @@ impl MemberCredential {
         now: Duration,
     ) -> Result<Self, IssueError> {
         let sealed = SealedChannels::new(sealed).map_err(|_| IssueError::TooManySealed)?;
-        let (key, authority) = (Identity::generate(), Identity::generate());
+        let key = Identity::generate();
+        let authority = Identity::generate();
         let certificates = inviter::found(&authority, (&owner.normalized(), &key), &sealed, now)?;
         let mut file = MemberFile::new(mesh.normalized(), secret(&*key.seed()), certificates);
         file.authority_seed = secret(&*authority.seed());
@@ -128,7 +129,8 @@ impl MemberCredential {
     #[must_use]
     pub fn renewed(&self, certificates: IssuedCertificates, now: Duration) -> Option<Self> {
         let mut file = self.file.clone();
-        (file.certificates.chain, file.certificates.issuer) = (certificates.chain, certificates.issuer);
+        file.certificates.chain = certificates.chain;
+        file.certificates.issuer = certificates.issuer;
         let renewed = Self::verified(file, now).ok()?;
         let is_same = (renewed.name(), renewed.rights(), renewed.lifetime(), renewed.terms.since)
             == (self.name(), self.rights(), self.lifetime(), self.terms.since);

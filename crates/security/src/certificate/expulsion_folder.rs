@@ -80,7 +80,8 @@ impl ExpulsionFolder {
     /// The error of the file system. No earlier expulsion is lost.
     pub fn store(&self, expulsion: &Expulsion) -> io::Result<()> {
         let hash = blake3::hash(expulsion.name.as_str().as_bytes());
-        let (name, scope) = (HEXLOWER.encode(&hash.as_bytes()[..16]), u8::from(expulsion.is_unrestricted()));
+        let name = HEXLOWER.encode(&hash.as_bytes()[..16]);
+        let scope = u8::from(expulsion.is_unrestricted());
         let key = format!("{}{name}{scope}-", self.prefix());
         let file = format!("{key}{:016x}-{:016x}", expulsion.through, expulsion.signed);
         durable::create_folder(&self.path)?;

@@ -66,7 +66,8 @@ impl KeyFolder {
                 break;
             }
             for name in names {
-                let (path, mut content) = (self.path.join(&name), Vec::new());
+                let path = self.path.join(&name);
+                let mut content = Vec::new();
                 match fs::File::open(&path).and_then(|file| file.take(FILE_MAX).read_to_end(&mut content)) {
                     Ok(_) => {}
                     Err(error) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => continue,

@@ -178,7 +178,9 @@ impl ProgressLog {
             self.obsolete.insert(key.clone());
         }
         let bytes = values.iter().map(|(_, value)| value.len()).sum();
-        let (mesh, names, deleting) = (self.mesh.clone(), self.names.clone(), self.deleting.clone());
+        let mesh = self.mesh.clone();
+        let names = self.names.clone();
+        let deleting = self.deleting.clone();
         let saving = async move {
             for ((kind, key), value) in values {
                 confirm(&publish(&mesh, &names, kind, key, value).await?, needs_archive).await?;

@@ -120,7 +120,8 @@ impl Receiver {
         clock: Clock,
         progress: DeliveryCounts,
     ) -> Self {
-        let (publishers, verdict) = (BTreeMap::new(), Verdict::default());
+        let publishers = BTreeMap::new();
+        let verdict = Verdict::default();
         Self { index, subscription, workload, clock, progress, publishers, verdict }
     }
 
@@ -156,7 +157,8 @@ impl Receiver {
             Phase::Load => sequence - 1 - u64::from(self.workload.latency),
         };
         let (last, author) = self.publishers.entry(message.from).or_insert((0, stamp.author));
-        let (before, same_author) = (*last, *author == stamp.author);
+        let before = *last;
+        let same_author = *author == stamp.author;
         let sequence = message.sequence.get();
         *last = sequence;
         if sequence != before + 1 {

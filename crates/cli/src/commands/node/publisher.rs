@@ -50,19 +50,23 @@ async fn execute(
     lines: &Lines,
     receipts: &mut JoinSet<()>,
 ) -> Result<(), Closed> {
-    let (channel, lane) = (message.channel.as_str().to_owned(), lane_word(&message.lane));
-    let (count, stored) = (message.count, message.stored);
+    let channel = message.channel.as_str().to_owned();
+    let lane = lane_word(&message.lane);
+    let count = message.count;
+    let stored = message.stored;
     let (epoch, seq, published) = match publish(&mesh.channel(&channel), message).await {
         Ok(accepted) => accepted,
         Err(error) => {
-            let (word, reason) = (publish_error_word(&error), error.code());
+            let word = publish_error_word(&error);
+            let reason = error.code();
             return lines.line(Line::error_because(reference, word, reason, &error).text()).await;
         }
     };
     // Sequence numbers start at 1. A reliable message that the filter withheld has none.
     let filtered = seq == 0;
     let held = published.is_some() && !filtered && !mesh.is_online();
-    let receipt = published.filter(|_| count || stored.is_some()).map(|published| Receipt {
+    let awaited = if count || stored.is_some() { published } else { None };
+    let receipt = awaited.map(|published| Receipt {
         reference: reference.clone(),
         channel: channel.clone(),
         published,
@@ -93,10 +97,12 @@ impl Receipt {
     /// Waits until all members have the message or the wait times out, then reports how many members have it.
     async fn report_reached(self) {
         let Self { reference, channel, published, lines } = self;
-        let (epoch, seq) = (published.epoch.get(), published.sequence.get());
+        let epoch = published.epoch.get();
+        let seq = published.sequence.get();
         let line = match published.delivered().await {
             Ok(reached) => {
-                let (members, of) = (reached.members, reached.of);
+                let members = reached.members;
+                let of = reached.of;
                 Line::Reached { reference, channel, epoch, seq, members, of }
             }
             Err(error @ DeliveryError::Left(_)) => Line::error(reference, "left", &error),
@@ -108,7 +114,8 @@ impl Receipt {
     /// Waits until enough archives have synced the message, and reports that or the failure.
     async fn report_stored(self, copies: Copies) {
         let Self { reference, channel, published, lines } = self;
-        let (epoch, seq) = (published.epoch.get(), published.sequence.get());
+        let epoch = published.epoch.get();
+        let seq = published.sequence.get();
         let line = match published.stored_within(copies.count, copies.within).await {
             Ok(()) => Line::Stored { reference, channel, epoch, seq, copies: copies.count },
             Err(error) => Line::error_because(reference, "stored", error.code(), &error),

@@ -52,7 +52,8 @@ async fn exchange(
     reference: Option<Value>,
 ) -> Result<RequestLine, Unanswered> {
     let OutgoingRequest { channel, payload, recipients, within } = request;
-    let (channel, began) = (mesh.channel(channel.as_str()), Instant::now());
+    let channel = mesh.channel(channel.as_str());
+    let began = Instant::now();
     let remaining = || within.saturating_sub(began.elapsed());
     let (from, body) = match recipients {
         Recipients::One(member) => {

@@ -167,7 +167,8 @@ impl Answer {
 
     /// Builds the error for an answer to a request that does not wait for one.
     fn too_late(self, number: u64) -> Line {
-        let (error, detail) = (self.command(), format!("request {number} is unknown, answered or cancelled"));
+        let error = self.command();
+        let detail = format!("request {number} is unknown, answered or cancelled");
         Line::error_because(self.reference, error, "unknown_request", &detail)
     }
 }
@@ -190,7 +191,8 @@ async fn respond(
         }
     };
     let Ok(answer) = answer else { return Ok(()) };
-    let (cmd, reference) = (answer.command(), answer.reference);
+    let cmd = answer.command();
+    let reference = answer.reference;
     let sent = match answer.result {
         Ok(payload) => request.reply(payload).await,
         Err(reason) => request.fail(reason).await,

@@ -38,8 +38,11 @@ pub(super) async fn run(
     report: Report,
     lines: &Lines,
 ) -> Result<(), Failure> {
-    let (mut running, mut results) = (JoinSet::new(), Reorder::default());
-    let (mut started, mut failed, mut input_end) = (0, 0, None);
+    let mut running = JoinSet::new();
+    let mut results = Reorder::default();
+    let mut started = 0;
+    let mut failed = 0;
+    let mut input_end = None;
     let stdout_closed = |Closed| Failure::runtime("stdout was closed before all jobs were done");
     while input_end.is_none() || !running.is_empty() {
         let may_start = input_end.is_none() && running.len() < concurrency && !results.is_full();

@@ -215,7 +215,9 @@ impl Merged {
     /// Stops accepting new messages. Those already received are still yielded.
     pub(super) fn close(&mut self) {
         self.ends_with_history = false;
-        self.subscriptions.iter_mut().for_each(|selected| selected.subscription.close());
+        for selected in &mut self.subscriptions {
+            selected.subscription.close();
+        }
     }
 
     /// Returns the cursor of each selection, or `None` for one that has none yet.

@@ -87,7 +87,8 @@ fn compressed(name: &str, gzipped: &'static [u8], cached: Option<&HeaderValue>) 
     let tag = format!("\"{:x}\"", gzipped.last_chunk().map_or(0, |trailer| u64::from_le_bytes(*trailer)));
     let mut response = file(name, Bytes::from_static(gzipped));
     if cached.is_some_and(|cached| cached == &tag) {
-        (*response.status_mut(), *response.body_mut()) = (StatusCode::NOT_MODIFIED, Full::default());
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+        *response.body_mut() = Full::default();
     }
     response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     response.headers_mut().extend(HeaderValue::try_from(tag).map(|tag| (header::ETAG, tag)));

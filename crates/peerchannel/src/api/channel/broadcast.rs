@@ -316,7 +316,8 @@ impl Channel {
         mut lane: PublishLane,
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
-        let (channel, mut message) = (self.check_publish(&payload)?, Unsent::new(Bytes::new(), payload));
+        let channel = self.check_publish(&payload)?;
+        let mut message = Unsent::new(Bytes::new(), payload);
         if self.is_sealed {
             match &mut lane {
                 PublishLane::Reliable { attributes, .. } => message.attributes = std::mem::take(attributes),

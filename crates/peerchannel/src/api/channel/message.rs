@@ -41,7 +41,8 @@ impl Channel {
     /// # Ok(()) }
     /// ```
     pub fn message(&self, payload: impl Into<Bytes>) -> Publish {
-        let (key, attributes) = (Bytes::new(), Ok(Attributes::NONE));
+        let key = Bytes::new();
+        let attributes = Ok(Attributes::NONE);
         Publish { channel: self.clone(), payload: payload.into(), key, attributes }
     }
 }

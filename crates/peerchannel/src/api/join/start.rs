@@ -23,7 +23,7 @@ pub(super) async fn start(mut join: Join) -> Result<Mesh, JoinError> {
     let spelling = if join.literal_name { Spelling::Literal } else { Spelling::OfTicket };
     let has_authorities = member.is_some() || join.credential.certificate.is_some();
     let resolvers = resolvers::check(join.resolvers, (&mesh, spelling), has_authorities)?;
-    let cache = join.cache.as_ref().filter(|_| role == Role::Transient);
+    let cache = if role == Role::Transient { join.cache.as_ref() } else { None };
     let password = match member {
         Some(_) => join.credential.check_unused().map(|()| None)?,
         None => join.credential.secret(&mesh, &resolvers, cache).await?,

@@ -70,9 +70,10 @@ impl Mesh {
     /// A member that only ever joins briefly would otherwise never renew its certificate, or pass on its keys.
     fn leave_after_renewal(&self, limit: Option<Duration>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let member = self.driver.info().member().filter(|_| self.is_online());
+            let member = if self.is_online() { self.driver.info().member() } else { None };
             let renewal = member.and_then(MemberSource::overdue_renewal);
-            let (driver, sealing) = (self.driver.clone(), member.and(self.driver.parts().sealing()).cloned());
+            let driver = self.driver.clone();
+            let sealing = member.and(self.driver.parts().sealing()).cloned();
             let is_immediate = renewal.is_none() && sealing.is_none();
             let leave = async move {
                 if let Some(renewal) = renewal {

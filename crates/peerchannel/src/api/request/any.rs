@@ -139,7 +139,8 @@ impl<T> RequestAny<T> {
         workers: &Arc<Workers>,
         progress: &mut AnyStage,
     ) -> Result<Bytes, RequestError> {
-        let (driver, ticket) = (self.spec.channel.driver(), workers.ticket());
+        let driver = self.spec.channel.driver();
+        let ticket = workers.ticket();
         let sessions = driver.requester().sessions();
         loop {
             let assignment = workers.assign(ticket).await;

@@ -78,7 +78,8 @@ impl<T> Request<T> {
     }
 
     pub(super) async fn send(self) -> Result<T, RequestError> {
-        let (channel, mut progress) = (self.spec.check()?, OneStage::default());
+        let channel = self.spec.check()?;
+        let mut progress = OneStage::default();
         let interruption = match self.spec.until_timeout(self.retry(channel, &mut progress)).await {
             Ok(result) => return self.spec.decode(result?),
             Err(interruption) if progress.is_sent => return Err(interruption.after_sending()),
@@ -90,7 +91,8 @@ impl<T> Request<T> {
     }
 
     async fn retry(&self, channel: &ChannelName, progress: &mut OneStage) -> Result<Bytes, RequestError> {
-        let (mut delay, mut has_expired) = (RETRY_DELAY_MIN, false);
+        let mut delay = RETRY_DELAY_MIN;
+        let mut has_expired = false;
         loop {
             let result = self.attempt(channel, progress).await;
             progress.is_sent = false;

@@ -26,7 +26,8 @@ struct Attempts {
 /// Keeps sessions with live members that advertise a WebSocket listener.
 pub(super) async fn maintain(node: Arc<NodeState>, mesh: Arc<MeshEntry>) {
     let mut table = mesh.relays().websockets().watch();
-    let (mut attempts, mut sessions) = (BTreeMap::<NodeId, Attempts>::new(), JoinSet::new());
+    let mut attempts = BTreeMap::<NodeId, Attempts>::new();
+    let mut sessions = JoinSet::new();
     loop {
         let alive: Vec<_> = table.borrow_and_update().members().filter(|member| member.is_alive).collect();
         attempts.retain(|id, state| state.due.is_none() || alive.iter().any(|member| member.node == *id));

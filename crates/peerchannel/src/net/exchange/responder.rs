@@ -43,9 +43,8 @@ pub(in crate::net) async fn serve_single(listeners: &Listeners, channel: &Channe
 
 /// Returns the queue of a channel, if it has one and the requester may publish in it.
 fn queue_for(listeners: &Listeners, channel: &ChannelName, stream: &Stream) -> Option<Arc<RequestQueue>> {
-    listeners
-        .request_queue(channel)
-        .filter(|_| listeners.permits(stream.get_ref().rights().check_publish(channel)))
+    let queue = listeners.request_queue(channel)?;
+    listeners.permits(stream.get_ref().rights().check_publish(channel)).then_some(queue)
 }
 
 fn log_end(result: io::Result<()>) {

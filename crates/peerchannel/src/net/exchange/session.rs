@@ -224,7 +224,8 @@ async fn unless_silent<T>(
     exchange: impl Future<Output = Result<T, Unserved>>,
 ) -> Result<T, Unserved> {
     let mut exchange = pin!(exchange);
-    let (mut received, mut silent) = (connection.stats().udp_bytes_received, 0);
+    let mut received = connection.stats().udp_bytes_received;
+    let mut silent = 0;
     while silent < SILENT_INTERVALS_MAX {
         tokio::select! {
             biased;

@@ -49,7 +49,8 @@ pub(super) struct Reservation {
 impl Claims {
     pub(super) fn watch_began(&mut self, member: NodeId, rtt: Duration, now: Instant) {
         if let Some(claim) = self.find(member) {
-            (claim.rtt, claim.watches) = (rtt, claim.watches + 1);
+            claim.rtt = rtt;
+            claim.watches += 1;
             return;
         }
         if self.waiting.len() >= CLAIMS_MAX {
@@ -77,7 +78,8 @@ impl Claims {
         else {
             return false;
         };
-        let (member, lasts) = (claim.member, RESERVATION_MAX.min(claim.rtt * 2 + RESERVATION_MARGIN));
+        let member = claim.member;
+        let lasts = RESERVATION_MAX.min(claim.rtt * 2 + RESERVATION_MARGIN);
         self.reservation = Some(Reservation { member, until: now + lasts });
         self.move_to_back(member, now);
         true

@@ -117,7 +117,8 @@ impl RequestQueue {
 
     /// Takes the next request for the application; `None` once the queue is closed and empty.
     pub(crate) fn poll_take(self: &Arc<Self>, context: &Context<'_>) -> Poll<Option<Taken>> {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let mut state = self.lock();
+        let now = Instant::now();
         let is_sampling = state.has_missed_offer && state.claims.has_watcher();
         state.attention = if is_sampling { Attention::Sampling } else { Attention::Waiting };
         state.update_reservation(now);
@@ -228,7 +229,8 @@ impl State {
         from: NodeId,
         payload: Bytes,
     ) -> Pending<'a> {
-        let (id, (sender, verdict)) = (self.next_id, oneshot::channel());
+        let id = self.next_id;
+        let (sender, verdict) = oneshot::channel();
         self.next_id += 1;
         if self.is_closed {
             let _ = sender.send(Verdict::Untaken);
@@ -242,7 +244,8 @@ impl State {
     fn take(&mut self, now: Instant) -> Option<Queued> {
         let request = self.queued.remove(self.next_index()?)?;
         self.unanswered += 1;
-        (self.attention, self.has_missed_offer) = (Attention::Away, false);
+        self.attention = Attention::Away;
+        self.has_missed_offer = false;
         self.has_overtaken &= self.reserved_for().is_some();
         if request.delivery == Delivery::Offered {
             self.claims.offer_taken(request.from, now);
@@ -264,7 +267,7 @@ impl State {
     fn next_index(&self) -> Option<usize> {
         let reserved = self.reserved_for().and_then(|member| self.offer_index(member));
         let first = (!self.queued.is_empty() && self.has_unreserved_capacity(0)).then_some(0);
-        reserved.filter(|_| self.has_capacity(0)).or(first)
+        if reserved.is_some() && self.has_capacity(0) { reserved } else { first }
     }
 
     fn offer_index(&self, member: NodeId) -> Option<usize> {
@@ -355,7 +358,8 @@ impl Pending<'_> {
             let is_withdrawn = self.withdraw(state);
             // An application that was woken and has not polled has stopped waiting.
             if is_withdrawn && state.attention == Attention::Waiting && state.waker.is_none() {
-                (state.attention, state.has_missed_offer) = (Attention::Away, true);
+                state.attention = Attention::Away;
+                state.has_missed_offer = true;
             }
             is_withdrawn
         })

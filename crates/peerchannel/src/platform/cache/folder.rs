@@ -123,7 +123,8 @@ fn age_if_valid(metadata: &Metadata) -> io::Result<Duration> {
 }
 
 fn check_private(metadata: &Metadata) -> io::Result<()> {
-    let (owner, mode) = (metadata.uid(), metadata.mode() & 0o777);
+    let owner = metadata.uid();
+    let mode = metadata.mode() & 0o777;
     if owner != geteuid().as_raw() || mode & 0o077 != 0 {
         return Err(io::Error::other(format!("not private to this user: owner {owner}, mode {mode:o}")));
     }

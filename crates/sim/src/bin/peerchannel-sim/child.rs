@@ -57,7 +57,8 @@ pub(crate) fn run_in_child(options: &OneOptions) -> Result<Verdict, Failure> {
             scenario.name
         )));
     }
-    let (started, mut progress) = (Instant::now(), ProgressLines::new(&job.plan));
+    let started = Instant::now();
+    let mut progress = ProgressLines::new(&job.plan);
     let outcome = World::run_observed(job.plan, |sample| {
         if let Some(line) = progress.on_sample(sample, started.elapsed()) {
             eprintln!("{line}");

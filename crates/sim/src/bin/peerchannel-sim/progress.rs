@@ -29,7 +29,8 @@ impl ProgressLines {
             return None;
         }
         self.reported = Some(elapsed);
-        let (at, end) = (sample.at, self.duration.as_secs_f64());
+        let at = sample.at;
+        let end = self.duration.as_secs_f64();
         let memory = resident_bytes().map(|bytes| format!(", {} MiB", bytes >> 20)).unwrap_or_default();
         Some(format!("{}: {at:.0} of {end:.0} s, {} nodes; {}{memory}", self.name, sample.up, times(elapsed)))
     }

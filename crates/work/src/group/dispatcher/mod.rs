@@ -225,7 +225,8 @@ impl Dispatcher {
         while self.dead_letters.len() < DEAD_LETTERS_MAX
             && let Some(letter) = self.schedule.poll_dead_letter()
         {
-            let (settings, worker) = (self.settings.clone(), self.worker.clone());
+            let settings = self.settings.clone();
+            let worker = self.worker.clone();
             let publish = dead_letter::publish(settings, worker, letter, self.reset_ms, self.needs_archive());
             self.dead_letters.spawn(publish);
         }
@@ -235,7 +236,7 @@ impl Dispatcher {
         }
         self.announce_state(now);
         // An earlier checkpoint would omit the workers that have not attached yet.
-        let save_at = |dispatcher: &Self| dispatcher.saver.due().filter(|_| dispatcher.has_started);
+        let save_at = |dispatcher: &Self| if dispatcher.has_started { dispatcher.saver.due() } else { None };
         if save_at(self).is_some_and(|due| due <= now) {
             self.save();
         }
@@ -383,7 +384,9 @@ impl Dispatcher {
 
     /// Replaces the reader by one that starts at the group's cursor.
     fn read_again(&mut self) {
-        if let Some(place) = self.reader.place().filter(|_| self.restart.is_none()) {
+        if let Some(place) = self.reader.place()
+            && self.restart.is_none()
+        {
             self.schedule.rewind(place.index);
             self.restart = Some(Restart::At(place));
         }
@@ -447,10 +450,14 @@ impl Dispatcher {
 
     fn on_roster(&mut self, Roster { workers, .. }: &Roster) {
         let before = std::mem::replace(&mut self.announced, workers.clone());
-        before.difference(workers).for_each(|worker| self.remove_worker(*worker));
-        for &worker in workers.difference(&before).filter(|_| !self.has_started) {
-            self.links.stop_expecting(worker);
-            self.links.expect(worker, Instant::now() + LEASE);
+        for worker in before.difference(workers) {
+            self.remove_worker(*worker);
+        }
+        if !self.has_started {
+            for &worker in workers.difference(&before) {
+                self.links.stop_expecting(worker);
+                self.links.expect(worker, Instant::now() + LEASE);
+            }
         }
     }
 
