@@ -74,8 +74,18 @@ impl Verifier {
         if host.config().origin_auth && !batch.signature().is_some_and(signed) {
             return Err(SessionError::Violation("a batch with a bad signature"));
         }
-        let supplied = self.get(stream.origin);
-        let is_expelled = supplied.is_some_and(|(_, trust)| *trust == Trustworthiness::Expelled);
+        let mut supplied = self.get(stream.origin).map(|(publisher, trust)| (publisher, *trust));
+        let mut verdicts = host.memory()?.verdicts(logged, supplied.map(|(_, trust)| trust));
+        // The core rejects all messages of a publisher that was expelled after its record was cached.
+        if let Some((publisher, trust @ Trustworthiness::Admitted)) = &mut supplied
+            && verdicts.as_ref().is_some_and(|verdicts| !verdicts.iter().any(|verdict| verdict.delivers()))
+        {
+            *trust = host.trust().check(&host.info().mesh(), publisher);
+            if *trust == Trustworthiness::Expelled {
+                verdicts = host.memory()?.verdicts(logged, Some(*trust));
+            }
+        }
+        let is_expelled = supplied.is_some_and(|(_, trust)| trust == Trustworthiness::Expelled);
         let needs_archive = is_expelled && source.is_neighbor();
         let replayed = supplied.filter(|(_, trust)| *trust != Trustworthiness::Untrusted && !needs_archive);
         let known = if supplied.is_none() { host.members().record_of(stream.origin) } else { None };
@@ -92,7 +102,7 @@ impl Verifier {
                 || supplied.is_some()
                 || host.trust().has_restricted());
         let uncertified = needs_record && publisher.is_none();
-        let verdicts = host.memory()?.verdicts(logged, supplied.map(|(_, trust)| *trust));
+
         if let Some(publisher) = publisher.as_ref()
             && host.trust().has_restricted()
         {

@@ -209,3 +209,24 @@ async fn stored_messages_of_an_expelled_member_stay_readable() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn history_stays_complete_if_its_publisher_is_expelled_while_it_is_read() {
+    let mut plant = Plant::new().await;
+    let credential = plant.credential("archive", "archive").await;
+    let store = StoreOptions::on_disk(SimulatedDisk::default());
+    let _archive = plant.join().member(credential).store_with(store).await.unwrap();
+    let sensor = plant.member("sensor", "publish:a").await;
+    wait(2).await;
+    // More batches than a subscription reads ahead.
+    let sent: Vec<String> = (0..20).map(|number| number.to_string()).collect();
+    for text in &sent {
+        sensor.channel("a").publish(text.clone()).await.unwrap().stored(1).await.unwrap();
+    }
+    let late = plant.member("late", "read:a").await;
+    let mut subscription = late.channel("a").subscribe().history(History::Last(99)).await.unwrap();
+    wait(2).await;
+    plant.owner.expel("sensor").await.unwrap();
+    wait(1).await;
+    assert_eq!(items(&mut subscription).await, sent);
+}
