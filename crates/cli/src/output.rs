@@ -54,6 +54,8 @@ impl Lines {
             while let Some((line, _room)) = lines.blocking_recv() {
                 result = sink.write_all(&line).and_then(|()| sink.flush());
                 if result.is_err() {
+                    // Close before the line releases its permits, or `flushed` would take it for written.
+                    lines.close();
                     break;
                 }
             }
@@ -154,7 +156,9 @@ pub(crate) fn tell(text: &str) {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
     use std::sync::Mutex;
+    use std::task::{Context, Poll, Wake, Waker};
 
     use super::*;
 
@@ -206,6 +210,45 @@ mod tests {
         lines.closed().await;
         assert_eq!(lines.flushed().await, Err(Closed));
         assert_eq!(lines.line("y".into()).await, Err(Closed));
+    }
+
+    /// Otherwise a flush could succeed, and a cursor would move past the line that was not written.
+    #[test]
+    fn failed_write_closes_the_queue_before_it_wakes_a_flush() {
+        /// Fails once it is told to.
+        struct Full(std::sync::mpsc::Receiver<()>);
+
+        impl io::Write for Full {
+            fn write(&mut self, _: &[u8]) -> io::Result<usize> {
+                self.0.recv().unwrap();
+                Err(io::ErrorKind::StorageFull.into())
+            }
+
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+
+        /// Reports whether the queue is closed at the moment of the wake.
+        struct Observer(Lines, std::sync::mpsc::Sender<bool>);
+
+        impl Wake for Observer {
+            fn wake(self: Arc<Self>) {
+                self.1.send(self.0.queue.is_closed()).unwrap();
+            }
+        }
+
+        let (fail, failing) = std::sync::mpsc::channel();
+        let (lines, _written) = Lines::to(Full(failing), || false);
+        let (report, is_closed) = std::sync::mpsc::channel();
+        let waker = Waker::from(Arc::new(Observer(lines.clone(), report)));
+        let mut cx = Context::from_waker(&waker);
+        assert!(pin!(lines.line("x".into())).poll(&mut cx).is_ready());
+        let mut flushed = pin!(lines.flushed());
+        assert!(flushed.as_mut().poll(&mut cx).is_pending());
+        fail.send(()).unwrap();
+        assert!(is_closed.recv().unwrap());
+        assert_eq!(flushed.poll(&mut cx), Poll::Ready(Err(Closed)));
     }
 
     #[tokio::test]
