@@ -73,12 +73,15 @@ impl Losses {
             1 => Some("1 message was lost".to_owned()),
             lost => Some(format!("{lost} messages were lost")),
         };
-        let incomplete = self
-            .awaits_key
-            .then_some(IncompleteReason::KeyMissing)
-            .or(self.incomplete)
-            .or(self.is_unanswered.then_some(IncompleteReason::HistoryUnanswered))
-            .map(|reason| format!("messages may be missing: {reason}"));
+        let reason = match self.incomplete {
+            _ if self.awaits_key => Some(IncompleteReason::KeyMissing),
+            // An interruption is only the consequence.
+            None | Some(IncompleteReason::HistoryInterrupted) if self.is_unanswered => {
+                Some(IncompleteReason::HistoryUnanswered)
+            }
+            reason => reason,
+        };
+        let incomplete = reason.map(|reason| format!("messages may be missing: {reason}"));
         let unprinted =
             self.unprinted.then(|| "stopped before all received messages were written to stdout".to_owned());
         let causes: Vec<String> = [lost, incomplete, unprinted].into_iter().flatten().collect();
@@ -89,4 +92,17 @@ impl Losses {
 /// Returns whether an item reports that an archive did not answer.
 pub(crate) fn is_unanswered(incoming: &Incoming) -> bool {
     matches!(incoming, Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryUnanswered)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interrupted_history_does_not_hide_the_missing_archive() {
+        let incomplete = Some(IncompleteReason::HistoryInterrupted);
+        let losses = Losses { incomplete, is_unanswered: true, ..Losses::default() };
+        let text = losses.verdict().unwrap_err().to_string();
+        assert!(text.ends_with(&IncompleteReason::HistoryUnanswered.to_string()), "{text}");
+    }
 }

@@ -84,7 +84,8 @@ fn serve(address: SocketAddr) -> Result<(), Failure> {
 }
 
 fn answer(request: &Request<Incoming>, registry: &Registry) -> Response {
-    let is_found = request.method() == Method::GET && request.uri().path() == "/metrics";
+    let is_found =
+        matches!(*request.method(), Method::GET | Method::HEAD) && request.uri().path() == "/metrics";
     let mut response = Response::new(if is_found { registry.text().into() } else { "GET /metrics\n".into() });
     *response.status_mut() = if is_found { StatusCode::OK } else { StatusCode::NOT_FOUND };
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT));

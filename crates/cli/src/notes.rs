@@ -108,6 +108,10 @@ impl Notes {
             MeshEvent::Refused { reason: Refusal::UnknownMesh, node: Some(_), .. } if self.admitted => {
                 return None;
             }
+            // This node's credential has been accepted before, so it is not the cause.
+            MeshEvent::Refused { reason: Refusal::UnknownMesh, .. } if self.admitted => {
+                format!("{event}; that node may still be starting, or the address may be wrong")
+            }
             // Nothing is lost: messages that overflowed the hold-back buffer are fetched again.
             MeshEvent::Overloaded("hold-back") => return None,
             MeshEvent::Unreachable { node, address, .. }
@@ -450,6 +454,7 @@ mod tests {
         let mut notes = Notes::default();
         notes.of(&MeshEvent::Online);
         assert_eq!(notes.of(&refused(Some(node(1)))), None);
-        assert!(notes.of(&refused(None)).is_some(), "a configured address may be wrong");
+        let note = notes.of(&refused(None)).expect("a configured address may be wrong");
+        assert!(note.contains("starting") && !note.contains("password"), "{note}");
     }
 }

@@ -26,8 +26,12 @@ pub(crate) fn documented(heading: &str) -> BTreeSet<&'static str> {
 }
 
 fn get(address: &str, path: &str) -> String {
+    request(address, "GET", path)
+}
+
+fn request(address: &str, method: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").unwrap();
+    write!(stream, "{method} {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
     answer
@@ -99,6 +103,8 @@ fn node_exports_documented_metrics() {
     assert!(get(address, "/metrics?a=b&c%5B%5D=d").contains(&delivered));
     assert!(get(address, "/metricsx?a=b").starts_with("HTTP/1.1 404"));
     assert!(get(address, "/").starts_with("HTTP/1.1 404"));
+    let head = request(address, "HEAD", "/metrics");
+    assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
 
     // A port in use is an error with `--metrics`, but not with the environment variable, which applies to
     // every command.
