@@ -294,6 +294,6 @@ impl ToPython for WorkerStatus {
 
 impl From<GroupError> for Failure {
     fn from(error: GroupError) -> Self {
-        if error == GroupError::Left { Self::Left } else { Self::new("GroupError", error) }
+        if error == GroupError::Left { Self::Left } else { Self::coded("GroupError", error.code(), error) }
     }
 }

@@ -233,8 +233,9 @@ def test_a_group_and_its_dead_letters_are_managed(join, archive, order):
     with worker.consume("billing", channel="orders", until_caught_up=True) as consumer:
         for job in consumer:
             job.reject("no stock")
-    with pytest.raises(GroupError, match="no such group"):
+    with pytest.raises(GroupError, match="no such group") as raised:
         archive.group("biling")
+    assert raised.value.code == "unknown_group"
     billing = archive.group("billing")
     listed = billing.dead_letters(limit=1)
     (tea,) = listed.letters

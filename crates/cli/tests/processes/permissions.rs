@@ -303,3 +303,17 @@ fn outbox_that_postpones_a_message_is_not_reported_as_sent() {
     configured.env("PEERCHANNEL_REQUIRE_ARCHIVE", "c");
     run(configured, "", ONLINE).expect(0, &[]);
 }
+
+#[test]
+fn failed_invitation_and_expulsion_have_the_code_of_their_cause() {
+    let place = Place::open();
+    let mut node = place.node("ann", &[]);
+    for command in [
+        json!({ "cmd": "invite", "name": "bo", "rights": "read:news" }),
+        json!({ "cmd": "expel", "name": "bo" }),
+    ] {
+        let error = ask(&mut node, &command, "error");
+        assert_eq!(error["reason"], command["cmd"]);
+        assert_eq!(error["code"], "credential");
+    }
+}

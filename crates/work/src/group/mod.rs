@@ -227,6 +227,31 @@ pub enum GroupError {
     Unconfirmed(String),
 }
 
+impl GroupError {
+    /// Returns the stable code of this error, which the command and Python also use.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::GroupName | Self::Channel(_) | Self::Pattern(_) => "name",
+            Self::NoChannel | Self::Feedback(_) | Self::UnsealedDeadLetters(_) | Self::OutOfRange { .. } => {
+                "invalid"
+            }
+            Self::Unsaved(_) | Self::StartUnsaved | Self::Unconfirmed(_) => "unsaved",
+            Self::Incomplete | Self::LettersUnreadable(_) => "incomplete",
+            Self::Unanswered => "unanswered",
+            Self::Replaced => "replaced",
+            Self::Left => "left",
+            Self::Forbidden(_) => "forbidden",
+            Self::Paused => "paused",
+            Self::UnknownGroup(_) => "unknown_group",
+            Self::AmbiguousGroup(_) => "ambiguous_name",
+            Self::HasWorkers(_) => "has_workers",
+            Self::UnknownLetter(_) => "unknown_letter",
+            Self::NotRetryable(_) => "not_retryable",
+        }
+    }
+}
+
 /// The validated options of a worker.
 #[derive(Debug)]
 struct Settings {

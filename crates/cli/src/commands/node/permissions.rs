@@ -18,7 +18,9 @@ impl PermissionCommand {
     /// Runs the command, and returns its last line. An invitation first writes its ticket to `lines`.
     pub(super) async fn run(self, mesh: Mesh, lines: Lines, reference: Option<Value>) -> String {
         let line = |reply| PermissionLine { reply, reference: reference.clone() }.text();
-        let error = |cmd, error: &dyn std::fmt::Display| Line::error(reference.clone(), cmd, error).text();
+        let error = |cmd, code, error: &dyn std::fmt::Display| {
+            Line::error(reference.clone(), cmd, error).with_code(code).text()
+        };
         match self {
             Self::Invite(invitee) => {
                 let name = invitee.name.to_string();
@@ -32,7 +34,7 @@ impl PermissionCommand {
                 };
                 match enrolled.await {
                     Ok(()) => line(PermissionReply::Enrolled { name }),
-                    Err(why) => error("invite", &why),
+                    Err(why) => error("invite", why.code(), &why),
                 }
             }
             Self::Expel(name) => match mesh.expel(&name).await {
@@ -40,13 +42,13 @@ impl PermissionCommand {
                     name,
                     nodes: nodes.iter().map(ToString::to_string).collect(),
                 }),
-                Err(why) => error("expel", &why),
+                Err(why) => error("expel", why.code(), &why),
             },
             Self::Expulsions => match mesh.expelled().await {
                 Ok(names) => line(PermissionReply::Expulsions {
                     names: names.iter().map(ToString::to_string).collect(),
                 }),
-                Err(left) => error("left", &left),
+                Err(left) => error("left", "left", &left),
             },
         }
     }

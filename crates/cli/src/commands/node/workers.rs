@@ -65,12 +65,7 @@ impl Workers {
             let why = format!("{WORKERS_MAX} workers are running, which is the limit");
             return Err(Line::error(reference, "consume", &why).into());
         }
-        let consumer = group.join(mesh).map_err(|error| match error {
-            GroupError::Forbidden(_) => {
-                Line::error_because(reference.clone(), "consume", "forbidden", &error)
-            }
-            error => Line::error(reference.clone(), "consume", &error),
-        })?;
+        let consumer = group.join(mesh).map_err(|error| error_line(reference.clone(), "consume", &error))?;
         let (stop, stopped) = oneshot::channel();
         self.running.push((group.name.clone(), stop));
         self.last_id += 1;
@@ -153,7 +148,7 @@ pub(super) async fn list_groups(mesh: Mesh, backlog_max: u64, reference: Option<
     match peerchannel_work::groups(&mesh, backlog_max).await {
         Ok(groups) => GroupLine::groups(reference, groups).text(),
         Err(error @ GroupError::Left) => Line::error(reference, "left", &error).text(),
-        Err(error) => Line::error(reference, "groups", &error).text(),
+        Err(error) => Line::error(reference, "groups", &error).with_code(error.code()).text(),
     }
 }
 
@@ -162,11 +157,13 @@ pub(super) async fn manage_group(mesh: Mesh, action: GroupAction, reference: Opt
     match action.run(&mesh).await {
         Ok(answer) => GroupLine::answer(reference, &action, answer).text(),
         Err(error @ GroupError::Left) => Line::error(reference, "left", &error).text(),
-        Err(error @ GroupError::Forbidden(_)) => {
-            Line::error_because(reference, "group", "forbidden", &error).text()
-        }
-        Err(error) => Line::error(reference, "group", &error).text(),
+        Err(error) => error_line(reference, "group", &error).text(),
     }
+}
+
+fn error_line(reference: Option<Value>, command: &'static str, error: &GroupError) -> Line {
+    let reason = if matches!(error, GroupError::Forbidden(_)) { "forbidden" } else { command };
+    Line::error_because(reference, command, reason, error).with_code(error.code())
 }
 
 /// The unfinished jobs of all workers.

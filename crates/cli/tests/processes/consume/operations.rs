@@ -19,6 +19,8 @@ fn dead_letters_are_listed_retried_and_dropped() {
     assert_eq!(succeeds(group("retry m --all")), "sent back 2 of 2 dead letters\n");
 
     let mut node = place.node("node", &[&at]);
+    node.send(&json!({"cmd": "group", "action": "pause", "group": "other"}));
+    assert_eq!(node.wait("error", ONLINE).event["code"], "unknown_group");
     node.send(&json!({"cmd": "group", "action": "pause", "group": "g"}));
     assert_eq!(node.wait("group_changed", ONLINE).event["action"], "pause");
     catch_up(&place, &at, "--channel c", RECORD).expect(1, &["the group is paused"]);
