@@ -97,6 +97,11 @@ impl<'a> Members<'a> {
         self.0.upgrade().is_some_and(|core| !core.admit_caller())
     }
 
+    /// Returns whether this node has removed a member because of its certificate.
+    pub(crate) fn has_expelled(&self, node: NodeId) -> bool {
+        self.read(|core, _| core.has_expelled(node))
+    }
+
     fn read<T: Default>(&self, read: impl FnOnce(&Node, Time) -> T) -> T {
         self.0.upgrade().map(|core| core.with(|core, now| read(core, now))).unwrap_or_default()
     }

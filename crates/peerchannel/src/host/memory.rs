@@ -72,8 +72,10 @@ impl<'a> Memory<'a> {
         trust: Option<Trustworthiness>,
     ) -> Option<Vec<Verdict>> {
         self.core.with(|core, _| match trust {
-            Some(Trustworthiness::Expelled) => core.judge_stored(&logged.stream, &logged.batch),
-            _ => core.judge_replayed(&logged.stream, &logged.batch),
+            Some(Trustworthiness::Admitted | Trustworthiness::Expelled) => {
+                core.judge_stored(&logged.stream, &logged.batch)
+            }
+            Some(Trustworthiness::Untrusted) | None => core.judge_replayed(&logged.stream, &logged.batch),
         })
     }
 

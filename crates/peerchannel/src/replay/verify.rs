@@ -74,17 +74,7 @@ impl Verifier {
         if host.config().origin_auth && !batch.signature().is_some_and(signed) {
             return Err(SessionError::Violation("a batch with a bad signature"));
         }
-        let mut supplied = self.get(stream.origin).map(|(publisher, trust)| (publisher, *trust));
-        let mut verdicts = host.memory()?.verdicts(logged, supplied.map(|(_, trust)| trust));
-        // The core rejects all messages of a publisher that was expelled after its record was cached.
-        if let Some((publisher, trust @ Trustworthiness::Admitted)) = &mut supplied
-            && verdicts.as_ref().is_some_and(|verdicts| !verdicts.iter().any(|verdict| verdict.delivers()))
-        {
-            *trust = host.trust().check(&host.info().mesh(), publisher);
-            if *trust == Trustworthiness::Expelled {
-                verdicts = host.memory()?.verdicts(logged, Some(*trust));
-            }
-        }
+        let supplied = self.current_trust(host, stream.origin);
         let is_expelled = supplied.is_some_and(|(_, trust)| trust == Trustworthiness::Expelled);
         let needs_archive = is_expelled && source.is_neighbor();
         let replayed = supplied.filter(|(_, trust)| *trust != Trustworthiness::Untrusted && !needs_archive);
@@ -102,6 +92,7 @@ impl Verifier {
                 || supplied.is_some()
                 || host.trust().has_restricted());
         let uncertified = needs_record && publisher.is_none();
+        let verdicts = host.memory()?.verdicts(logged, supplied.map(|(_, trust)| trust));
 
         if let Some(publisher) = publisher.as_ref()
             && host.trust().has_restricted()
@@ -116,6 +107,15 @@ impl Verifier {
         checked.needs_archive = needs_archive;
         checked.may_be_forged = uncertified && source.is_neighbor() && host.trust().has_restricted();
         Ok(checked)
+    }
+
+    /// Returns a publisher's record, and checks it again if the publisher may have been expelled since it was cached.
+    fn current_trust(&self, host: &Host, node: NodeId) -> Option<(&PublisherRecord, Trustworthiness)> {
+        let (publisher, trust) = self.get(node)?;
+        if *trust == Trustworthiness::Admitted && host.members().has_expelled(node) {
+            return Some((publisher, host.trust().check(&host.info().mesh(), publisher)));
+        }
+        Some((publisher, *trust))
     }
 
     fn get(&self, node: NodeId) -> Option<&(PublisherRecord, Trustworthiness)> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use peerchannel::{
     Applicant, CertificateFiles, CertificateRefusal, Config, History, Incoming, Join, JoinError, MemberLoss,
-    Mesh, MeshEvent, Refusal,
+    Mesh, MeshEvent, Refusal, SimulatedDisk, StoreOptions,
 };
 use peerchannel_security::CLOCK_SKEW;
 use rcgen::{
@@ -237,6 +237,32 @@ async fn member_with_expired_certificate_is_expelled() {
     let MeshEvent::Expelled { node, reason, .. } = reported else { panic!() };
     assert_eq!((node, reason), (bob.node_id(), CertificateRefusal::Expired));
     event(&mut at_ann, "being alone", |e| *e == MeshEvent::Offline).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn archived_messages_stay_readable_after_their_certificate_expires() {
+    let authority = Authority::new("plant authority");
+    let disk = SimulatedDisk::default();
+    let archive = || authority.member("ann", 1).store_with(StoreOptions::on_disk(disk.clone()));
+    let publisher = |ann| join(authority.files("bob")).identity(authority.path("bob.id")).resolver(at(ann));
+    let ann = archive().await.unwrap();
+    authority.issue("bob", 2, SystemTime::now() + DAY);
+    let bob = publisher(&ann).await.unwrap();
+    within(bob.wait_online()).await.unwrap();
+    bob.channel("a").publish("before").await.unwrap().stored(1).await.unwrap();
+    bob.leave().await;
+    ann.leave().await;
+
+    // After the restart, only the store has the message.
+    let ann = archive().await.unwrap();
+    let mut at_ann = ann.events();
+    authority.issue("bob", 2, SystemTime::now() - CLOCK_SKEW + Duration::from_secs(10));
+    let _bob = publisher(&ann).await.unwrap();
+    event(&mut at_ann, "expulsion", |e| matches!(e, MeshEvent::Expelled { .. })).await;
+    let _cy = authority.member("cy", 3).resolver(at(&ann)).await.unwrap();
+    let mut history = ann.channel("a").subscribe().history(History::Last(9)).await.unwrap();
+    let first = within(history.next()).await;
+    assert!(matches!(&first, Some(Incoming::Message(message)) if message.text() == "before"), "{first:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -143,10 +143,16 @@ impl Node {
         self.broadcast.want_since(channels, self.cx.moment_of(now, since_ms));
     }
 
+    /// Returns whether this node has removed a member because it no longer accepts its certificate.
+    #[must_use]
+    pub fn has_expelled(&self, node: NodeId) -> bool {
+        self.membership.certificates().has_expelled(node)
+    }
+
     /// Applies propagation filters and bans to a replayed batch, and returns one verdict per message. Returns
     /// `None` if no filter or ban applies to the stream.
     pub fn judge_replayed(&mut self, stream: &StreamId, batch: &Batch) -> Option<Vec<Verdict>> {
-        if self.membership.certificates().has_expelled(stream.origin) {
+        if self.has_expelled(stream.origin) {
             return Some(vec![Verdict::None; batch.count()]);
         }
         self.judge_stored(stream, batch)
