@@ -220,7 +220,7 @@ mod tests {
 
         impl io::Write for Full {
             fn write(&mut self, _: &[u8]) -> io::Result<usize> {
-                self.0.recv().unwrap();
+                self.0.recv().map_err(io::Error::other)?;
                 Err(io::ErrorKind::StorageFull.into())
             }
 

@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use data_encoding::HEXLOWER;
-use peerchannel::channel::{GapReason, Lane};
+use peerchannel::channel::Lane;
 use peerchannel::diagnostics::{MeshStats, NeighborInfo, ResolverInfo, Status, neighbor_loss_text};
 use peerchannel::membership::{MemberInfo, MemberLoss, MemberStatus};
 use peerchannel::security::{Refusal, TicketRefusal};

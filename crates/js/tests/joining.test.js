@@ -29,7 +29,10 @@ h.test("a wrong password gets nothing, and the right one is not stored", async (
   await native.publish("chat", ["secret"]);
   const page = await emptyPage(t);
   const error = await refusal(page, h.MESH, { password: `${h.PASSWORD}s`, resolver: native.url });
-  assert.deepEqual([error.name, error.reason, error.code], ["JoinError", "credential", "credential"]);
+  assert.deepEqual(
+    [error.name, error.reason, error.code],
+    ["JoinError", "credential", "credential"],
+  );
   assert.match(error.message, /passwords differ/);
   await page.evaluate(() => {
     state.intruder = mesh;
