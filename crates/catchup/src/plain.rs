@@ -15,6 +15,8 @@ use crate::survey::{Offer, Survey};
 #[derive(Debug)]
 pub(crate) struct Plain {
     began_ms: u64,
+    /// The start time as the clock showed it then, which no later jump changes.
+    original_began_ms: u64,
     /// The time from which catch-up reads a stream whose position is unknown, in ms since 1970.
     floor_ms: u64,
     /// The streams in which catch-up may still be skipping batches older than `floor_ms`.
@@ -33,7 +35,14 @@ pub(crate) struct Plain {
 
 impl Plain {
     pub(crate) fn new(began_ms: u64, start: Cut) -> Self {
-        Self { began_ms, floor_ms: began_ms, approaching: BTreeSet::new(), dated: BTreeSet::new(), start }
+        Self {
+            began_ms,
+            original_began_ms: began_ms,
+            floor_ms: began_ms,
+            approaching: BTreeSet::new(),
+            dated: BTreeSet::new(),
+            start,
+        }
     }
 
     /// Returns the position after which catch-up reads a stream that live delivery has not supplied yet.
@@ -112,6 +121,11 @@ impl Plain {
         self.floor_ms = began_ms.saturating_add(self.floor_ms.saturating_sub(self.began_ms));
         self.began_ms = began_ms;
         self.floor_ms
+    }
+
+    /// Returns whether `time_ms` falls within the subscription's life, by this node's clock before any jump.
+    pub(crate) fn was_running_at(&self, time_ms: u64, age_ms: u64) -> bool {
+        time_ms.checked_sub(self.original_began_ms).is_some_and(|since_ms| since_ms <= age_ms)
     }
 
     pub(crate) const fn floor_ms(&self) -> u64 {

@@ -220,7 +220,9 @@ impl Planner {
         // Until an archive has answered, or sent its last page, any stream in the window may still turn up.
         let is_partial = self.is_unsurveyed || self.ledger.history_ms() > 0;
         let wanted_ms = if is_partial { self.unread_since_ms() } else { self.began_ms };
-        let is_new = stream.epoch.get() >= start_ms.min(wanted_ms);
+        // If both clocks have jumped forward since the predecessor's run, both estimates are too late.
+        let is_new = stream.epoch.get() >= start_ms.min(wanted_ms)
+            || self.plain.as_ref().is_some_and(|plain| plain.was_running_at(stream.epoch.get(), now.age_ms));
         if self.has_read(&predecessor) || (self.position(stream).is_none() && !is_new) {
             return None;
         }

@@ -217,6 +217,16 @@ fn clock_jump_does_not_change_which_outbox_runs_the_reader_waits_for() {
 }
 
 #[test]
+fn reader_waits_for_an_outbox_run_from_before_both_clocks_jumped() {
+    let now = Now { wall_ms: 2 * NOW_MS + 25_000, age_ms: 25_000 };
+    let mut planner = Planner::live(stream(0).channel, NOW_MS, Cut::new());
+    planner.redate(now.wall_ms, now.age_ms);
+    let runs = [NOW_MS - 10_000, NOW_MS + 10_000, NOW_MS + 500_000];
+    let waits = runs.map(|earlier_ms| awaits_at(&mut planner, (earlier_ms, now.wall_ms), now));
+    assert_eq!(waits, [false, true, false]);
+}
+
+#[test]
 fn reader_waits_only_for_recent_outbox_runs_if_publisher_clock_is_slow() {
     let mut planner = Planner::live(stream(0).channel, NOW_MS, Cut::new());
     let runs = [(500_000, 510_000), (490_000, 500_000), (480_000, 490_000)];
