@@ -12,6 +12,7 @@ mod crl;
 #[cfg_attr(not(feature = "key-formats"), path = "certificate/encrypted_off.rs")]
 mod encrypted;
 mod expelled;
+mod expiry;
 mod expulsion_folder;
 mod facts;
 mod file;
@@ -40,6 +41,7 @@ pub use credential::{CredentialError, MemberCredential};
 pub use crl::Revocations;
 pub(crate) use expelled::Expelled;
 pub use expelled::ExpulsionFault;
+pub use expiry::Expiry;
 pub use expulsion_folder::ExpulsionFolder;
 pub(crate) use facts::Chain;
 pub use file::X509File;

@@ -89,8 +89,8 @@
 //! issues and renews the certificates of the members that it invites. [`Certification`] verifies and applies
 //! expulsions, and an [`ExpulsionFolder`] keeps them across restarts.
 //!
-//! In a mesh with sealed channels, a [`Keyring`] holds the keys that members replicate, and a [`KeyFolder`] stores it.
-//! It creates the [`Sealer`] that encrypts a channel's messages, and recovers the [`MessageKey`] that decrypts them.
+//! A [`Keyring`] holds the roster and the keys that members replicate, and a [`KeyFolder`] stores it. In a mesh with
+//! sealed channels, it creates the [`Sealer`] that encrypts a channel's messages, and recovers the [`MessageKey`] that decrypts them.
 //!
 //! # Signatures
 //!
@@ -130,8 +130,9 @@ pub use admission::{
 };
 pub use certificate::{
     Authorities, CLOCK_SKEW, CertificateError, CertificateFault, CertificateHolder, Certification, Certified,
-    CredentialError, ExpulsionFault, ExpulsionFolder, HistoryTrust, Invitee, IssueError, MemberCredential,
-    RESTRICTED_USAGE_OID, RIGHTS_OID, Revocations, TrustStore, TrustUpdate, X509File, rights_extension,
+    CredentialError, Expiry, ExpulsionFault, ExpulsionFolder, HistoryTrust, Invitee, IssueError,
+    MemberCredential, RESTRICTED_USAGE_OID, RIGHTS_OID, Revocations, TrustStore, TrustUpdate, X509File,
+    rights_extension,
 };
 #[doc(hidden)]
 pub use durable::AtomicFile;
@@ -145,7 +146,10 @@ pub use password::{
     PASSWORD_BITS_MIN, PASSWORD_BYTES_MAX, Password, PasswordError, ResolverSecret, StretchError,
     StretchedPassword,
 };
-pub use sealing::{Candidates, KeyEntries, KeyFolder, Keyring, KeyringFault, MessageKey, Sealer};
+pub use sealing::{
+    Candidates, KeyEntries, KeyFolder, Keyring, KeyringFault, MessageKey, ReinstateFault, RosterEntry,
+    Sealer, Standing,
+};
 pub use text::{Text, TextEncoding, TextError};
 pub use tls::{PresentedNode, Tls, TlsError, node_id_from_spki};
 pub use token_bucket::TokenBucket;

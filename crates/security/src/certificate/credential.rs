@@ -12,8 +12,8 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use peerchannel_wire::limits::MEMBER_CERTIFICATE_MAX;
 use peerchannel_wire::{
-    ChannelPattern, Epoch, IssuedCertificates, MemberCertificate, MemberFile, MemberName, MemberRecord,
-    MeshId, MeshName, NodeId, Rights, SealedChannels, SignedKeyEntry, Ticket,
+    ChannelPattern, Epoch, IssuedCertificates, KeyEntry, MemberCertificate, MemberFile, MemberName,
+    MemberRecord, MeshId, MeshName, NodeId, Right, Rights, SealedChannels, SignedKeyEntry, Ticket,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use thiserror::Error;
@@ -128,13 +128,34 @@ impl MemberCredential {
     /// Returns this credential with renewed certificates, or `None` unless they only extend its validity.
     #[must_use]
     pub fn renewed(&self, certificates: IssuedCertificates, now: Duration) -> Option<Self> {
+        let renewed = self.with_same_terms(certificates.chain, certificates.issuer, now)?;
+        (renewed.expires() > self.expires() || self.awaits_renewal()).then_some(renewed)
+    }
+
+    /// Returns this credential with the certificates in an entry of the keyring, or `None` unless they are valid and
+    /// have the same key and terms. The caller must check that they are not expelled.
+    #[must_use]
+    pub fn reinstated(&self, entry: &[u8], now: Duration) -> Option<Self> {
+        let KeyEntry::Member(chain) = SignedKeyEntry::decode(entry).ok()?.entry else { return None };
+        self.with_same_terms(chain, Bytes::new(), now)
+    }
+
+    fn with_same_terms(&self, chain: Vec<Bytes>, issuer: Bytes, now: Duration) -> Option<Self> {
         let mut file = self.file.clone();
-        file.certificates.chain = certificates.chain;
-        file.certificates.issuer = certificates.issuer;
-        let renewed = Self::verified(file, now).ok()?;
-        let is_same = (renewed.name(), renewed.rights(), renewed.lifetime(), renewed.terms.since)
+        file.certificates.chain = chain;
+        file.certificates.issuer = issuer;
+        let other = Self::verified(file, now).ok()?;
+        let is_same = (other.name(), other.rights(), other.lifetime(), other.terms.since)
             == (self.name(), self.rights(), self.lifetime(), self.terms.since);
-        (is_same && renewed.expires() > self.expires()).then_some(renewed)
+        is_same.then_some(other)
+    }
+
+    /// Returns whether this is a [reinstated](Self::reinstated) inviter, which cannot invite until it is renewed.
+    #[must_use]
+    pub fn awaits_renewal(&self) -> bool {
+        self.lifetime().is_some()
+            && self.rights().holds(&Right::Invite)
+            && self.file.certificates.issuer.is_empty()
     }
 
     fn from_file(file: MemberFile) -> Result<Self, CertificateError> {
@@ -198,13 +219,13 @@ impl MemberCredential {
         Ok(issued)
     }
 
-    /// Returns the keyring's entry for the owner, if the mesh has sealed channels. A member that has lost its keyring
-    /// can thus still seal for a reader that can pass the keys on.
+    /// Returns the keyring's entry for the owner. A member that has lost its keyring can thus still seal for a reader
+    /// that can pass the keys on.
     pub(crate) fn owner_entry(&self) -> Option<Bytes> {
         if self.file.authority_seed.is_empty() {
             self.file.certificates.keyring.first().cloned()
         } else {
-            (!self.sealed.is_empty()).then(|| SignedKeyEntry::member(self.chain().to_vec()).encoded)
+            Some(SignedKeyEntry::member(self.chain().to_vec()).encoded)
         }
     }
 
@@ -214,6 +235,14 @@ impl MemberCredential {
     /// [`IssueError`], for example if this member lacks one of the other's rights.
     pub fn renew(&self, shown: &MemberCertificate, now: Duration) -> Result<IssuedCertificates, IssueError> {
         self.as_inviter(|inviter| inviter.renew(shown, now))
+    }
+
+    /// Issues a chain that replaces a verified certificate, and does not depend on its inviters.
+    pub(crate) fn reinstate(&self, certificate: &[u8], now: Duration) -> Result<Vec<Bytes>, IssueError> {
+        let chain = self.as_inviter(|inviter| inviter.reinstate(certificate, now))?.chain;
+        SignedKeyEntry::decode(&SignedKeyEntry::member(chain.clone()).encoded)
+            .map_err(|_| IssueError::TooLong)?;
+        Ok(chain)
     }
 
     fn as_inviter<T>(

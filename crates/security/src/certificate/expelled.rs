@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use peerchannel_wire::{Exclusion, Expulsion, MemberName, MissingRight};
+use peerchannel_wire::{Exclusion, Expulsion, MemberName, MissingRight, Sponsor};
 use thiserror::Error;
 
 use super::CertificateFault;
@@ -72,11 +72,17 @@ impl Expelled {
     }
 
     pub(crate) fn applies_to(&self, lineage: &Lineage) -> bool {
-        lineage.iter().any(|ancestor| {
-            let Through { restricted, unrestricted } =
-                self.0.get(&ancestor.name).copied().unwrap_or_default();
-            unrestricted.max(restricted.filter(|_| ancestor.is_restricted)) >= Some(ancestor.since)
-        })
+        lineage.iter().any(|ancestor| self.names(ancestor))
+    }
+
+    pub(crate) fn applies_only_to_inviters(&self, lineage: &Lineage) -> bool {
+        self.applies_to(lineage) && !lineage.iter().next().is_some_and(|own| self.names(own))
+    }
+
+    fn names(&self, holder: &Sponsor) -> bool {
+        let through = self.0.get(&holder.name).copied().unwrap_or_default();
+        let restricted = if holder.is_restricted { through.restricted } else { None };
+        through.unrestricted.max(restricted) >= Some(holder.since)
     }
 
     pub(super) fn through(&self, name: &MemberName) -> Option<u64> {

@@ -7,6 +7,7 @@ use peerchannel_wire::{MemberName, NodeId, Rights, SealedChannels, Signature};
 use x509_parser::asn1_rs::Tag;
 
 use super::CertificateFault;
+use super::expiry::Expiry;
 use super::subject::{self, Subject};
 use super::terms::{Lineage, SEALED_OID, Terms, extension};
 use crate::verify;
@@ -22,6 +23,10 @@ pub(crate) struct Chain {
     pub(crate) since: u64,
     /// The earliest expiry of the certificates.
     pub(crate) expires: Duration,
+    /// That of its own certificate.
+    pub(crate) expiry: Expiry,
+    /// The validity of each renewal.
+    pub(crate) lifetime: Option<Duration>,
     pub(crate) lineage: Lineage,
     /// The key in the last certificate, which the CA has signed.
     pub(crate) top_key: [u8; 32],
@@ -40,13 +45,15 @@ impl Chain {
             rights: terms.rights,
             since: terms.since,
             expires,
+            expiry: Expiry::of(own)?,
+            lifetime: terms.renewal.map(|renewal| renewal.lifetime),
             lineage: Lineage::read(own, issuers.iter().map(AsRef::as_ref))?,
             top_key: public_key(issuers.last().unwrap_or(own))?,
         })
     }
 }
 
-fn public_key(der: &[u8]) -> Result<[u8; 32], CertificateFault> {
+pub(super) fn public_key(der: &[u8]) -> Result<[u8; 32], CertificateFault> {
     let key = subject::parse(der)?.public_key().subject_public_key.data.as_ref().try_into();
     key.map_err(|_| CertificateFault::Invalid("its key is not Ed25519".to_owned()))
 }

@@ -10,6 +10,7 @@ use peerchannel_wire::{
 };
 use thiserror::Error;
 
+use super::facts::public_key;
 use super::subject::{self, Subject};
 use super::terms::Terms;
 use super::{CertificateError, CertificateFault, issue};
@@ -86,6 +87,12 @@ pub enum IssueError {
     /// This is a browser, or a build without the feature `aws-lc-rs`.
     #[error("this build cannot issue certificates: use the `peerchannel` command")]
     Unsupported,
+    /// The inviter was reinstated, and gets the certificate with which it invites from its next renewal.
+    #[error(
+        "this member was reinstated, and can invite again once it is renewed: run `peerchannel renew` as the owner \
+         while this member is online"
+    )]
+    AwaitsRenewal,
 }
 
 impl From<CertificateFault> for IssueError {
@@ -171,7 +178,7 @@ impl Inviter<'_> {
         shown: &MemberCertificate,
         now: Duration,
     ) -> Result<IssuedCertificates, IssueError> {
-        let (mut terms, subject) = (Terms::read(shown.own())?, Subject::read(shown.own())?);
+        let mut terms = Terms::read(shown.own())?;
         let renewal = terms.renewal.as_mut().ok_or(IssueError::NotRenewable)?;
         for issuer in shown.intermediates() {
             let earlier = Terms::read(issuer)?;
@@ -187,9 +194,29 @@ impl Inviter<'_> {
         if renewal.sponsors.len() > SPONSORS_MAX {
             return Err(IssueError::TooLong);
         }
-        let certificate = subject::parse(shown.own())?;
-        let public_key = certificate.public_key().subject_public_key.data.as_ref().try_into();
-        self.issue(&subject.name, public_key.map_err(|_| IssueError::NotRenewable)?, &terms, now)
+        self.succeed(shown.own(), &terms, now)
+    }
+
+    /// Issues a certificate with the same terms as a verified one, but without its inviters.
+    pub(super) fn reinstate(
+        &self,
+        certificate: &[u8],
+        now: Duration,
+    ) -> Result<IssuedCertificates, IssueError> {
+        let mut terms = Terms::read(certificate)?;
+        terms.renewal.as_mut().ok_or(IssueError::NotRenewable)?.sponsors.clear();
+        self.succeed(certificate, &terms, now)
+    }
+
+    /// Issues a certificate for the name and key of another one.
+    fn succeed(
+        &self,
+        certificate: &[u8],
+        terms: &Terms,
+        now: Duration,
+    ) -> Result<IssuedCertificates, IssueError> {
+        let key = public_key(certificate).map_err(|_| IssueError::NotRenewable)?;
+        self.issue(&Subject::read(certificate)?.name, key, terms, now)
     }
 
     fn issue(
@@ -208,6 +235,9 @@ impl Inviter<'_> {
         let lifetime = terms.renewal.as_ref().map(|renewal| renewal.lifetime);
         let lifetime = lifetime.filter(|lifetime| (Duration::from_secs(1)..=LIFETIME_MAX).contains(lifetime));
         let issuer = if self.is_owner { &self.own.authority } else { &self.own.issuer };
+        if issuer.is_empty() {
+            return Err(IssueError::AwaitsRenewal);
+        }
         let expires = (now + lifetime.ok_or(IssueError::Lifetime)?).min(subject::expires(issuer)?).as_secs();
 
         if expires <= now.as_secs() {

@@ -1,6 +1,7 @@
 //! A member's own certificate, its trusted CAs and the expelled names, which change at run time. A mesh's admission
 //! handshakes and its member table share them.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use peerchannel_wire::{Expulsion, MemberCertificate, MemberName, MemberRecord, MeshId, NodeId, Right};
 
 use super::expelled::{Expelled, ExpulsionFault};
+use super::expiry::Expiry;
 use super::terms::{Lineage, is_owner};
 use super::{Authorities, CLOCK_SKEW, CertificateFault, Certified};
 use crate::verify;
@@ -25,6 +27,8 @@ struct Shared {
     own: RwLock<Arc<MemberCertificate>>,
     authorities: RwLock<Arc<Authorities>>,
     expelled: RwLock<Expelled>,
+    /// The last applied expulsion of each name and scope, which proves it to the members that it expels.
+    proofs: RwLock<BTreeMap<(MemberName, bool), Expulsion>>,
     expulsion_count: AtomicU64,
     has_restricted: AtomicBool,
     refuses_restricted: AtomicBool,
@@ -35,16 +39,14 @@ impl Certification {
     /// node for the mesh and for the node's current epoch.
     #[must_use]
     pub fn new(own: MemberCertificate, authorities: Authorities) -> Self {
-        let has_restricted = own.rights().is_restricted().into();
-        let (expelled, expulsion_count, refuses_restricted) = Default::default();
-        let (own, authorities) = (RwLock::new(Arc::new(own)), RwLock::new(Arc::new(authorities)));
         Self(Arc::new(Shared {
-            own,
-            authorities,
-            expelled,
-            expulsion_count,
-            has_restricted,
-            refuses_restricted,
+            has_restricted: own.rights().is_restricted().into(),
+            own: RwLock::new(Arc::new(own)),
+            authorities: RwLock::new(Arc::new(authorities)),
+            expelled: RwLock::default(),
+            proofs: RwLock::default(),
+            expulsion_count: AtomicU64::new(0),
+            refuses_restricted: AtomicBool::new(false),
         }))
     }
 
@@ -146,6 +148,11 @@ impl Certification {
 
     /// Applies a verified expulsion to all later checks. The caller must verify already admitted members again.
     pub fn expel(&self, expulsion: &Expulsion) {
+        let mut proofs = self.0.proofs.write().unwrap_or_else(PoisonError::into_inner);
+        let key = (expulsion.name.clone(), expulsion.is_unrestricted());
+        if proofs.get(&key).is_none_or(|known| known.through <= expulsion.through) {
+            proofs.insert(key, expulsion.clone());
+        }
         self.0.expelled.write().unwrap_or_else(PoisonError::into_inner).insert(expulsion);
         // An expelled member could otherwise publish history with an uncertified key.
         self.expect_restricted();
@@ -162,6 +169,37 @@ impl Certification {
     #[must_use]
     pub fn is_expelled(&self, shown: &MemberCertificate) -> bool {
         Lineage::of(shown).is_ok_and(|lineage| self.expelled().applies_to(&lineage))
+    }
+
+    /// Returns an applied expulsion that covers a certificate: that of its own name, or else that of an inviter.
+    #[must_use]
+    pub fn expulsion_of(&self, shown: &MemberCertificate) -> Option<Expulsion> {
+        let lineage = Lineage::of(shown).ok()?;
+        let proofs = self.0.proofs.read().unwrap_or_else(PoisonError::into_inner);
+        let keys =
+            lineage.iter().flat_map(|ancestor| [true, false].map(|scope| (ancestor.name.clone(), scope)));
+        keys.filter_map(|key| proofs.get(&key))
+            .find(|proof| Expelled::by(proof).applies_to(&lineage))
+            .cloned()
+    }
+
+    /// Returns whether an expulsion from an unauthenticated peer is valid, and covers this node's certificate.
+    #[must_use]
+    pub fn proves_own_expulsion(&self, mesh: &MeshId, expulsion: &Expulsion, now: Duration) -> bool {
+        Lineage::of(&self.own()).is_ok_and(|lineage| Expelled::by(expulsion).applies_to(&lineage))
+            && self.check_expulsion(mesh, expulsion, now).is_ok()
+    }
+
+    /// Returns whether this node is expelled only because one of its inviters is, so that it can be reinstated.
+    #[must_use]
+    pub fn is_expelled_by_inviter(&self) -> bool {
+        Lineage::of(&self.own()).is_ok_and(|lineage| self.expelled().applies_only_to_inviters(&lineage))
+    }
+
+    /// Returns when this node's certificate expires, or `None` if it is unreadable.
+    #[must_use]
+    pub fn own_expiry(&self) -> Option<Expiry> {
+        Expiry::of(self.own().own()).ok()
     }
 
     /// Returns whether a verified record is that of the mesh's owner, to which no expulsion applies.

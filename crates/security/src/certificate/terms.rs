@@ -183,7 +183,7 @@ impl Lineage {
         self.0.is_empty()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Sponsor> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Sponsor> {
         self.0.iter()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use peerchannel_wire::KeyId;
+use peerchannel_wire::{KeyEntry, KeyId, SignedKeyEntry};
 
 /// The budget in bytes for the generations and parcels of members with all rights, and that for the others'. With
 /// 1,000 readers, a generation takes about 150 KB.
@@ -80,6 +80,14 @@ impl KeyEntries {
 
     pub(super) fn contains(&self, id: &KeyId) -> bool {
         self.entries.contains_key(id)
+    }
+
+    /// Returns the first certificate in a member's entry.
+    pub(super) fn certificate(&self, id: &KeyId) -> Option<Bytes> {
+        match SignedKeyEntry::decode(&self.entries.get(id)?.encoded).ok()?.entry {
+            KeyEntry::Member(chain) => chain.into_iter().next(),
+            _ => None,
+        }
     }
 
     pub(super) fn charges(&self) -> impl Iterator<Item = (&KeyId, &Charge)> {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::limits::RECIPIENTS_MAX;
 use peerchannel_wire::{
-    ChannelName, DecodeError, Envelope, KeyEntry, KeyGeneration, KeyId, KeyParcel, MemberCertificate, MeshId,
-    Right, SealedChannels, SignedKeyEntry,
+    ChannelName, DecodeError, Envelope, Exclusion, KeyEntry, KeyGeneration, KeyId, KeyParcel,
+    MemberCertificate, MemberName, MeshId, Right, Rights, SealedChannels, SignedKeyEntry,
 };
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -18,14 +18,15 @@ use super::crypto::{PrivateKey, Secret, derive};
 use super::entries::{BUDGET, Charge, KeyEntries};
 use super::generation::{Generation, Source};
 use super::message::{Sealer, recover};
-use super::readers::Readers;
-use super::roster::{MEMBERS_MAX, Member, Roster, displaced};
+use super::readers::{Readers, addresses};
+use super::roster::{MEMBERS_MAX, Member, ReinstateFault, Roster, RosterEntry, displaced, reinstatable};
 use crate::certificate::{DATED_AHEAD_MAX, Expelled, Lineage};
 use crate::{CLOCK_SKEW, CertificateFault, Certification, Identity, MemberCredential, verify};
 
 /// The certificates, generations and grants that one member knows. It does no I/O, and `now` is the time since 1970.
 ///
-/// Every member keeps and forwards every entry, since none has a secret in plain text.
+/// Every member keeps and forwards every entry, since none has a secret in plain text. The certificates are the mesh's
+/// *roster*, and the only entries unless it has sealed channels.
 pub struct Keyring {
     mesh: MeshId,
     sealed: SealedChannels,
@@ -74,6 +75,8 @@ pub struct Candidates {
     pub is_conclusive: bool,
     /// Whether the keyring has the envelope's generation.
     pub is_known: bool,
+    /// Whether the envelope is only for wider patterns than this member's, so that no grant will ever open it.
+    pub is_for_wider_readers: bool,
 }
 
 /// Whether an entry has yet to be verified.
@@ -150,6 +153,69 @@ impl Keyring {
         self.add_own(KeyEntry::Member(credential.chain().to_vec()), now);
     }
 
+    /// Lists the members in the order of their names.
+    pub fn roster(&mut self, now: Duration) -> Vec<RosterEntry> {
+        self.describe(now, |_| true)
+    }
+
+    /// Lists the members to which an expulsion of `name` by this member would apply, including expelled ones.
+    pub fn affected_by(&mut self, name: &MemberName, now: Duration) -> Vec<RosterEntry> {
+        let expulsion = self.expulsion_of(name);
+        self.describe(now, |member| expulsion.applies_to(&member.lineage))
+    }
+
+    /// Returns whether an expulsion of `name` by this member would apply to this member.
+    #[must_use]
+    pub fn would_expel_itself(&self, name: &MemberName) -> bool {
+        self.roster.get(&self.me).is_some_and(|own| self.expulsion_of(name).applies_to(&own.lineage))
+    }
+
+    fn expulsion_of(&self, name: &MemberName) -> Expelled {
+        let mut expulsion = Expelled::default();
+        expulsion.extend([Exclusion::new(name.normalized(), u64::MAX, !self.is_restricted(&self.me))]);
+        expulsion
+    }
+
+    fn describe(&mut self, now: Duration, select: impl Fn(&Member) -> bool) -> Vec<RosterEntry> {
+        let expelled = self.expelled(now);
+        let selected = self.roster.values().filter(|member| select(member));
+        let mut entries: Vec<_> = selected.map(|member| member.describe(&expelled, now)).collect();
+        entries.sort_by(|a, b| (&a.name, a.expires).cmp(&(&b.name, b.expires)));
+        entries
+    }
+
+    /// Adds certificates for members whose inviter was expelled, which keep their keys and rights. `credential` is
+    /// this member's.
+    ///
+    /// # Errors
+    /// The first name that cannot be reinstated, with the cause. Nothing is changed.
+    pub fn reinstate(
+        &mut self,
+        credential: &MemberCredential,
+        names: &[MemberName],
+        now: Duration,
+    ) -> Result<(), (MemberName, ReinstateFault)> {
+        let expelled = self.expelled(now);
+        let issue = |name: &MemberName| {
+            let member = reinstatable(&self.roster, &name.normalized(), &expelled, now)?;
+            let certificate = self.entries.certificate(&member.entry).ok_or(ReinstateFault::Unknown)?;
+            Ok(credential.reinstate(&certificate, now)?)
+        };
+        let chains = names.iter().map(|name| issue(name).map_err(|fault| (name.clone(), fault)));
+        for chain in chains.collect::<Result<Vec<_>, _>>()? {
+            self.add_own(KeyEntry::Member(chain), now);
+        }
+        Ok(())
+    }
+
+    /// Returns the entry that [reinstates](MemberCredential::reinstated) the holder of an expelled certificate.
+    pub fn reinstatement(&mut self, shown: &MemberCertificate, now: Duration) -> Option<Bytes> {
+        let expelled = self.expelled(now);
+        let id = Member::read([0; 16], std::slice::from_ref(shown.own())).ok()?.id;
+        let member = self.roster.get(&id).filter(|member| member.is_active(&expelled, now))?;
+        self.entries.select([member.entry]).pop()
+    }
+
     /// Records that entries are on disk.
     pub fn note_saved(&mut self, ids: &BTreeSet<KeyId>) {
         self.entries.note_saved(ids);
@@ -157,7 +223,7 @@ impl Keyring {
 
     /// Returns whether this member has all rights, and there is no generation that everybody may seal in.
     pub fn lacks_shared_generation(&mut self, now: Duration) -> bool {
-        !self.is_restricted(&self.me) && self.usable(now).is_empty()
+        !self.sealed.is_empty() && !self.is_restricted(&self.me) && self.usable(now).is_empty()
     }
 
     /// Creates this member's generation for the expulsions that it knows, unless it has one. Its readers have yet to
@@ -247,7 +313,10 @@ impl Keyring {
 
     /// Returns this member's candidates for the key in an envelope.
     pub fn candidates(&mut self, channel: &ChannelName, envelope: &Envelope, now: Duration) -> Candidates {
-        self.recover(channel, envelope, None, now)
+        let mut candidates = self.recover(channel, envelope, None, now);
+        candidates.is_for_wider_readers =
+            self.roster.get(&self.me).is_some_and(|own| !addresses(envelope, &own.rights));
+        candidates
     }
 
     /// Returns the candidates for the key in an envelope that a member, whose certificate was verified, may have.
@@ -260,6 +329,12 @@ impl Keyring {
         let lineage = Lineage::of(to).ok().filter(|lineage| !self.expelled(now).applies_to(lineage));
         let lineage = lineage.filter(|_| to.rights().may_read(channel));
         lineage.map(|lineage| self.recover(channel, envelope, Some(&lineage), now).keys).unwrap_or_default()
+    }
+
+    /// Returns whether the grants of a member with these rights open an envelope.
+    #[must_use]
+    pub fn addresses(envelope: &Envelope, rights: &Rights) -> bool {
+        addresses(envelope, rights)
     }
 
     /// Returns whether another member may yet grant this one the secret of an envelope's generation. The owner is
@@ -423,6 +498,7 @@ impl Keyring {
                 self.add_member(member, signed.encoded, now);
                 return Ok(());
             }
+            _ if self.sealed.is_empty() => return Err(KeyringFault::Forbidden),
             KeyEntry::Generation(KeyGeneration { signer, exclusions, .. }) => {
                 let account = check_signer(signer)?;
                 Charge { account, signer: *signer, generation: signed.id, age: exclusions.len() }

@@ -28,3 +28,4 @@ pub use self::entries::KeyEntries;
 pub use self::folder::KeyFolder;
 pub use self::keyring::{Candidates, Keyring, KeyringFault};
 pub use self::message::{MessageKey, Sealer};
+pub use self::roster::{ReinstateFault, RosterEntry, Standing};

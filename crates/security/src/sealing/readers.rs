@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use peerchannel_wire::limits::RECIPIENTS_MAX;
 use peerchannel_wire::{
-    Audience, ChannelName, ChannelPattern, Channels, KeyId, KeyParcel, Right, Rights, SealedChannels,
+    Audience, ChannelName, ChannelPattern, Channels, Envelope, KeyId, KeyParcel, Right, Rights,
+    SealedChannels,
 };
 
 use super::generation::{Generation, Source};
@@ -136,6 +137,12 @@ impl Readers<'_> {
         let sealed = patterns(&member.rights, Access::Read).filter(|it| self.sealed.may_overlap(it));
         sealed.filter(is_used).map(Audience::of_pattern).collect()
     }
+}
+
+/// Returns whether a member with these rights can derive the secret of one of an envelope's recipients.
+pub(super) fn addresses(envelope: &Envelope, rights: &Rights) -> bool {
+    let derives = |own: Audience| envelope.recipients.iter().any(|it| it.audience.steps_from(&own).is_some());
+    !rights.is_restricted() || patterns(rights, Access::Read).map(Audience::of_pattern).any(derives)
 }
 
 #[derive(Clone, Copy)]
