@@ -103,7 +103,7 @@ pub use traversal::{PeerPath, ReachError, Traversal};
 pub use upgrade::UpgradeRequest;
 pub use websocket::WebSocketListener;
 pub use websocket_config::{
-    HttpConnection, HttpHandler, WebSocketConfig, WebSocketMetrics, WebSocketProtocols,
+    HttpConnection, HttpHandler, OriginFilter, WebSocketConfig, WebSocketMetrics, WebSocketProtocols,
 };
 pub use websocket_link::WebSocketLink;
 

@@ -4,6 +4,7 @@
 //! request target that is not a valid URI and on an overlong `Sec-WebSocket-Accept`.
 
 use std::io;
+use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use data_encoding::BASE64;
@@ -55,6 +56,13 @@ impl UpgradeRequest {
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&[u8]> {
         self.lines(name).pop()
+    }
+
+    /// Returns the origin of the web page that has sent the request, unless that page is from this machine.
+    #[must_use]
+    pub fn remote_origin(&self) -> Option<String> {
+        let origin = String::from_utf8_lossy(self.field("origin")?);
+        (!is_local(&origin)).then(|| origin.into_owned())
     }
 
     /// Returns the items of the comma-separated list in all lines of a header field.
@@ -120,6 +128,15 @@ impl UpgradeRequest {
             .map(|header| header.value)
             .collect()
     }
+}
+
+fn is_local(origin: &str) -> bool {
+    let Some((_, authority)) = origin.split_once("://") else { return false };
+    let host = match authority.strip_prefix('[') {
+        Some(bracketed) => bracketed.split(']').next(),
+        None => authority.split(':').next(),
+    };
+    host.is_some_and(|host| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
 }
 
 fn check_response(head: &[u8], key: &str) -> io::Result<()> {
@@ -241,6 +258,16 @@ mod tests {
         let mut socket = join(request.as_bytes(), Vec::new());
         assert_eq!(accept(&mut socket).await.unwrap().unwrap(), b"b");
         assert_eq!(*socket.reader(), b"frame");
+    }
+
+    #[test]
+    fn only_loopback_origins_are_local() {
+        assert!(["http://localhost:3000", "https://127.0.0.1", "http://[::1]:80"].into_iter().all(is_local));
+        assert!(
+            !["null", "localhost", "https://localhost.example.org", "http://192.0.2.1"]
+                .into_iter()
+                .any(is_local)
+        );
     }
 
     #[tokio::test]

@@ -19,6 +19,8 @@ pub struct WebSocketProtocols {
     pub plain: bool,
     /// Serves requests that are not upgrades. Default: none, and they are answered with status 400.
     pub http: Option<HttpHandler>,
+    /// Decides on the WebSockets of pages that are not from this machine. Default: none, and all are accepted.
+    pub origins: Option<OriginFilter>,
 }
 
 /// A client's connection, after any TLS handshake and before its first HTTP request.
@@ -45,6 +47,25 @@ impl HttpHandler {
 impl fmt::Debug for HttpHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("HttpHandler")
+    }
+}
+
+type Accepts = dyn Fn(&str, &str) -> bool + Send + Sync;
+
+/// A function that decides whether a web page may open a WebSocket.
+#[derive(Clone)]
+pub struct OriginFilter(pub(crate) Arc<Accepts>);
+
+impl OriginFilter {
+    /// Wraps a function that is called with the `Origin` and `Host` fields of each request.
+    pub fn new(accepts: impl Fn(&str, &str) -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(accepts))
+    }
+}
+
+impl fmt::Debug for OriginFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("OriginFilter")
     }
 }
 

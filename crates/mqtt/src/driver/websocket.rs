@@ -1,13 +1,11 @@
 //! MQTT over WebSocket: a byte stream in binary messages (MQTT 5 chapter 6).
 
 use std::io;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
 use futures_util::{SinkExt as _, StreamExt as _};
-use http::Uri;
 use peerchannel::options::UpgradeRequest;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
@@ -48,10 +46,8 @@ pub(super) async fn accept(
         }
     };
     if origins == Origins::Local
-        && let Some(origin) = request.field("origin")
-        && !is_local(origin)
+        && let Some(origin) = request.remote_origin()
     {
-        let origin = String::from_utf8_lossy(origin);
         let why = format!("a page from {origin:?} needs a password file, or anonymous clients to be allowed");
         return Err(UpgradeRequest::refuse(&mut stream, &why).await.to_string());
     }
@@ -63,14 +59,6 @@ pub(super) async fn accept(
     let inner =
         ServerBuilder::new().limits(Limits::default().max_payload_len(Some(2 * packet_max))).serve(stream);
     Ok(WebSocket { inner, unread: Bytes::new(), owes_pong: false })
-}
-
-fn is_local(origin: &[u8]) -> bool {
-    let uri = Uri::try_from(origin).ok().filter(|uri| uri.scheme().is_some());
-    uri.as_ref().and_then(Uri::host).is_some_and(|host| {
-        host == "localhost"
-            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-    })
 }
 
 impl AsyncRead for WebSocket {
@@ -157,16 +145,5 @@ mod tests {
             near.read_to_string(&mut response).await.unwrap();
             assert!(response.contains(expected), "{response} for {request:.100}");
         }
-    }
-
-    #[test]
-    fn only_loopback_origins_are_local() {
-        let is_local = |origin: &str| is_local(origin.as_bytes());
-        assert!(["http://localhost:3000", "https://127.0.0.1", "http://[::1]:80"].into_iter().all(is_local));
-        assert!(
-            !["null", "localhost", "https://localhost.example.org", "http://192.0.2.1"]
-                .into_iter()
-                .any(is_local)
-        );
     }
 }

@@ -224,6 +224,13 @@ impl Client<'_> {
             let why = "the request lacks `upgrade: websocket` or `connection: upgrade`";
             return Err(timeout_at(deadline, UpgradeRequest::refuse(&mut socket, why)).await?);
         }
+        if let Some(filter) = &protocols.origins
+            && let Some(origin) = request.remote_origin()
+            && !(filter.0)(&origin, &String::from_utf8_lossy(request.field("host").unwrap_or_default()))
+        {
+            let why = "the page's origin is not allowed";
+            return Err(timeout_at(deadline, UpgradeRequest::refuse(&mut socket, why)).await?);
+        }
         timeout_at(deadline, request.accept(&mut socket, None)).await??;
         let client = clients.locate(self.peer, request.field("x-forwarded-for"));
         let Some(_share) = self.share.or_else(|| clients.admit(client.ip())) else { return Ok(()) };
