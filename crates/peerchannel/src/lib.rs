@@ -203,13 +203,13 @@ pub mod security {
     pub use peerchannel_security::AtomicFile;
     pub use peerchannel_security::{
         Applicant, CertificateFault, Identity, Invitee, MemberCredential, RESTRICTED_USAGE_OID, RIGHTS_OID,
-        Text, TextEncoding, X509File, exposed_mode, rights_extension,
+        RosterEntry, Standing, Text, TextEncoding, X509File, exposed_mode, rights_extension,
     };
     pub use peerchannel_wire::{Right, Rights, Ticket};
 
     pub use crate::api::{MemberInvitation, create_mesh, create_sealed_mesh};
     pub use crate::credentials::CertificateFiles;
-    pub use crate::types::{Ban, CertificateRefusal, Refusal, TicketRefusal};
+    pub use crate::types::{Ban, CertificateRefusal, MemberRole, Refusal, TicketRefusal};
 }
 
 /// Protocol and transport settings, for [`Config`] and [`NodeOptions`], and parsers for settings in text form.
@@ -240,8 +240,8 @@ pub mod diagnostics {
 
     pub use crate::api::Inspector;
     pub use crate::types::{
-        MeshStats, NeighborInfo, NetworkReport, PathReport, RelayInfo, ResolverInfo, SealingStats, Status,
-        neighbor_loss_text,
+        MeshStats, NeighborInfo, NetworkReport, PathReport, RelayInfo, ResolverInfo, RosterStats,
+        SealingStats, Status, neighbor_loss_text,
     };
 }
 
@@ -258,7 +258,7 @@ pub mod error {
     pub use peerchannel_nat::TrustedProxyError;
     pub use peerchannel_security::{
         CertificateError, CredentialError, ExpulsionFault, GrantError, IdentityError, IssueError,
-        PasswordError, StretchError, TextError,
+        PasswordError, ReinstateFault, StretchError, TextError,
     };
     pub use peerchannel_store::StoreError;
     pub use peerchannel_transport::BindError;
@@ -271,8 +271,9 @@ pub mod error {
     pub use crate::types::{
         BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DiagnosticsError,
         DirectError, EnrollError, ExpelError, HistoryError, InviteError, InviteMemberError, JoinError,
-        LeaveError, Left, MemberFileError, MetadataError, ParseQuantityError, PublishError, ReloadError,
-        ReplyError, RequestError, RevokeError, StartError, StoredError, StreamError,
+        LeaveError, Left, MemberFileError, MetadataError, ParseQuantityError, ParseRoleError, PublishError,
+        ReinstateError, ReloadError, ReplyError, RequestError, RevokeError, StartError, StoredError,
+        StreamError,
     };
 }
 

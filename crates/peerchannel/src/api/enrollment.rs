@@ -23,7 +23,7 @@ use crate::credentials::Invitation;
 use crate::driver::{self, CheckedChoice, Command, Plan};
 use crate::net::LocalNode;
 use crate::platform::unix_time;
-use crate::types::{Config, EnrollError, InviteMemberError, JoinError, Left, RequestError};
+use crate::types::{Config, EnrollError, InviteMemberError, JoinError, Left, RequestError, log_target};
 
 const CHANNEL: &str = "enrollment";
 
@@ -40,7 +40,7 @@ impl Mesh {
     /// Creates a single-use ticket for which this node certifies a newcomer's key, with a name and rights.
     ///
     /// The ticket is valid for the invitee's lifetime, but at most 30 days, and only while the result exists. The
-    /// newcomer must be able to dial this node. Cancel safe.
+    /// newcomer must be able to dial this node. A name that is in use causes a warning in the log. Cancel safe.
     ///
     /// # Errors
     /// [`InviteMemberError`], for example if this member lacks the right to invite, or one of the invitee's rights.
@@ -85,6 +85,7 @@ impl MemberInvitation {
     async fn listen(mesh: &Mesh, invitee: Invitee) -> Result<Self, InviteMemberError> {
         let credential = mesh.credential().ok_or(InviteMemberError::NoCredential)?;
         credential.check_invitee(&invitee, unix_time())?;
+        let was_name_in_use = warn_of_name_in_use(mesh, &invitee.name);
         let secret = rand::random();
         let lifetime = invitee.lifetime.min(TICKET_LIFETIME_MAX);
         let invitation = Invitation::Enroll { lifetime, secret };
@@ -93,7 +94,7 @@ impl MemberInvitation {
         let meeting = driver::start(node, plan(&secret, CheckedChoice::Uri(ResolverUri::None))).await;
         let meeting = Mesh::new(meeting.map_err(|error| InviteMemberError::Listen(error.to_string()))?);
         let mut requests = meeting.channel(CHANNEL).requests();
-        let mut inviter = Inviter { mesh: mesh.clone(), invitee, secret, issued: None };
+        let mut inviter = Inviter { mesh: mesh.clone(), invitee, was_name_in_use, secret, issued: None };
         let (sender, outcome) = oneshot::channel();
         let mut task = JoinSet::new();
         task.spawn(async move {
@@ -148,6 +149,7 @@ impl fmt::Debug for MemberInvitation {
 struct Inviter {
     mesh: Mesh,
     invitee: Invitee,
+    was_name_in_use: bool,
     secret: [u8; 32],
     /// The key that has used the ticket, and its certificates.
     issued: Option<([u8; 32], IssuedCertificates)>,
@@ -191,11 +193,31 @@ impl Inviter {
         let expelled_through = self.mesh.driver().host().trust().expelled_through(&self.invitee.name);
         let mut issued = credential.enroll(&self.invitee, key, expelled_through, unix_time())?;
         issued.contacts = self.mesh.invite(None).await?;
-        if let Some(sealing) = self.mesh.driver().parts().sealing() {
-            issued.keyring.extend(sealing.welcome(&issued.chain).await);
+        if let Some(roster) = self.mesh.driver().parts().roster() {
+            roster.await_exchange().await;
+            if !self.was_name_in_use {
+                warn_of_name_in_use(&self.mesh, &self.invitee.name);
+            }
+            issued.keyring.extend(roster.welcome(&issued.chain).await);
         }
         Ok(issued)
     }
+}
+
+/// Logs a warning if a member that may connect has this name, and returns whether one has.
+fn warn_of_name_in_use(mesh: &Mesh, name: &MemberName) -> bool {
+    let Some(roster) = mesh.driver().parts().roster() else { return false };
+    let Some(other) = roster.named(name).into_iter().find(|entry| entry.standing.is_active()) else {
+        return false;
+    };
+    tracing::warn!(
+        target: log_target::CERTIFICATES,
+        "the name {:?} is in use by a member with the rights {:?}: both will be valid, and expelling the name removes \
+         both; to replace that member, expel it before you invite",
+        name.as_str(),
+        other.rights.to_string()
+    );
+    true
 }
 
 /// Creates a key, and has the inviter of a verified ticket certify it. Also returns the entries of the keyring that
@@ -253,6 +275,7 @@ fn plan(secret: &[u8; 32], resolver: CheckedChoice) -> Plan {
         role: Role::Transient,
         store: None,
         dials_only: false,
+        has_secret_name: true,
         private: false,
     }
 }

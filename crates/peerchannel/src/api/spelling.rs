@@ -80,6 +80,7 @@ fn lookup_of(plan: &Plan) -> Plan {
         store: None,
         // Accept no links, so that two concurrent lookups do not mistake each other for members.
         dials_only: true,
+        has_secret_name: false,
         private: false,
     }
 }

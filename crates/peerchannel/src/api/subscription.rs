@@ -242,9 +242,19 @@ impl Subscribed<Incoming> {
     /// ```
     pub fn lossless(mut self) -> Self {
         if let Some((unsealer, _)) = &mut self.unsealer {
-            unsealer.wait_for_keys();
+            unsealer.wait_for_grants();
         }
         self.driver.registry().make_lossless(&self.receiver);
+        self
+    }
+
+    /// Waits for a wider reader to come online, instead of reporting a gap, if only such a member can open a sealed
+    /// message. This is for consumer groups, which could not return to a skipped job.
+    #[doc(hidden)]
+    pub fn wait_for_keys(mut self) -> Self {
+        if let Some((unsealer, _)) = &mut self.unsealer {
+            unsealer.wait_for_keys();
+        }
         self
     }
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peerchannel_mesh::{Input, JobId};
+use bytes::Bytes;
+use peerchannel_mesh::{Input, JobId, Node};
 use peerchannel_runtime::time::Instant;
 use peerchannel_security::{CLOCK_SKEW, CertificateError, CertificateFault};
 use peerchannel_transport::Ticks;
@@ -17,6 +18,9 @@ use tokio::task::JoinSet;
 use super::certificate_files::Reloader;
 use super::env::Env;
 use super::expulsions::{ExpulsionStore, Expulsions};
+use super::own::OwnStanding;
+use crate::host::MeshInfo;
+use crate::net::ExpulsionProof;
 use crate::platform::{unix_time, wall_ms};
 use crate::types::{CertificateRefusal, ExpelError, MeshEvent};
 
@@ -31,10 +35,6 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Delay before rechecking a certificate that is still accepted at its expiry time. Certificate times have a
 /// resolution of one second.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
-
-/// How long an expelled node waits for its neighbors to close their links. If it left first, they would report a
-/// departure instead of the expulsion.
-const DEPARTURE_DELAY: Duration = Duration::from_secs(1);
 
 /// Number of extra entries allowed in the table of certificate expiry times before it is rebuilt. The slack
 /// absorbs member churn, so that rebuilds are rare (a guess).
@@ -87,8 +87,9 @@ pub(crate) struct Certificates {
     /// The certificate in this node's member record.
     own: Arc<MemberCertificate>,
     expulsions: Expulsions,
-    /// When this node leaves at the latest, once it has verified its own expulsion.
-    departure: Option<Instant>,
+    standing: OwnStanding,
+    /// The entry of the keyring that came with the last proof of this node's expulsion.
+    offered: watch::Sender<Option<Bytes>>,
     expiries: Expiries,
     /// Size above which `expiries` is rebuilt by revalidating all members.
     expiries_max: usize,
@@ -97,17 +98,24 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    pub(crate) fn new(reloader: Arc<Reloader>, store: Arc<ExpulsionStore>, ticks: Ticks) -> Self {
+    pub(crate) fn new(
+        info: &MeshInfo,
+        reloader: Arc<Reloader>,
+        store: Arc<ExpulsionStore>,
+        ticks: Ticks,
+    ) -> Self {
         let mut watcher = JoinSet::new();
         watcher.spawn(reloader.clone().watch(ticks));
         Self {
             changes: reloader.changes(),
             own: reloader.certification().own(),
             expulsions: Expulsions::new(reloader.certification().clone(), store),
+            standing: OwnStanding::new(reloader.certification().clone(), info.member().is_some()),
+            offered: watch::Sender::new(None),
             reloader,
             rechecks: VecDeque::new(),
             budget: 0,
-            departure: None,
+
             expiries: Expiries::default(),
             expiries_max: EXPIRIES_SPARE,
             _watcher: watcher,
@@ -130,6 +138,9 @@ impl Certificates {
         if !Arc::ptr_eq(&own, &self.own) {
             self.own = own.clone();
             env.core.with(|core, now| core.set_certificate(now, own));
+            if self.standing.update() {
+                env.core.with(Node::refresh);
+            }
         }
         self.queue_all(env);
     }
@@ -140,8 +151,7 @@ impl Certificates {
         self.budget = RECHECKS_PER_WAKE;
         let expelled = self.expulsions.verify_some(env);
         if !expelled.is_empty() {
-            let departure = self.expulsions.applies_to_self().then(|| Instant::now() + DEPARTURE_DELAY);
-            self.departure = self.departure.or(departure);
+            self.standing.update();
             return self.queue_expelled(env, &expelled);
         }
         if self.expiries.len() > self.expiries_max {
@@ -176,10 +186,28 @@ impl Certificates {
         }
     }
 
-    /// Returns `true` once, when this node must leave because of its own expulsion.
-    pub(crate) fn take_departure(&mut self, env: &Env<'_>) -> bool {
-        let is_alone = || env.core.with(|core, _| core.neighbors().next().is_none());
-        self.departure.take_if(|due| *due <= Instant::now() || is_alone()).is_some()
+    /// Warns of this node's own expiry. Returns the cause once, when it must leave because of that or an expulsion.
+    pub(crate) fn take_departure(&mut self, env: &Env<'_>) -> Option<CertificateRefusal> {
+        self.standing.poll(env)
+    }
+
+    /// Gives a warning of this node's own expiry that a short run would otherwise miss.
+    pub(crate) fn warn_before_leaving(&mut self, env: &Env<'_>) {
+        self.standing.update();
+        self.standing.warn(env);
+    }
+
+    /// Takes the verified proof with which another member has refused this one.
+    pub(crate) fn receive_proof(&mut self, proof: ExpulsionProof) {
+        self.expulsions.receive(proof.expulsion);
+        if proof.reinstatement.is_some() {
+            self.offered.send_replace(proof.reinstatement);
+        }
+    }
+
+    /// Returns a receiver of the reinstatements that come with refusals.
+    pub(crate) fn offers(&self) -> watch::Receiver<Option<Bytes>> {
+        self.offered.subscribe()
     }
 
     pub(crate) fn receive_expulsion(&mut self, expulsion: Expulsion) {
@@ -242,7 +270,7 @@ impl Certificates {
         if self.rechecks.is_empty() && !self.expulsions.has_pending() {
             let expiry = self.expiries.first().unwrap_or(Duration::MAX);
             let check = now + expiry.saturating_sub(unix_time()).min(CHECK_INTERVAL_MAX);
-            self.departure.map_or(check, |departure| departure.min(check))
+            self.standing.due().map_or(check, |due| due.min(check))
         } else {
             now
         }
@@ -273,6 +301,9 @@ impl Certificates {
             .former_records()
             .insert(PublisherRecord { record: record.clone(), seen_ms: wall_ms() });
         self.expiries.set(node, certified.expires.saturating_add(CLOCK_SKEW).max(now + RECHECK_DELAY));
+        if let (Some(roster), Some(certificate)) = (env.roster, &record.facts().certificate) {
+            roster.note_seen(certificate);
+        }
         if !env.host.trust().admits(node, certified.name) {
             return Err(CertificateFault::Declined);
         }

@@ -4,7 +4,7 @@ use peerchannel_security::Identity;
 
 use crate::host::{Host, SharedCore};
 use crate::net::Listeners;
-use crate::sealing::Sealing;
+use crate::sealing::Roster;
 
 /// What the driver lends to each call. The driver executes the core's outputs afterwards.
 pub(crate) struct Env<'a> {
@@ -12,7 +12,7 @@ pub(crate) struct Env<'a> {
     pub(super) host: &'a Host,
     pub(super) listeners: &'a Listeners,
     pub(super) identity: &'a Identity,
-    pub(super) sealing: Option<&'a Sealing>,
+    pub(super) roster: Option<&'a Roster>,
 }
 
 impl<'a> Env<'a> {
@@ -21,8 +21,8 @@ impl<'a> Env<'a> {
         host: &'a Host,
         listeners: &'a Listeners,
         identity: &'a Identity,
-        sealing: Option<&'a Sealing>,
+        roster: Option<&'a Roster>,
     ) -> Self {
-        Self { core, host, listeners, identity, sealing }
+        Self { core, host, listeners, identity, roster }
     }
 }

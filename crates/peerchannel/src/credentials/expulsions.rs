@@ -76,7 +76,7 @@ impl Expulsions {
     }
 
     /// Returns whether an accepted expulsion applies to this node's own certificate.
-    pub(crate) fn applies_to_self(&self) -> bool {
+    fn applies_to_self(&self) -> bool {
         self.certification.is_expelled(&self.certification.own())
     }
 
@@ -189,6 +189,7 @@ impl Expulsions {
         self.certification.check_expulsion(&env.host.info().mesh(), expulsion, unix_time())?;
         let is_new = env.core.with(|core, now| core.add_expulsion(now, expulsion))?;
         if is_new {
+            self.certification.expel(expulsion);
             self.store.add(expulsion.clone());
         }
         Ok(is_new)
@@ -196,14 +197,14 @@ impl Expulsions {
 
     /// Adds and enforces an expulsion. Returns `false` if it is known, or only repeats a known one.
     fn apply(&mut self, env: &Env<'_>, expulsion: &Expulsion) -> Result<bool, ExpelError> {
+        let was_applied = self.certification.has_applied(expulsion);
         let is_added = self.add(env, expulsion)?;
         self.has_new |= is_added;
-        let is_new = is_added && !self.certification.has_applied(expulsion);
+        let is_new = is_added && !was_applied;
         if is_new {
             tracing::info!(event = "expulsion", name = expulsion.name.as_str(), "a name is expelled");
-            self.certification.expel(expulsion);
-            if let Some(sealing) = env.sealing {
-                sealing.keys().note_revision();
+            if let Some(roster) = env.roster {
+                roster.keys().note_expulsion();
             }
             env.core.with(|core, _| core.require_publisher_records());
             // The request sessions of members that are not in the table must pass admission again.

@@ -9,6 +9,8 @@ mod certificates;
 mod env;
 mod expulsions;
 pub(crate) mod invite;
+mod own;
+mod reinstatement;
 mod renewal;
 
 pub use self::certificate_files::CertificateFiles;
@@ -18,4 +20,5 @@ pub(crate) use self::certificates::Certificates;
 pub(crate) use self::env::Env;
 pub(crate) use self::expulsions::ExpulsionStore;
 pub(crate) use self::invite::Invitation;
+pub(crate) use self::reinstatement::accept_reinstatement;
 pub(crate) use self::renewal::{renew, serve_renewals};

@@ -38,38 +38,47 @@ pub(crate) async fn renew(host: Arc<Host>, source: MemberSource, reloader: Arc<R
     let mut peers = host.watches().peers();
     let mut due = source.credential().expires().saturating_sub(lifetime / 2);
     let mut is_saved = true;
-    let mut has_warned = false;
-    source.set_overdue(unix_time() >= due);
+    source.set_overdue(unix_time() >= due || source.credential().awaits_renewal());
     while host.settled().await.is_ok() {
         let credential = source.credential();
         let now = unix_time();
         let is_urgent = credential.expires().saturating_sub(now) < lifetime / 4;
-        if now >= due {
+        if now >= due || credential.awaits_renewal() {
             peers.mark_unchanged();
             if let Some(renewed) = ask_inviters(&host, &credential, is_urgent).await
-                && reloader.present_renewed(renewed.holder()).is_ok()
+                && adopt(&host, &source, &reloader, renewed)
             {
                 // An inviter's own expiry can make the certificate shorter than its lifetime.
-                due = renewed.expires() - renewed.expires().saturating_sub(now) / 2;
-                let expires = UNIX_EPOCH + renewed.expires();
-                source.replace(renewed);
+                let expires = source.credential().expires();
+                due = expires - expires.saturating_sub(now) / 2;
                 is_saved = save(&host, &source, true).await;
-                has_warned = false;
-                host.registry().event(MeshEvent::CertificateRenewed { expires });
-            } else if is_urgent && !std::mem::replace(&mut has_warned, true) {
-                let left = credential.expires().saturating_sub(now);
-                tracing::warn!(target: log_target::CERTIFICATES, ?left, "no inviter renews this member's certificate: start one");
             }
         }
         source.set_overdue(false);
         is_saved = is_saved || save(&host, &source, false).await;
         sleep(RETRY_MIN).await;
-        // A new neighbor may be an inviter that is online only briefly.
+        // A new member may be an inviter that is online only briefly.
         let _ = timeout(interval - RETRY_MIN, peers.changed()).await;
     }
 }
 
-async fn save(host: &Host, source: &MemberSource, reports: bool) -> bool {
+/// Uses a new certificate from now on. Returns `false` if it is expelled.
+pub(super) fn adopt(
+    host: &Host,
+    source: &MemberSource,
+    reloader: &Reloader,
+    credential: MemberCredential,
+) -> bool {
+    if reloader.present_renewed(credential.holder()).is_err() {
+        return false;
+    }
+    let expires = UNIX_EPOCH + credential.expires();
+    source.replace(credential);
+    host.registry().event(MeshEvent::CertificateRenewed { expires });
+    true
+}
+
+pub(super) async fn save(host: &Host, source: &MemberSource, reports: bool) -> bool {
     let result = source.save().await;
     if let Err(error) = &result
         && reports

@@ -212,7 +212,7 @@ async fn knows_password(node: &Arc<NodeState>, mesh: &MeshEntry, mut connection:
             let Some((latest, _)) = node.pool().get(connection.peer()) else { return true };
             connection = latest;
         }
-        match prove(node, mesh.admission(), &connection).await {
+        match prove(node, mesh, &connection).await {
             Proof::Given => return true,
             Proof::Refused => return false,
             Proof::NotNow => sleep(PROOF_RETRY_DELAY).await,

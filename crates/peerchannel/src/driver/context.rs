@@ -29,8 +29,8 @@ pub(super) struct Context {
 
 impl Context {
     pub(super) fn env(&self) -> Env<'_> {
-        let sealing = self.parts.sealing().map(Arc::as_ref);
-        Env::new(&self.core, &self.host, &self.listeners, self.node.state().identity(), sealing)
+        let roster = self.parts.roster().map(Arc::as_ref);
+        Env::new(&self.core, &self.host, &self.listeners, self.node.state().identity(), roster)
     }
 
     /// Returns a member's name, or an empty name if it is not known yet.

@@ -120,12 +120,12 @@ impl Driver {
     }
 
     /// No member accepts anything from this node any more, so its application must not believe otherwise.
-    pub(super) fn leave_as_expelled(&mut self) {
+    pub(super) fn leave_as_rejected(&mut self, reason: CertificateRefusal) {
         let info = &self.cx.info;
         if info.checks_own_rights() && !self.shutdown.is_leaving() {
             let node = info.node();
             let name = info.name().clone();
-            let reason = CertificateRefusal::Revoked;
+
             self.cx.registry.event(MeshEvent::Expelled { node, name, reason });
             self.leave(Some(Duration::ZERO));
         }

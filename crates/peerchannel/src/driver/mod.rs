@@ -240,8 +240,8 @@ impl Driver {
         }
         if let Some(certificates) = self.credentials.certificates_mut() {
             certificates.start_rechecks(&self.cx.env());
-            if certificates.take_departure(&self.cx.env()) {
-                self.leave_as_expelled();
+            if let Some(reason) = certificates.take_departure(&self.cx.env()) {
+                self.leave_as_rejected(reason);
             }
             self.expel_rejected();
         }
@@ -277,6 +277,11 @@ impl Driver {
             Wake::Command(command) => self.handle_command(command),
             Wake::Arrival(Arrival::Opened(opened)) => self.handle_link_opened(*opened),
             Wake::Arrival(Arrival::Link { link, event }) => self.handle_link_event(link, event),
+            Wake::Arrival(Arrival::Expelled(proof)) => {
+                if let Some(certificates) = self.credentials.certificates_mut() {
+                    certificates.receive_proof(*proof);
+                }
+            }
             Wake::Task(joined) => {
                 let done = self.tasks.finish(joined);
                 self.handle_task_result(done);
@@ -442,12 +447,13 @@ impl Driver {
         if let Some(anchors) = &mut self.anchors {
             anchors.flush(&self.cx).await;
         }
-        if let Some(certificates) = self.credentials.certificates() {
+        if let Some(certificates) = self.credentials.certificates_mut() {
+            certificates.warn_before_leaving(&self.cx.env());
             // A failure was reported when the expulsion arrived.
             let _ = certificates.expulsion_store().flush().await;
         }
-        if let Some(sealing) = self.cx.parts.sealing() {
-            let _ = sealing.keys().save().await;
+        if let Some(roster) = self.cx.parts.roster() {
+            let _ = roster.save().await;
         }
         self.tasks.await_writes().await;
         self.recording.end(&self.view().stats());

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use peerchannel_mesh::{Event, Filter};
-use peerchannel_wire::{MemberRecord, RelayAddress, StreamId};
+use peerchannel_wire::{MemberRecord, NodeId, RelayAddress, Right, StreamId};
 use tokio::sync::watch;
 
 use super::context::Context;
@@ -44,6 +44,7 @@ impl Notifier {
                 return true;
             }
             Event::NeighborUp { .. } => self.peers.send_replace(()),
+            Event::MemberUp { node, .. } if is_inviter(cx, *node) => self.peers.send_replace(()),
             Event::Online => self.disruptions.send_modify(|count| count.connects += 1),
             Event::Incomplete { .. } => self.disruptions.send_modify(|count| count.others += 1),
             _ => {}
@@ -180,6 +181,12 @@ fn to_mesh_event(cx: &Context, event: Event) -> Option<MeshEvent> {
             return None;
         }
     })
+}
+
+/// Returns whether a member may be able to renew this node's certificate.
+fn is_inviter(cx: &Context, node: NodeId) -> bool {
+    let may_invite = |record: &MemberRecord| record.rights().holds(&Right::Invite);
+    cx.info.member().is_some() && cx.core.with(|core, _| core.record_of(node).is_some_and(may_invite))
 }
 
 #[cfg(test)]

@@ -8,11 +8,11 @@ use crate::archive::{LocalStore, Receipts, serve};
 use crate::host::{Host, Task};
 use crate::net::{Builtin, Listeners};
 use crate::outbox::{Outbox, PublishPath, Settler};
-use crate::sealing::{Keys, Sealing};
+use crate::sealing::{Keys, Roster, Sealing};
 use crate::types::StoreId;
 use crate::values::KeyedWrites;
 
-/// The store, outbox, storage receipts, keyed writes and sealing of one mesh.
+/// The store, outbox, storage receipts, keyed writes, roster and sealing of one mesh.
 ///
 /// Locks are taken in the order settlement, core, outbox, then receipts or writer, and none across an await.
 pub(crate) struct Parts {
@@ -23,6 +23,8 @@ pub(crate) struct Parts {
     path: PublishPath,
     receipts: Arc<Receipts>,
     writes: Arc<KeyedWrites>,
+    /// `None` unless the node has joined as an enrolled member.
+    roster: Option<Arc<Roster>>,
     /// `None` unless the mesh has sealed channels.
     sealing: Option<Arc<Sealing>>,
 }
@@ -36,13 +38,21 @@ impl Parts {
     ) -> Self {
         let receipts = Arc::new(Receipts::default());
         let path = PublishPath::new(host.clone(), outbox.clone());
+        let roster = keys.map(|keys| Arc::new(Roster::new(host.clone(), keys)));
+        let sealing = match &roster {
+            Some(roster) if !host.info().sealed().is_empty() => {
+                Some(Arc::new(Sealing::new(host.clone(), roster)))
+            }
+            _ => None,
+        };
         Self {
             store: store.map(Arc::new),
             outbox: outbox.map(|outbox| {
                 (outbox.clone(), Arc::new(Settler::new(host.clone(), outbox, receipts.clone())))
             }),
             writes: Arc::new(KeyedWrites::new(host.clone(), path.clone())),
-            sealing: keys.map(|keys| Arc::new(Sealing::new(host.clone(), keys))),
+            roster,
+            sealing,
             host,
             path,
             receipts,
@@ -58,8 +68,11 @@ impl Parts {
             Box::pin(self.receipts.clone().collect(host.clone(), own_archive)),
             Box::pin(self.writes.clone().run()),
         ];
+        if let Some(roster) = &self.roster {
+            tasks.extend(roster.tasks(listeners.accept_builtin(Builtin::Keys)));
+        }
         if let Some(sealing) = &self.sealing {
-            tasks.extend(sealing.tasks(listeners.accept_builtin(Builtin::Keys)));
+            tasks.extend(sealing.tasks());
         }
         if HAS_FILES && let (Some(store), Some((outbox, settler))) = (&self.store, &self.outbox) {
             tasks.push(Box::pin(outbox.clone().run(host.clone(), settler.clone())));
@@ -106,6 +119,10 @@ impl Parts {
 
     pub(crate) fn writes(&self) -> &KeyedWrites {
         &self.writes
+    }
+
+    pub(crate) const fn roster(&self) -> Option<&Arc<Roster>> {
+        self.roster.as_ref()
     }
 
     pub(crate) const fn sealing(&self) -> Option<&Arc<Sealing>> {

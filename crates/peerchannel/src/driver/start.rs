@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use peerchannel_mesh::{Filter, Me, Role};
 use peerchannel_security::{
-    Admission, AdmissionRule, CertificateFault, ExpulsionFault, Password, StretchError, StretchedPassword,
-    mesh_id,
+    Admission, AdmissionRule, CertificateFault, Certification, ExpulsionFault, Password, StretchError,
+    StretchedPassword, mesh_id,
 };
 use peerchannel_wire::{ArchiveScope, CredentialKind, GrantTerms, MemberName, MeshName, Right, Rights};
 use tracing::Instrument as _;
@@ -34,9 +34,11 @@ use super::replies::PendingReplies;
 use super::subscriptions::Subscriptions;
 use super::tasks::Tasks;
 use crate::archive::LocalStore;
-use crate::credentials::{CertificateSource, Certificates, Delegate, Loaded, renew, serve_renewals};
+use crate::credentials::{
+    CertificateSource, Certificates, Delegate, Loaded, accept_reinstatement, renew, serve_renewals,
+};
 use crate::dispatch::{QueueLimits, Registry};
-use crate::host::{Host, Journal, Mailbox, MeshInfo, SharedCore, Trust};
+use crate::host::{Host, Journal, Mailbox, MemberSource, MeshInfo, SharedCore, Trust};
 use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, diagnostics};
 use crate::outbox::Outbox;
 use crate::platform::{Clock, KeyCache, addresses, blocking, unix_time, wall_ms};
@@ -68,6 +70,8 @@ pub(crate) struct Plan {
     pub(crate) store: Option<StoreOptions>,
     /// Whether the node only dials: it registers with no resolver and admits no incoming peer.
     pub(crate) dials_only: bool,
+    /// Whether the mesh's name takes the place of a credential.
+    pub(crate) has_secret_name: bool,
     /// Whether the node was created for this mesh alone, and so closes when the mesh is left.
     pub(crate) private: bool,
 }
@@ -185,8 +189,8 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         for expulsion in &expulsions {
             certification.expel(expulsion);
         }
-        if plan.checks_own_rights && certification.is_expelled(&certification.own()) {
-            return Err(JoinError::Expelled { name: plan.name.to_string() });
+        if plan.checks_own_rights {
+            check_standing(certification, &plan.name, member.as_ref())?;
         }
         if member.is_some() {
             certification.expect_restricted();
@@ -195,9 +199,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         }
     }
     let mut keys = None;
-    if let Some((member, certification)) = member.as_ref().zip(certification.clone())
-        && !sealed.is_empty()
-    {
+    if let Some((member, certification)) = member.as_ref().zip(certification.clone()) {
         let folders = key_folders.into_iter().flatten().collect();
         keys = Some(Keys::open((mesh, &member.credential()), certification, folders, plan.keyring).await?);
     }
@@ -251,7 +253,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         core.confirm_links_after_every_pause();
     }
     let certificates =
-        reloader.clone().map(|reloader| Certificates::new(reloader, expulsion_store.clone(), ticks));
+        reloader.clone().map(|reloader| Certificates::new(&info, reloader, expulsion_store.clone(), ticks));
     if let Some(certification) = &certification {
         core.set_certificate(now, certification.own());
         core.set_rights(rights.clone());
@@ -290,7 +292,14 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     let (inbox, commands, arrivals) = Inbox::new();
     let (relays, suggested) =
         Relays::new(rendezvous.mesh, !rendezvous.services.is_empty(), rendezvous.websockets.clone());
-    let entry = Arc::new(MeshEntry::new(admission, arrivals, registry.clone(), listeners.clone(), relays));
+    let mut entry = MeshEntry::new(admission, arrivals, registry.clone(), listeners.clone(), relays);
+    if kind == CredentialKind::Open && !plan.has_secret_name {
+        entry = entry.public();
+    }
+    if let Some(keys) = keys.clone() {
+        entry = entry.with_reinstatements(move |shown| keys.reinstatement(shown));
+    }
+    let entry = Arc::new(entry);
     let report = plan.config.diagnostics.then(|| commands.downgrade()).map(|driver| {
         move || {
             let driver = driver.clone();
@@ -345,13 +354,22 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         shutdown: Shutdown::new(leave_timeout, plan.private),
     };
     span.in_scope(|| {
-        let Context { info, listeners, registry, .. } = &driver.cx;
-        if let Some(reloader) = reloader {
+        let Context { info, listeners, registry, host, parts, .. } = &driver.cx;
+        if let Some((reloader, certificates)) = reloader.zip(driver.credentials.certificates()) {
             driver.tasks.spawn_background(expulsion_store.run(registry.clone()));
-            if let Some(member) = info.member() {
+            if let Some((member, roster)) = info.member().zip(parts.roster()) {
                 let requests = listeners.accept_builtin(Builtin::Renewal);
                 driver.tasks.spawn_background(serve_renewals(member.clone(), requests));
-                driver.tasks.spawn_background(renew(driver.cx.host.clone(), member.clone(), reloader));
+                driver.tasks.spawn_background(renew(host.clone(), member.clone(), reloader.clone()));
+                let keys = roster.keys().clone();
+                let offers = certificates.offers();
+                driver.tasks.spawn_background(accept_reinstatement(
+                    host.clone(),
+                    member.clone(),
+                    reloader,
+                    keys,
+                    offers,
+                ));
             }
         }
         for task in background {
@@ -367,6 +385,22 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     // The task ends after a leave or when the last handle is dropped, and first stops everything it owns.
     tokio::spawn(driver.run(network_changes).instrument(span));
     Ok(handle)
+}
+
+/// Fails if no member will accept this node's certificate, or give it a new one.
+fn check_standing(
+    certification: &Certification,
+    name: &MemberName,
+    member: Option<&MemberSource>,
+) -> Result<(), JoinError> {
+    let may_be_reinstated = member.is_some() && certification.is_expelled_by_inviter();
+    if certification.is_expelled(&certification.own()) && !may_be_reinstated {
+        return Err(JoinError::Expelled { name: name.to_string() });
+    }
+    if member.is_some() && certification.own_expiry().is_some_and(|expiry| expiry.has_passed(unix_time())) {
+        return Err(JoinError::Expired { name: name.to_string() });
+    }
+    Ok(())
 }
 
 /// Stretches a password on a blocking thread. Takes about 0.2 s and 64 MiB, unless `cache` has the key.

@@ -168,6 +168,7 @@ impl View<'_> {
             admissions_refused: self.cx.registry.admissions_refused(),
             certificate_expiry: self.credentials.certificates().and_then(Certificates::expiry),
             store: store.map(|(status, outbox)| store_report::stats(&status, outbox.limit())),
+            roster: self.cx.parts.roster().map(|roster| roster.stats()),
             sealing: self.cx.parts.sealing().map(|sealing| sealing.stats()),
         }
     }

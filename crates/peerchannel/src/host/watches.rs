@@ -55,7 +55,8 @@ impl Watches {
         self.readiness.clone()
     }
 
-    /// Returns a receiver that is notified when a neighbor connects, or an archive appears, changes or disappears.
+    /// Returns a receiver that is notified when a neighbor connects, an inviter appears, or an archive appears, changes
+    /// or disappears.
     pub(crate) fn peers(&self) -> watch::Receiver<()> {
         self.peers.clone()
     }

@@ -8,7 +8,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use peerchannel_runtime::time::{Instant, sleep_until, timeout, timeout_at};
 use peerchannel_security::{
     ADMISSION_DEADLINE, Admitted, Context, EXPORTER_LABEL, NetworkShares, Output, Reception, Refused,
@@ -22,7 +21,7 @@ use super::inbox::{Arrival, Opened};
 use super::peer::Peer;
 use super::pool::{Use, Uses};
 use super::state::NodeState;
-use super::{clones, incoming};
+use super::{clones, incoming, proof};
 use crate::platform::unix_time;
 use crate::types::{MeshEvent, Refusal, log_target};
 
@@ -123,6 +122,7 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
     let mut responder = Responder::new(node.now(), peer, address.ip(), &mut node.gate(), rand::random());
     // Deadline for sends, so that a peer cannot stall the admission through flow control.
     let send_until = began + ADMISSION_DEADLINE;
+    let mut last = None;
     loop {
         while let Some(output) = responder.poll_output() {
             match output {
@@ -144,6 +144,9 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
                 }
                 Output::Refused(refused) => {
                     report_refusal(&node, &responder, peer, address, refused);
+                    if let Some(mesh) = responder.mesh().and_then(|mesh| node.mesh(mesh)) {
+                        proof::exchange(&mesh, &mut control, refused, last.as_ref()).await;
+                    }
                     return control.finish(CloseReason::Refused).await;
                 }
             }
@@ -162,17 +165,17 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
                 responder.close(node.now(), &mut node.gate());
                 return clones::answer(&node, control, &body).await;
             }
-            Ok(Some(body)) => answer(&node, &control, &mut responder, body),
+            Ok(Some(body)) => match AdmissionFrame::decode(body) {
+                Ok(frame) => answer(&node, &control, &mut responder, last.insert(frame)),
+                Err(_) => responder.handle_malformed(node.now(), &mut node.gate()),
+            },
             Err(StreamError::Frame(_)) => responder.handle_malformed(node.now(), &mut node.gate()),
             Ok(None) | Err(_) => return responder.close(node.now(), &mut node.gate()),
         }
     }
 }
 
-fn answer(node: &NodeState, control: &ControlStream, responder: &mut Responder, body: Bytes) {
-    let Ok(frame) = AdmissionFrame::decode(body) else {
-        return responder.handle_malformed(node.now(), &mut node.gate());
-    };
+fn answer(node: &NodeState, control: &ControlStream, responder: &mut Responder, frame: &AdmissionFrame) {
     let connection = control.connection();
     let exporter = |context: &[u8]| connection.export_keying_material(EXPORTER_LABEL, context).ok();
     let context = Context {
@@ -185,7 +188,7 @@ fn answer(node: &NodeState, control: &ControlStream, responder: &mut Responder, 
     let meshes = node.meshes();
     let admissions: Vec<_> = meshes.iter().map(|mesh| &mesh.admission).collect();
     let mut reception = Reception { context, meshes: &admissions, gate: &mut node.gate() };
-    responder.handle(node.now(), &frame, &mut reception);
+    responder.handle(node.now(), frame, &mut reception);
 }
 
 async fn hand_over(

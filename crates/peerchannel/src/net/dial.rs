@@ -11,7 +11,7 @@ use peerchannel_mesh::{Candidate, DialFailure, DialId};
 use peerchannel_nat::prefer_udp;
 use peerchannel_runtime::HAS_UDP;
 use peerchannel_runtime::time::{Instant, sleep, sleep_until, timeout};
-use peerchannel_security::{Admission, Refused, RefusedBy};
+use peerchannel_security::{Refused, RefusedBy};
 use peerchannel_transport::{CloseReason, ConnectError, Connection, ControlStream, Path};
 use peerchannel_wire::{AdmissionRefusal, CredentialKind, NodeId, RelayAddress};
 use tokio::task::JoinSet;
@@ -136,7 +136,6 @@ async fn connect_and_admit(
     candidate: &Candidate,
     purpose: Purpose,
 ) -> Result<AdmittedStream, DialError> {
-    let admission = &mesh.admission;
     if candidate.node == Some(node.id) {
         let address = candidate.addresses.first().copied();
         return Err(DialError { address, failure: DialFailure::Oneself });
@@ -148,21 +147,21 @@ async fn connect_and_admit(
         sleep(WEBSOCKET_HEAD_START).await;
     }
     if let Some((connection, usage)) = candidate.node.and_then(|peer| node.pool.get(peer))
-        && let Some(ended) = reuse(node, admission, &connection, purpose).await
+        && let Some(ended) = reuse(node, mesh, &connection, purpose).await
     {
         return finish(ended, &connection, usage);
     }
     let connection = connect(node, mesh, candidate).await?;
     let address = Some(connection.remote_address());
     if connection.peer() == node.id {
-        clones::ask(node, &connection, admission.mesh()).await;
+        clones::ask(node, &connection, mesh.admission.mesh()).await;
         return Err(DialError { address, failure: DialFailure::Oneself });
     }
     // A peer dialed by address alone may already have a pooled connection. Keep the new one open while trying
     // that: the pooled one may belong to a dead process.
     if candidate.node.is_none()
         && let Some((known, usage)) = node.pool.get(connection.peer())
-        && let Some(ended) = reuse(node, admission, &known, purpose).await
+        && let Some(ended) = reuse(node, mesh, &known, purpose).await
     {
         connection.close(CloseReason::Duplicate);
         return finish(ended, &known, usage);
@@ -173,7 +172,7 @@ async fn connect_and_admit(
         return Err(DialError { address, failure });
     };
     node.spawn(admit::serve(node.clone(), connection.clone(), usage.uses().clone()));
-    let ended = run_admission(node, admission, &connection, purpose).await;
+    let ended = run_admission(node, mesh, &connection, purpose).await;
     finish(ended, &connection, usage)
 }
 
@@ -181,12 +180,12 @@ async fn connect_and_admit(
 /// this one is dead or was just closed as idle.
 async fn reuse(
     node: &Arc<NodeState>,
-    admission: &Admission,
+    mesh: &MeshEntry,
     connection: &Connection,
     purpose: Purpose,
 ) -> Option<Result<(ControlStream, Peer), AdmissionError>> {
     let reuse_timeout = REUSE_MIN.max(connection.rtt() * 8);
-    match timeout(reuse_timeout, run_admission(node, admission, connection, purpose)).await {
+    match timeout(reuse_timeout, run_admission(node, mesh, connection, purpose)).await {
         Err(_) | Ok(Err(AdmissionError::Lost(_))) => None,
         Ok(ended) => Some(ended),
     }

@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use peerchannel_mesh::{DialId, LinkId, LinkLoss};
 use peerchannel_transport::{ControlStream, InFlight, Link, LinkReader};
-use peerchannel_wire::{ControlFrame, DataFrame, Features, NodeId, Rights};
+use peerchannel_wire::{ControlFrame, DataFrame, Expulsion, Features, NodeId, Rights};
 
 use super::peer::{Peer, rights_of};
 use super::pool::Use;
@@ -14,8 +15,18 @@ use super::pool::Use;
 pub(crate) enum Arrival {
     /// A peer was admitted.
     Opened(Box<Opened>),
+    /// A member has refused this node, and proved that it is expelled.
+    Expelled(Box<ExpulsionProof>),
     /// A link reported an event.
     Link { link: LinkId, event: LinkEvent },
+}
+
+/// What came with the refusal of this node.
+pub(crate) struct ExpulsionProof {
+    /// It is valid, and applies to this node.
+    pub(crate) expulsion: Expulsion,
+    /// An unverified entry of the keyring, with a new certificate for this member.
+    pub(crate) reinstatement: Option<Bytes>,
 }
 
 /// An event on a link. Received frames hold a permit from the transport, which bounds the bytes in the inbox.

@@ -5,7 +5,7 @@
 //! go to the mesh's [`Listeners`] and bypass the driver.
 //!
 //! # Invariants
-//! * Until a peer is admitted, only admission frames and the clone probe are read from it.
+//! * Until a peer is admitted, only admission frames, the proof of an expulsion and the clone probe are read from it.
 //! * Connections, waiting streams and requests are bounded. A peer over a limit is refused.
 //! * Tasks hold [`NodeState`] but never a [`LocalNode`], so dropping the last one aborts them.
 //! * This layer never calls the mesh core.
@@ -22,8 +22,10 @@ mod listeners;
 mod nat;
 mod node;
 mod opener;
+mod origins;
 mod peer;
 mod pool;
+mod proof;
 mod relayed;
 mod relays;
 pub(crate) mod request_queue;
@@ -39,7 +41,7 @@ pub use self::websocket_listener::WebSocketOptions;
 
 pub(crate) use self::builtin::Builtin;
 pub(crate) use self::dial::{DialError, PeerRoute, dial};
-pub(crate) use self::inbox::{Arrival, LinkEvent, Opened};
+pub(crate) use self::inbox::{Arrival, ExpulsionProof, LinkEvent, Opened};
 pub(crate) use self::listeners::Listeners;
 pub(crate) use self::nat::Exposure;
 pub(crate) use self::node::LocalNode;

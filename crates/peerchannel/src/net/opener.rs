@@ -11,7 +11,8 @@ use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError}
 use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, Features};
 
 use super::peer::Peer;
-use super::state::NodeState;
+use super::proof;
+use super::state::{MeshEntry, NodeState};
 use crate::platform::unix_time;
 use crate::types::Refusal;
 
@@ -74,9 +75,9 @@ pub(crate) enum Proof {
 
 /// Repeats admission on a connection to verify that the peer still has the mesh's credential. No link is
 /// created.
-pub(crate) async fn prove(node: &NodeState, admission: &Admission, connection: &Connection) -> Proof {
+pub(crate) async fn prove(node: &NodeState, mesh: &MeshEntry, connection: &Connection) -> Proof {
     // Request a byte stream: a new link would make the peer ask for a proof in return.
-    match run_admission(node, admission, connection, Purpose::Bytes).await {
+    match run_admission(node, mesh, connection, Purpose::Bytes).await {
         Ok((control, _)) => {
             control.reject(CloseReason::Unused);
             Proof::Given
@@ -92,18 +93,19 @@ pub(crate) async fn prove(node: &NodeState, admission: &Admission, connection: &
 /// previous password or with another spelling of the password, in case the peer uses one of them.
 pub(super) async fn run_admission(
     node: &NodeState,
-    admission: &Admission,
+    mesh: &MeshEntry,
     connection: &Connection,
     purpose: Purpose,
 ) -> Result<(ControlStream, Peer), AdmissionError> {
-    let mut ended = try_admission(node, admission, connection, purpose).await;
+    let admission = &mesh.admission;
+    let mut ended = try_admission(node, mesh, admission, connection, purpose).await;
     let other_password =
         Refused { reason: AdmissionRefusal::BadCredential, retry_after: None, by: RefusedBy::Us };
     for fallback in admission.fallbacks() {
         if !matches!(&ended, Err(AdmissionError::Refused(refused)) if *refused == other_password) {
             break;
         }
-        ended = try_admission(node, &fallback, connection, purpose).await;
+        ended = try_admission(node, mesh, &fallback, connection, purpose).await;
         // Also on `Busy`: a responder that throttles this network after the first failure would otherwise
         // block the fallback in every dial.
         if matches!(
@@ -118,6 +120,7 @@ pub(super) async fn run_admission(
 
 async fn try_admission(
     node: &NodeState,
+    mesh: &MeshEntry,
     admission: &Admission,
     connection: &Connection,
     purpose: Purpose,
@@ -130,6 +133,7 @@ async fn try_admission(
     let mut opener = start(node, admission, &control, purpose);
     // Deadline for sends, so that a peer cannot stall the dial through flow control.
     let send_until = Instant::now() + ADMISSION_DEADLINE;
+    let mut last = None;
     loop {
         while let Some(output) = opener.poll_output() {
             match output {
@@ -143,6 +147,7 @@ async fn try_admission(
                     return Ok((control, Peer::new(admitted.features, certificate, admission)));
                 }
                 Output::Refused(refused) => {
+                    proof::exchange(mesh, &mut control, refused, last.as_ref()).await;
                     // Flush the last frame in the background.
                     node.spawn(control.finish(CloseReason::Refused));
                     return Err(AdmissionError::Refused(refused));
@@ -159,7 +164,7 @@ async fn try_admission(
             }
         };
         match received.map(|body| body.map(AdmissionFrame::decode)) {
-            Ok(Some(Ok(frame))) => opener.handle(&frame),
+            Ok(Some(Ok(frame))) => opener.handle(last.insert(frame)),
             Ok(Some(Err(_))) | Err(StreamError::Frame(_)) => opener.handle_malformed(),
             Ok(None) => return Err(AdmissionError::Lost("it closed the stream during admission".to_owned())),
             Err(error) => return Err(error.into()),

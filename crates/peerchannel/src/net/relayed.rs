@@ -74,10 +74,7 @@ pub(crate) async fn relay_session(
         return Err("that is this node".to_owned());
     }
     let stream = if connection.protocol().as_deref() == Some(MEMBER_RELAY_ALPN) {
-        run_admission(node, &mesh.admission, &connection, Purpose::Bytes)
-            .await
-            .map_err(|ended| ended.to_string())?
-            .0
+        run_admission(node, mesh, &connection, Purpose::Bytes).await.map_err(|ended| ended.to_string())?.0
     } else {
         connection.open_control().await.map_err(|lost| lost.to_string())?
     };

@@ -5,17 +5,19 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use peerchannel_runtime::time::Instant;
 use peerchannel_security::{Admission, Gate, Identity, Offer};
 use peerchannel_transport::Endpoint;
-use peerchannel_wire::{MeshId, MeshName, NodeId, WebSocketUrl};
+use peerchannel_wire::{MemberCertificate, MeshId, MeshName, NodeId, WebSocketUrl};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::inbox::Arrival;
 use super::listeners::Listeners;
 use super::nat::Nat;
+use super::origins::Protection;
 use super::pool::Pool;
 use super::relays::Relays;
 use super::websocket_listener::OwnListener;
@@ -71,7 +73,12 @@ pub(crate) struct MeshEntry {
     pub(super) registry: Arc<Registry>,
     pub(super) listeners: Arc<Listeners>,
     pub(super) relays: Arc<Relays>,
+    reinstatements: Option<Box<Reinstatements>>,
+    is_public: bool,
 }
+
+/// Finds the entry of the keyring that reinstates the holder of an expelled certificate.
+type Reinstatements = dyn Fn(&MemberCertificate) -> Option<Bytes> + Send + Sync;
 
 impl MeshEntry {
     pub(crate) const fn new(
@@ -81,7 +88,23 @@ impl MeshEntry {
         listeners: Arc<Listeners>,
         relays: Arc<Relays>,
     ) -> Self {
-        Self { admission, inbox, registry, listeners, relays }
+        Self { admission, inbox, registry, listeners, relays, reinstatements: None, is_public: false }
+    }
+
+    pub(crate) fn with_reinstatements(
+        self,
+        find: impl Fn(&MemberCertificate) -> Option<Bytes> + Send + Sync + 'static,
+    ) -> Self {
+        Self { reinstatements: Some(Box::new(find)), ..self }
+    }
+
+    /// Marks a mesh that needs no secret, and must therefore be kept from the pages of other sites.
+    pub(crate) fn public(self) -> Self {
+        Self { is_public: true, ..self }
+    }
+
+    pub(super) fn reinstatement(&self, shown: &MemberCertificate) -> Option<Bytes> {
+        self.reinstatements.as_ref()?(shown)
     }
 
     pub(crate) const fn admission(&self) -> &Admission {
@@ -164,6 +187,18 @@ impl NodeState {
         self.lock(&self.meshes).get(mesh).cloned()
     }
 
+    fn change_meshes<T>(&self, change: impl FnOnce(&mut BTreeMap<MeshId, Arc<MeshEntry>>) -> T) -> T {
+        let mut meshes = self.lock(&self.meshes);
+        if let Some(listener) = &*self.lock(&self.websocket) {
+            // No page may get in between the change and its consequence.
+            listener.set_protection(Protection::Unknown);
+            let result = change(&mut meshes);
+            listener.set_protection(Protection::of(meshes.values().map(|mesh| mesh.is_public)));
+            return result;
+        }
+        change(&mut meshes)
+    }
+
     pub(crate) fn meshes(&self) -> Vec<Arc<MeshEntry>> {
         self.lock(&self.meshes).values().cloned().collect()
     }
@@ -229,13 +264,13 @@ impl Reservation {
 
     /// Starts admitting peers to the mesh.
     pub(crate) fn open(&self, entry: Arc<MeshEntry>) {
-        self.state.lock(&self.state.meshes).insert(self.mesh, entry);
+        self.state.change_meshes(|meshes| meshes.insert(self.mesh, entry));
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.state.lock(&self.state.meshes).remove(&self.mesh);
+        self.state.change_meshes(|meshes| meshes.remove(&self.mesh));
         self.state.lock(&self.state.reserved).remove(&self.mesh);
     }
 }

@@ -1,18 +1,19 @@
 //! This node's WebSocket listener, through which browsers join: its options, and the URL that it advertises.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::{fmt, io};
 
 use peerchannel_nat::{
-    HttpConnection, HttpHandler, TlsIdentity, TrustedProxy, WebSocketConfig, WebSocketListener,
+    HttpConnection, HttpHandler, OriginFilter, TlsIdentity, TrustedProxy, WebSocketConfig, WebSocketListener,
     WebSocketProtocols,
 };
 use peerchannel_security::X509File;
 use peerchannel_transport::Endpoint;
 use peerchannel_wire::WebSocketUrl;
 
+use super::origins::{Origins, Protection};
 use crate::platform::{addresses, blocking};
 
 /// Maximum number of concurrent sockets. A page has two, and a member's relay serves 256 clients.
@@ -26,6 +27,7 @@ pub struct WebSocketOptions {
     url: Option<WebSocketUrl>,
     pub(crate) certificate: Option<TlsFiles>,
     trusted_proxies: Vec<TrustedProxy>,
+    allowed_origins: Vec<String>,
     http: Option<HttpHandler>,
 }
 
@@ -42,7 +44,14 @@ impl WebSocketOptions {
     /// loaded by `https://` needs `wss://`, though: set a [`certificate`](Self::certificate), or use a reverse
     /// proxy.
     pub const fn new(listen: SocketAddr) -> Self {
-        Self { listen, url: None, certificate: None, trusted_proxies: Vec::new(), http: None }
+        Self {
+            listen,
+            url: None,
+            certificate: None,
+            trusted_proxies: Vec::new(),
+            allowed_origins: Vec::new(),
+            http: None,
+        }
     }
 
     /// Sets the URL that tickets and other members get, such as that of a reverse proxy. Default: the node's
@@ -66,6 +75,22 @@ impl WebSocketOptions {
         self
     }
 
+    /// Lets the pages of an origin, such as `https://app.example`, join an open mesh; `*` stands for every website.
+    /// May be called repeatedly. Default: only pages from this machine, and from the listener itself.
+    ///
+    /// A node whose meshes all have a credential accepts every page. Starting fails if the text is no origin.
+    pub fn allow_origin(mut self, origin: impl Into<String>) -> Self {
+        self.allowed_origins.push(origin.into());
+        self
+    }
+
+    /// Returns whether [`allow_origin`](Self::allow_origin) takes a text.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_origin(text: &str) -> bool {
+        text == "*" || text.split_once("://").is_some_and(|(_, rest)| !rest.is_empty() && !rest.contains('*'))
+    }
+
     /// Passes each connection whose first request is not a WebSocket upgrade to `serve`, for example to serve
     /// a page from the same port. `serve` reads the request from its start, should answer only that one, and
     /// is cancelled after 5 minutes. Default: such a request is answered with status 400.
@@ -83,6 +108,7 @@ pub(crate) struct OwnListener {
     listener: WebSocketListener,
     url: Option<WebSocketUrl>,
     is_tls: bool,
+    origins: Arc<Origins>,
 }
 
 impl OwnListener {
@@ -92,6 +118,12 @@ impl OwnListener {
         endpoint: &Endpoint,
         read: fn(&TlsFiles) -> io::Result<X509File>,
     ) -> io::Result<Self> {
+        if let Some(invalid) =
+            options.allowed_origins.iter().find(|origin| !WebSocketOptions::is_origin(origin))
+        {
+            let why = format!("{invalid:?} is no origin: expected one such as https://app.example, or *");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
         let mut protocols = WebSocketProtocols::default();
         if let Some(files) = options.certificate {
             let paths = vec![files.certificate.clone(), files.key.clone()];
@@ -101,11 +133,14 @@ impl OwnListener {
         let is_tls = protocols.tls.is_some();
         protocols.plain = !is_tls;
         protocols.http = options.http;
+        let origins = Arc::new(Origins::new(&options.allowed_origins, options.url.as_ref(), is_tls));
+        let filter = origins.clone();
+        protocols.origins = Some(OriginFilter::new(move |origin, host| filter.accepts(origin, host)));
         let mut config = WebSocketConfig::default();
         config.clients_max = SOCKETS_MAX;
         config.trusted_proxies = options.trusted_proxies;
         let listener = WebSocketListener::serve(options.listen, protocols, endpoint, config)?;
-        Ok(Self { listener, url: options.url, is_tls })
+        Ok(Self { listener, url: options.url, is_tls, origins })
     }
 
     /// Returns the URL to advertise. `advertised` are the UDP addresses that the application configured.
@@ -118,6 +153,10 @@ impl OwnListener {
         let best = addresses::advertised(given, bound).first().map_or(bound.ip(), SocketAddr::ip);
         let url = WebSocketUrl::at(SocketAddr::new(best, bound.port()));
         if self.is_tls { url.with_tls() } else { url }
+    }
+
+    pub(super) fn set_protection(&self, protection: Protection) {
+        self.origins.set_protection(protection);
     }
 
     pub(crate) fn open_sockets(&self) -> u64 {

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use peerchannel_runtime::HAS_FILES;
 use peerchannel_runtime::time::{Instant, sleep};
 use peerchannel_security::{CertificateError, Certification, KeyFolder, Keyring, MemberCredential};
-use peerchannel_wire::{KeyId, MeshId};
+use peerchannel_wire::{KeyId, MemberCertificate, MeshId, Right};
 use tokio::sync::watch;
 
-use crate::dispatch::Registry;
+use crate::host::Host;
 use crate::platform::{blocking, unix_time};
 use crate::types::{CertificateFileError, JoinError, MeshEvent, log_target};
 
@@ -33,6 +33,7 @@ pub(crate) struct Keys {
     /// When `revision` last grew, or else when the node joined.
     revised: watch::Sender<Instant>,
     version: watch::Sender<u64>,
+    expulsions: watch::Sender<()>,
     /// The size of the entries, and the number of evictions. The driver reads them without waiting for the keyring.
     size: [AtomicU64; 2],
 }
@@ -68,6 +69,7 @@ impl Keys {
             keyring: Mutex::new(keyring),
             folder: folder.map(Mutex::new),
             revision: AtomicU64::new(0),
+            expulsions: watch::Sender::new(()),
             revised: watch::Sender::new(Instant::now()),
         });
         // The background task repeats and reports a failure.
@@ -97,8 +99,22 @@ impl Keys {
         result
     }
 
-    /// Invalidates the keys that publishers use. The driver calls it after each expulsion.
-    pub(crate) fn note_revision(&self) {
+    pub(crate) fn note_expulsion(&self) {
+        self.note_revision();
+        self.expulsions.send_replace(());
+    }
+
+    pub(crate) fn expulsions(&self) -> watch::Receiver<()> {
+        self.expulsions.subscribe()
+    }
+
+    /// Returns the entry that reinstates the holder of an expelled certificate.
+    pub(crate) fn reinstatement(&self, shown: &MemberCertificate) -> Option<Bytes> {
+        self.with(|keyring, now| keyring.reinstatement(shown, now))
+    }
+
+    /// Invalidates the keys that publishers use.
+    fn note_revision(&self) {
         self.revision.fetch_add(1, Ordering::Release);
         self.revised.send_replace(Instant::now());
     }
@@ -157,16 +173,25 @@ impl Keys {
     }
 
     /// Writes entries as they are added. Never completes.
-    pub(super) async fn save_changes(self: Arc<Self>, registry: Arc<Registry>) {
+    pub(super) async fn save_changes(self: Arc<Self>, host: Arc<Host>) {
+        let info = host.info();
+        // Other members only pass the roster on, and may have a read-only member file.
+        let needs_file = !info.sealed().is_empty() || info.rights().holds(&Right::Invite);
+        let what = if info.sealed().is_empty() { "new members of the roster" } else { "keys" };
         let mut versions = self.versions();
         loop {
             let mut is_reported = false;
             while let Err((path, error)) = self.save().await {
+                if !needs_file {
+                    tracing::debug!(path = %path.display(), %error, "the roster is not stored");
+                    break;
+                }
                 if !std::mem::replace(&mut is_reported, true) {
                     let path = path.display();
-                    let error = format!("{path}: keys cannot be stored, so a restart forgets them: {error}");
+                    let error =
+                        format!("{path}: {what} cannot be stored, so a restart forgets them: {error}");
                     tracing::warn!(target: log_target::CERTIFICATES, "{error}");
-                    registry.event(MeshEvent::CredentialNotSaved { error });
+                    host.registry().event(MeshEvent::CredentialNotSaved { error });
                 }
                 sleep(RETRY_INTERVAL).await;
             }

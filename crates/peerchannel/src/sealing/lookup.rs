@@ -9,6 +9,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use peerchannel_runtime::time::{sleep, timeout};
+use peerchannel_security::{Candidates, Keyring};
 use peerchannel_wire::{Envelope, NodeId};
 use rand::seq::SliceRandom as _;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -55,6 +56,8 @@ pub(super) struct LookupState {
     pub(super) age: Age,
     /// Whether a member with all rights gave a final answer in the last round, so that no other would know better.
     pub(super) is_authoritative: bool,
+    /// Whether only wider readers can open the message, and none of those online has in the last round.
+    pub(super) is_out_of_reach: bool,
     /// Whether the lookup has stopped, because this node has left the mesh.
     pub(super) has_ended: bool,
 }
@@ -84,6 +87,7 @@ impl Lookup {
 struct Search {
     wanted: Wanted,
     is_generation_known: bool,
+    is_for_wider_readers: bool,
     shared: Shared,
 }
 
@@ -132,11 +136,17 @@ impl Lookups {
 
     /// Starts to search for the key in an envelope. Returns `None` while too many await their start. Needs no runtime
     /// context.
-    pub(super) fn start(&self, wanted: Wanted, is_generation_known: bool) -> Option<Lookup> {
+    pub(super) fn start(&self, wanted: Wanted, own: &Candidates) -> Option<Lookup> {
         let shared = Shared::default();
         let (sender, receiver) = oneshot::channel();
+        let search = Search {
+            wanted,
+            is_generation_known: own.is_known,
+            is_for_wider_readers: own.is_for_wider_readers,
+            shared: shared.clone(),
+        };
         // If the queue is closed, the search is dropped and so reports its end.
-        match self.queue.try_send((Search { wanted, is_generation_known, shared: shared.clone() }, sender)) {
+        match self.queue.try_send((search, sender)) {
             Err(mpsc::error::TrySendError::Full(_)) => None,
             _ => Some(Lookup { shared, _wanted: receiver }),
         }
@@ -182,11 +192,19 @@ impl Lookups {
         loop {
             peers.mark_unchanged();
             let mut is_authoritative = self.is_authority(&search.wanted);
+            // An incomplete member table, or a member that did not answer, may hide a wider reader.
+            let mut has_asked_all = self.host.knows_members() || self.host.is_standalone();
             for (member, is_unrestricted) in self.holders(search, first.take()) {
                 let _turn = self.turns.acquire().await;
                 self.requests.fetch_add(1, Ordering::Relaxed);
-                let Ok(Some(keys)) = session::request(&self.host, member, &search.wanted).await else {
-                    continue;
+                let keys = match session::request(&self.host, member, &search.wanted).await {
+                    Ok(Some(keys)) => keys,
+                    // A publisher that cannot read its own message is granted no key later.
+                    Ok(None) if member == search.wanted.publisher => continue,
+                    Ok(None) | Err(_) => {
+                        has_asked_all = false;
+                        continue;
+                    }
                 };
                 is_authoritative |= is_unrestricted;
                 if !keys.is_empty() {
@@ -195,7 +213,11 @@ impl Lookups {
                     break;
                 }
             }
-            search.update(|progress| progress.is_authoritative = is_authoritative);
+            search.update(|progress| {
+                progress.is_authoritative = is_authoritative;
+                progress.is_out_of_reach =
+                    search.is_for_wider_readers && (has_asked_all || progress.age >= Age::Overdue);
+            });
             sleep(INTERVAL_MIN).await;
             let _ = timeout(interval - INTERVAL_MIN, peers.changed()).await;
             interval = INTERVAL_MAX.min(2 * interval);
@@ -214,10 +236,12 @@ impl Lookups {
     /// Returns some live members that may have the key, and whether each has all rights. `first` and one with all
     /// rights lead.
     fn holders(&self, search: &Search, first: Option<NodeId>) -> Vec<(NodeId, bool)> {
+        let Wanted { publisher, channel, envelope } = &search.wanted;
+        let envelope = Envelope::decode(envelope, channel);
         let mut holders = self.host.members().select_alive(|record| {
             let node = record.facts().node;
-            let may_have =
-                node == search.wanted.publisher || record.rights().may_read(&search.wanted.channel);
+            let is_addressed = envelope.as_ref().is_some_and(|it| Keyring::addresses(it, record.rights()));
+            let may_have = node == *publisher || is_addressed;
             let may_answer = node != self.host.info().node() && !record.facts().suspended;
             (may_have && may_answer).then(|| (node, !record.rights().is_restricted()))
         });

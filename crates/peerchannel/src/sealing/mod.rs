@@ -1,5 +1,5 @@
 //! Sealed channels: encryption at the publishing handle, decryption in the subscription, and the tasks that replicate
-//! the keyring (docs/protocol.md section 13).
+//! the keyring (docs/protocol.md section 13). Every mesh with member files has a keyring, because that holds its roster.
 //!
 //! ```text
 //!  publish ─► sealers ─► core ═══ ciphertext ═══► queue ─► unsealer ─► subscription
@@ -17,6 +17,7 @@
 mod keys;
 mod lookup;
 mod replicas;
+mod roster;
 mod sealers;
 mod session;
 mod unsealer;
@@ -24,25 +25,19 @@ mod unsealer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use peerchannel_runtime::time::{sleep, timeout};
-use peerchannel_wire::IssuedCertificates;
 use peerchannel_wire::limits::{MESSAGE_MAX, SEAL_OVERHEAD_MAX};
-use tokio::sync::mpsc;
 
 pub(crate) use self::keys::Keys;
 use self::lookup::Lookups;
-use self::replicas::Replicas;
+use self::replicas::{EXCHANGE_WAIT, Replicas};
+pub(crate) use self::roster::Roster;
 pub(crate) use self::sealers::Sealers;
 use self::unsealer::MessageKeys;
 pub(crate) use self::unsealer::Unsealer;
 use crate::host::{Host, Task};
-use crate::net::MemberStream;
 use crate::types::{SealingStats, StoredError};
-
-/// How long a node waits for the keyring's exchange with a neighbor, before it publishes or leaves without it.
-const EXCHANGE_WAIT: Duration = Duration::from_secs(2);
 
 /// Delay before a member grants keys that others lack, in which an inviter's or expeller's own grants usually arrive.
 const SERVE_DELAY: Duration = Duration::from_millis(250);
@@ -61,8 +56,9 @@ pub(crate) struct Sealing {
 }
 
 impl Sealing {
-    pub(crate) fn new(host: Arc<Host>, keys: Arc<Keys>) -> Self {
-        let replicas = Arc::new(Replicas::new(host.clone(), keys.clone()));
+    pub(crate) fn new(host: Arc<Host>, roster: &Roster) -> Self {
+        let keys = roster.keys().clone();
+        let replicas = roster.replicas().clone();
         Self {
             sealers: Sealers::new(host.clone(), keys.clone(), replicas.clone()),
             lookups: Arc::new(Lookups::new(host.clone(), keys.clone(), replicas.clone())),
@@ -73,13 +69,10 @@ impl Sealing {
         }
     }
 
-    /// Returns the background tasks. `sessions` are those that other members open.
-    pub(crate) fn tasks(self: &Arc<Self>, sessions: mpsc::Receiver<MemberStream>) -> [Task; 6] {
+    /// Returns the background tasks.
+    pub(crate) fn tasks(self: &Arc<Self>) -> [Task; 3] {
         let sealing = self.clone();
         [
-            Box::pin(session::serve(self.keys.clone(), sessions)),
-            Box::pin(self.keys.clone().save_changes(self.host.registry().clone())),
-            Box::pin(self.replicas.clone().follow_neighbors()),
             Box::pin(self.lookups.clone().run()),
             Box::pin(self.clone().serve_readers()),
             Box::pin(async move { sealing.sealers.prepare_wanted().await }),
@@ -88,10 +81,6 @@ impl Sealing {
 
     pub(crate) const fn sealers(&self) -> &Sealers {
         &self.sealers
-    }
-
-    pub(crate) const fn keys(&self) -> &Arc<Keys> {
-        &self.keys
     }
 
     /// Grants keys whenever the members or the expulsions have changed. Never completes.
@@ -134,17 +123,6 @@ impl Sealing {
             });
             self.keys.serve().await;
         })
-    }
-
-    /// Adds a member that this one has just enrolled, and returns the entries to send it.
-    pub(crate) async fn welcome(&self, chain: &[Bytes]) -> Vec<Bytes> {
-        if self.host.is_online() {
-            let _ = timeout(EXCHANGE_WAIT, self.replicas.reached(0)).await;
-        }
-        let entries = self.keys.with(|it, now| it.welcome(chain, IssuedCertificates::KEYRING_MAX, now));
-        // The background task reports a failure, and the newcomer stores the entries too.
-        let _ = self.keys.save().await;
-        entries.unwrap_or_default()
     }
 
     /// Passes this member's entries to a neighbor before it leaves. Cancel safe.

@@ -16,7 +16,11 @@ use tracing::Instrument as _;
 use super::keys::{Keys, lock};
 use super::session::{Reconciled, reconcile};
 use crate::host::{Archive, Host};
-use crate::types::{Left, StoredError};
+use crate::replay::SessionError;
+use crate::types::{Left, StoredError, StreamError};
+
+/// How long a node waits for the keyring's exchange with a neighbor, before it publishes or leaves without it.
+pub(super) const EXCHANGE_WAIT: Duration = Duration::from_secs(2);
 
 /// The bounds of the delay after a failed reconciliation, which doubles.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -88,11 +92,16 @@ impl Replicas {
     /// Reconciles with a node after each change, for as long as it is a neighbor.
     async fn follow(self: Arc<Self>, node: NodeId) {
         let mut versions = self.keys.versions();
+        let mut expulsions = self.keys.expulsions();
         let mut backoff = BACKOFF_MIN;
         while self.host.members().neighbors().contains(&node) {
             match self.reconcile(node).await {
                 Some(version) => {
-                    let _ = versions.wait_for(|current| *current > version).await;
+                    // After an expulsion, this node accepts certificates that it has refused before.
+                    tokio::select! {
+                        _ = versions.wait_for(|current| *current > version) => {}
+                        _ = expulsions.changed() => {}
+                    }
                     backoff = BACKOFF_MIN;
                     sleep(GATHER).await;
                 }
@@ -105,7 +114,16 @@ impl Replicas {
     }
 
     async fn reconcile(&self, node: NodeId) -> Option<u64> {
-        let result = reconcile(&self.host, &self.keys, node).await;
+        let version = *self.keys.versions().borrow();
+        let result = match reconcile(&self.host, &self.keys, node).await {
+            // Release 0.3.0 has a keyring only if the mesh has sealed channels.
+            Err(SessionError::Stream(StreamError::NotTaken | StreamError::Unsupported))
+                if self.host.info().sealed().is_empty() =>
+            {
+                Ok(Reconciled { version, failure: None })
+            }
+            result => result,
+        };
         let log = |error| tracing::debug!(node = %node.short(), %error, "the keyrings are not reconciled");
         let Reconciled { version, failure } = result.map_err(log).ok()?;
         if self.archives().contains(&node) {

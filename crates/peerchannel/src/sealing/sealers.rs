@@ -15,9 +15,8 @@ use peerchannel_store::StoreError;
 use peerchannel_wire::{Attributes, ChannelName};
 use tokio::sync::watch;
 
-use super::EXCHANGE_WAIT;
 use super::keys::{Keys, lock};
-use super::replicas::Replicas;
+use super::replicas::{EXCHANGE_WAIT, Replicas};
 use crate::host::Host;
 use crate::types::{Left, PublishError};
 

@@ -79,14 +79,24 @@ pub(crate) struct Unsealer {
     sealing: Arc<Sealing>,
     /// Size in bytes of the largest plaintext that the reader accepts.
     largest: usize,
-    /// Whether the subscription waits for a key for as long as there is hope.
-    is_patient: bool,
+    patience: Patience,
     is_closed: bool,
     held: Option<Held>,
     last: Option<Found>,
     buffer: BytesMut,
     lookups: VecDeque<(Wanted, Lookup)>,
     abandoned: VecDeque<(MemberName, Instant)>,
+}
+
+/// How long a subscription waits for a missing key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Patience {
+    /// For 10 s.
+    Brief,
+    /// For as long as this member may be granted it. A key for wider readers is only requested from those online.
+    UntilGranted,
+    /// For as long as any member may have it.
+    Unlimited,
 }
 
 struct Held {
@@ -105,7 +115,7 @@ impl Unsealer {
         Self {
             sealing,
             largest,
-            is_patient: false,
+            patience: Patience::Brief,
             is_closed: false,
             held: Default::default(),
             last: Default::default(),
@@ -115,8 +125,12 @@ impl Unsealer {
         }
     }
 
+    pub(crate) fn wait_for_grants(&mut self) {
+        self.patience = self.patience.max(Patience::UntilGranted);
+    }
+
     pub(crate) const fn wait_for_keys(&mut self) {
-        self.is_patient = true;
+        self.patience = Patience::Unlimited;
     }
 
     /// Makes the subscription end at the next message whose key is missing.
@@ -128,7 +142,7 @@ impl Unsealer {
     /// not pass what may yet be read.
     pub(crate) fn restart(&mut self) {
         self.held = None;
-        self.is_patient = true;
+        self.wait_for_grants();
     }
 
     pub(crate) fn held(&self) -> Option<&Message> {
@@ -170,10 +184,13 @@ impl Unsealer {
     fn is_worth_waiting(&mut self, message: &Message, progress: &LookupState) -> bool {
         self.abandoned.retain(|(_, since)| since.elapsed() < ABANDONED_FOR);
         let was_abandoned = self.abandoned.iter().any(|(name, _)| *name == message.name);
-        let gives_up = if self.is_patient {
-            progress.is_authoritative && (progress.age == Age::Stale || was_abandoned)
-        } else {
-            was_abandoned || progress.age >= Age::Overdue
+        let is_denied = progress.is_authoritative && (progress.age == Age::Stale || was_abandoned);
+        if self.patience != Patience::Unlimited && progress.is_out_of_reach {
+            return false;
+        }
+        let gives_up = match self.patience {
+            Patience::Brief => was_abandoned || progress.age >= Age::Overdue,
+            Patience::UntilGranted | Patience::Unlimited => is_denied,
         };
         if gives_up && !was_abandoned {
             self.abandoned.push_front((message.name.clone(), Instant::now()));
@@ -260,7 +277,7 @@ impl Unsealer {
             return Err(Outcome::Invalid);
         }
         if progress.is_none() {
-            let Some(lookup) = self.sealing.lookups.start(wanted.clone(), own.is_known) else {
+            let Some(lookup) = self.sealing.lookups.start(wanted.clone(), &own) else {
                 // The queue drains as soon as its task runs.
                 if let Some(waker) = waker {
                     waker.wake_by_ref();

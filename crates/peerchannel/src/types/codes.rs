@@ -1,12 +1,13 @@
 //! The stable codes of errors. The command's JSON, Python and JavaScript all use these, and docs/json.md lists them.
 
 use peerchannel_mesh::{DirectError as DirectFailure, PublishError as Rejection};
+use peerchannel_security::ReinstateFault;
 
 use super::error::{
     CommitError, DeliveryError, DirectError, HistoryError, InviteError, JoinError, MetadataError,
     PublishError, RevokeError,
 };
-use super::permission_error::{ExpelError, InviteMemberError};
+use super::permission_error::{ExpelError, InviteMemberError, ReinstateError};
 use super::request_error::{ReplyError, RequestError};
 use super::store::StoredError;
 
@@ -43,6 +44,7 @@ impl JoinError {
             Self::Store(_) => "store",
             Self::Forbidden(_) => "forbidden",
             Self::Expelled { .. } => "expelled",
+            Self::Expired { .. } => "expired",
         }
     }
 }
@@ -231,10 +233,27 @@ impl ExpelError {
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::NoCertificates => "credential",
+            Self::NoCertificates | Self::NoRoster => "credential",
+            Self::Unknown => "unknown_member",
             Self::Name(_) | Self::Nameless => "name",
             Self::Invalid(_) | Self::Unrestricted | Self::Owner => "forbidden",
             Self::TooMany(_) => "too_many",
+            Self::NotStored { .. } => "store",
+            Self::Left(_) => "left",
+        }
+    }
+}
+
+impl ReinstateError {
+    /// Returns the stable code of this error, which the command, Python and JavaScript also use.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::NoCredential => "credential",
+            Self::Name(_) => "name",
+            Self::Refused { fault: ReinstateFault::Unknown, .. } => "unknown_member",
+            Self::Refused { fault: ReinstateFault::Issue(_), .. } => "certificate",
+            Self::Refused { .. } => "invalid",
             Self::NotStored { .. } => "store",
             Self::Left(_) => "left",
         }

@@ -153,7 +153,8 @@ pub enum JoinError {
     /// An earlier run has learned that this member is expelled.
     #[error(
         "the certificate of {name:?} was revoked by an expulsion: with a member file, delete it and ask for a new \
-         invitation; otherwise ask for a new certificate"
+         invitation, or for `peerchannel reinstate` if only its inviter was expelled; otherwise ask for a new \
+         certificate"
     )]
     #[non_exhaustive]
     Expelled {
@@ -170,6 +171,16 @@ pub enum JoinError {
         name: String,
         /// Its file.
         path: Option<PathBuf>,
+    },
+    /// The member's certificate has expired before it was renewed.
+    #[error(
+        "this member's certificate has expired, so {name:?} cannot join: check this machine's clock, or delete the \
+         member file and ask for a new invitation"
+    )]
+    #[non_exhaustive]
+    Expired {
+        /// The member's name.
+        name: String,
     },
 }
 

@@ -171,7 +171,8 @@ pub enum MeshEvent {
     /// links and messages. [`MemberDown`](Self::MemberDown) follows, and [`NeighborDown`](Self::NeighborDown)
     /// if there was a link.
     ///
-    /// If `node` is this node, it has verified its own [expulsion](crate::Mesh::expel), and leaves the mesh.
+    /// If `node` is this node, it has verified its own [expulsion](crate::Mesh::expel), or the certificate in its
+    /// member file has expired. It then leaves the mesh.
     Expelled {
         /// The node.
         node: NodeId,
@@ -196,7 +197,8 @@ pub enum MeshEvent {
         /// Which file, and what is wrong with it.
         error: String,
     },
-    /// An inviter has renewed this member's certificate, and [`Mesh::credential`](crate::Mesh::credential) has it.
+    /// An inviter has renewed or reinstated this member, and [`Mesh::credential`](crate::Mesh::credential) has the new
+    /// certificate.
     CertificateRenewed {
         /// When the new certificate expires.
         expires: std::time::SystemTime,
@@ -269,6 +271,14 @@ pub enum MeshEvent {
     StoreDamaged {
         /// The file, and what was lost.
         damage: peerchannel_store::Damage,
+    },
+    /// This node's certificate should have been renewed by now. Reported daily from at most 30 days before it expires.
+    #[non_exhaustive]
+    CertificateExpiring {
+        /// When it expires, or has expired.
+        expires: std::time::SystemTime,
+        /// How much time is left, and how to renew it.
+        advice: String,
     },
 }
 
@@ -453,6 +463,7 @@ impl fmt::Display for MeshEvent {
             }
             Self::CertificateRenewed { .. } => f.write_str("this member's certificate was renewed"),
             Self::CredentialNotSaved { error } => f.write_str(error),
+            Self::CertificateExpiring { advice, .. } => f.write_str(advice),
             Self::ForeignRevocations { file } => write!(
                 f,
                 "{}: no authority of this mesh issued this revocation list: it applies only to peers that \

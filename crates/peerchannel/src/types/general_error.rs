@@ -14,7 +14,7 @@ use super::error::{
     JoinError, Left, MetadataError, PublishError, ReloadError, RevokeError, StartError,
 };
 use super::leave::LeaveError;
-use super::permission_error::{ExpelError, InviteMemberError};
+use super::permission_error::{ExpelError, InviteMemberError, ReinstateError};
 use super::request_error::RequestError;
 use super::store::StoredError;
 
@@ -96,6 +96,9 @@ pub enum Error {
     /// See [`Mesh::expel`](crate::Mesh::expel).
     #[error(transparent)]
     Expel(#[from] ExpelError),
+    /// Members were not reinstated.
+    #[error(transparent)]
+    Reinstate(#[from] ReinstateError),
     /// See [`create_mesh`](crate::security::create_mesh).
     #[error(transparent)]
     Issue(#[from] IssueError),

@@ -14,6 +14,7 @@ mod incomplete;
 mod leave;
 mod log;
 pub(crate) mod log_target;
+mod member_role;
 mod message;
 mod network;
 mod pattern_hint;
@@ -36,15 +37,17 @@ pub use self::general_error::{Error, Result};
 pub use self::incoming::Incoming;
 pub use self::incomplete::Incomplete;
 pub use self::leave::LeaveError;
+pub use self::member_role::{MemberRole, ParseRoleError};
 pub use self::message::{Direct, Gap, IncomingDirect, Lane, Message, Printable};
 pub use self::network::{NetworkReport, PathReport, RelayInfo};
 pub use self::pattern_hint::PatternHint;
-pub use self::permission_error::{ExpelError, InviteMemberError};
+pub use self::permission_error::{ExpelError, InviteMemberError, ReinstateError};
 pub use self::quantity::{ParseQuantityError, parse_duration, parse_size};
 pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
 pub use self::request_error::{ReplyError, RequestError};
 pub use self::status::{
-    Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, SealingStats, Status,
+    Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, RosterStats, SealingStats,
+    Status,
 };
 pub use self::store::{StoreId, StoreOptions, StoreStats, StoreStatus, StoredError};
 

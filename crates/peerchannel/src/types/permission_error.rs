@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use peerchannel_mesh::TooManyExpulsions;
-use peerchannel_security::{ExpulsionFault, IssueError};
+use peerchannel_security::{ExpulsionFault, IssueError, ReinstateFault};
 use peerchannel_wire::NameError;
 use thiserror::Error;
 
@@ -55,11 +55,50 @@ pub enum ExpelError {
     /// The other member created the mesh.
     #[error("that member is the mesh's owner, which nobody can expel")]
     Owner,
+    /// Only [`Mesh::preview_expulsion`](crate::Mesh::preview_expulsion): the roster has no member of that name.
+    #[error("the roster has no member of that name")]
+    Unknown,
+    /// Only [`Mesh::preview_expulsion`](crate::Mesh::preview_expulsion): the mesh has certificates of another CA.
+    #[error("only a mesh made with `peerchannel create` has a roster")]
+    NoRoster,
     /// The mesh has too many expulsions.
     #[error(transparent)]
     TooMany(#[from] TooManyExpulsions),
     /// The expulsion is in effect and is sent to other members, but this node could not store it. It keeps trying.
     #[error("the member is expelled, but that cannot be stored in {}: {error}", path.display())]
+    NotStored {
+        /// The folder.
+        path: PathBuf,
+        /// The cause.
+        error: std::io::Error,
+    },
+    /// The node has left the mesh.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why [`Mesh::reinstate`](crate::Mesh::reinstate) failed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ReinstateError {
+    /// This node did not join with a member file or credential.
+    #[error("only a mesh made with `peerchannel create` reinstates members: join it with a member file")]
+    NoCredential,
+    /// A name is invalid.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// One member cannot be reinstated, so none was.
+    #[error("{name:?} cannot be reinstated: {fault}")]
+    #[non_exhaustive]
+    Refused {
+        /// Its name.
+        name: String,
+        /// The cause.
+        fault: ReinstateFault,
+    },
+    /// The members are reinstated and other members are told, but this node could not store that. It keeps trying.
+    #[error("the members are reinstated, but that cannot be stored in {}: {error}", path.display())]
+    #[non_exhaustive]
     NotStored {
         /// The folder.
         path: PathBuf,

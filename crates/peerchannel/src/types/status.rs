@@ -178,6 +178,8 @@ pub struct MeshStats {
     pub store: Option<StoreStats>,
     /// The metrics of sealed channels, if the mesh has any.
     pub sealing: Option<SealingStats>,
+    /// The enrolled members that this node knows of, if it has joined with a member file or credential.
+    pub roster: Option<RosterStats>,
 }
 
 /// The metrics of a node in a mesh with [sealed channels](crate::security::create_sealed_mesh).
@@ -194,6 +196,19 @@ pub struct SealingStats {
     pub keyring_bytes: u64,
     /// Entries that were evicted because the keyring was full.
     pub keys_evicted: u64,
+}
+
+/// The number of members in the [roster](crate::Mesh::roster), whether or not they are online. It can lag by ten
+/// minutes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RosterStats {
+    /// Members that may connect.
+    pub active: u64,
+    /// Those of them whose renewal is overdue, and whose certificate expires within 30 days.
+    pub expiring: u64,
+    /// Members whose certificate has expired, and that were not expelled.
+    pub expired: u64,
 }
 
 /// A node that this one has banned: see [`Mesh::ban`](crate::Mesh::ban).

@@ -30,6 +30,32 @@ fn intermittent() -> Config {
     config
 }
 
+/// Returns whether a listener upgrades the request of a page.
+async fn upgrades(mesh: &Mesh, origin: &str) -> bool {
+    let url = url_of(mesh).await.to_string();
+    let host = url.split('/').nth(2).unwrap();
+    let mut socket = TcpStream::connect(host).await.unwrap();
+    let request = format!(
+        "GET /peerchannel HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nUpgrade: websocket\r\n\
+         Connection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: a\r\n\r\n"
+    );
+    socket.write_all(request.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    socket.read_exact(&mut status).await.unwrap();
+    status.ends_with(b"101")
+}
+
+#[tokio::test]
+async fn page_of_another_site_cannot_reach_an_open_mesh_unless_it_is_allowed() {
+    let options = || WebSocketOptions::new(([127, 0, 0, 1], 0).into());
+    let open = join("ws").websocket(options().allow_origin("https://app.example/")).await.unwrap();
+    assert!(!upgrades(&open, "https://other.example").await);
+    assert!(upgrades(&open, "https://app.example").await && upgrades(&open, "http://localhost:5173").await);
+    let guarded = join_with_password("ws").websocket(options()).await.unwrap();
+    assert!(upgrades(&guarded, "https://other.example").await);
+    assert!(join("ws").websocket(options().allow_origin("app.example")).await.is_err());
+}
+
 #[tokio::test]
 async fn member_joins_by_url_and_exchanges_messages() {
     let host = listening(join_with_password("ws"), 0).await.unwrap();

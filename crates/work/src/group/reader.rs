@@ -92,7 +92,7 @@ impl Reader {
             (None, None, Start::Since(age)) => History::Since(age.saturating_add(settings.joined.elapsed())),
         };
         let starts_at_oldest = history == History::Last(u32::MAX);
-        let subscription = settings.names.subscribe(&settings.mesh);
+        let subscription = settings.names.subscribe(&settings.mesh).wait_for_keys();
         let subscription = if settings.mesh.has_archive_for(settings.names.channels()) {
             subscription
         } else {

@@ -77,7 +77,7 @@ impl Stored {
         mesh: &Mesh,
         names: &Names,
     ) -> Result<(Self, Omissions, Subscription), GroupError> {
-        let subscription = mesh.subscribe_matching(names.own_channels())?.lossless();
+        let subscription = mesh.subscribe_matching(names.own_channels())?.lossless().wait_for_keys();
         let mut subscription =
             subscription.history_with_echo(History::Latest).await.map_err(|_| GroupError::Left)?;
         let mut stored = Self::default();

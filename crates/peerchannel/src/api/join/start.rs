@@ -59,6 +59,7 @@ pub(super) async fn start(mut join: Join) -> Result<Mesh, JoinError> {
         role,
         store,
         dials_only: false,
+        has_secret_name: false,
     };
     if let Some(member) = member {
         member.complete(&node, &mut plan).await?;
@@ -66,5 +67,23 @@ pub(super) async fn start(mut join: Join) -> Result<Mesh, JoinError> {
     if !join.literal_name {
         spelling::choose(&node, &mut plan).await?;
     }
-    driver::start(node, plan).await.map(Mesh::new)
+    let checks_own_rights = plan.checks_own_rights;
+    let mesh = Mesh::new(driver::start(node, plan).await?);
+    if checks_own_rights {
+        await_reinstatement(&mesh).await?;
+    }
+    Ok(mesh)
+}
+
+/// Fails if an inviter of this member is expelled, unless another member has a new certificate for it.
+async fn await_reinstatement(mesh: &Mesh) -> Result<(), JoinError> {
+    let Some(member) = mesh.driver().info().member() else { return Ok(()) };
+    let mut renewals = member.changes();
+    if !mesh.driver().host().trust().is_own_inviter_expelled() {
+        return Ok(());
+    }
+    tokio::select! {
+        _ = renewals.changed() => Ok(()),
+        () = mesh.driver().stopped() => Err(JoinError::Expelled { name: mesh.name().to_string() }),
+    }
 }

@@ -74,13 +74,17 @@ impl Mesh {
             let renewal = member.and_then(MemberSource::overdue_renewal);
             let driver = self.driver.clone();
             let sealing = member.and(self.driver.parts().sealing()).cloned();
-            let is_immediate = renewal.is_none() && sealing.is_none();
+            let roster =
+                member.and(self.driver.parts().roster()).filter(|roster| roster.has_added()).cloned();
+            let is_immediate = renewal.is_none() && sealing.is_none() && roster.is_none();
             let leave = async move {
                 if let Some(renewal) = renewal {
                     let _ = timeout(RENEWAL_WAIT, renewal).await;
                 }
                 if let Some(sealing) = sealing {
                     sealing.hand_over().await;
+                } else if let Some(roster) = roster {
+                    roster.hand_over().await;
                 }
                 // The command fails only if the driver has already stopped.
                 let _ = driver.command(Command::Leave(limit)).await;

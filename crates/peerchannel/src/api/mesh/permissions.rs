@@ -1,12 +1,12 @@
 //! The methods of [`Mesh`] for rights, enrollment and expulsion.
 
-use peerchannel_security::MemberCredential;
-use peerchannel_wire::{ChannelPattern, MemberName, NodeId, Rights};
+use peerchannel_security::{ExpulsionFault, MemberCredential, RosterEntry, Standing};
+use peerchannel_wire::{ChannelPattern, MemberName, NodeId, Right, Rights};
 
 use super::Mesh;
 use crate::driver::Command;
 use crate::host::MemberSource;
-use crate::types::{ExpelError, Left};
+use crate::types::{ExpelError, Left, ReinstateError, log_target};
 
 /// Permissions, in a mesh with certificates.
 impl Mesh {
@@ -43,14 +43,24 @@ impl Mesh {
     /// name that this node knew; the expulsion also applies to those that are offline.
     ///
     /// The expulsion is stored, reaches every member as it connects, and cannot be undone. The name can be invited
-    /// again. Cancel safe: it takes full effect or none.
+    /// again, and its invitees can be [reinstated](Self::reinstate). Cancel safe: it takes full effect or none.
+    ///
+    /// A name that the roster lacks is expelled too, with a warning in the log. Call
+    /// [`preview_expulsion`](Self::preview_expulsion) first to catch a misspelling.
     ///
     /// # Errors
     /// [`ExpelError`], for example if this member lacks the right to expel.
     pub async fn expel(&self, name: &str) -> Result<Vec<NodeId>, ExpelError> {
-        let name = MemberName::new(name)?.normalized();
-        if name.as_str().trim().is_empty() {
-            return Err(ExpelError::Nameless);
+        let name = name_to_expel(name)?;
+        match self.affected_by(&name) {
+            Ok(_) | Err(ExpelError::NoRoster) => {}
+            Err(ExpelError::Unknown) => tracing::warn!(
+                target: log_target::CERTIFICATES,
+                "expelling {:?}, which the roster does not list",
+                name.as_str()
+            ),
+            Err(error) if self.driver.info().checks_own_rights() => return Err(error),
+            Err(_) => {}
         }
         let (nodes, store) = self.driver.ask(|reply| Command::Expel { name, reply }).await??;
         if let Some(sealing) = self.driver.parts().sealing() {
@@ -60,6 +70,90 @@ impl Mesh {
         Ok(nodes)
     }
 
+    /// Lists the members that [`expel`](Self::expel) would remove: those of that name, and those that they have invited
+    /// or renewed. It is empty if they are expelled already. Cancel safe.
+    ///
+    /// # Errors
+    /// Those of `expel`, and [`ExpelError::Unknown`] if the roster has no such name.
+    pub async fn preview_expulsion(&self, name: &str) -> Result<Vec<RosterEntry>, ExpelError> {
+        let name = name_to_expel(name)?;
+        if let Some(roster) = self.driver.parts().roster() {
+            roster.await_exchange().await;
+        }
+        match self.affected_by(&name) {
+            Err(ExpelError::Unknown) if self.expelled().await?.contains(&name) => Ok(Vec::new()),
+            result => result,
+        }
+    }
+
+    fn affected_by(&self, name: &MemberName) -> Result<Vec<RosterEntry>, ExpelError> {
+        let roster = self.driver.parts().roster().ok_or(ExpelError::NoRoster)?;
+        self.rights().check(Right::Expel).map_err(ExpulsionFault::from)?;
+        let is_expelled = |entry: &RosterEntry| entry.standing == Standing::Expelled;
+        let named = roster.named(name);
+        let mut affected = roster.affected_by(name);
+        if named.is_empty() && affected.is_empty() {
+            return Err(ExpelError::Unknown);
+        }
+        affected.retain(|entry| !is_expelled(entry));
+        // Those that an earlier expulsion has removed are only affected if they are named.
+        affected.retain(|entry| entry.standing != Standing::InviterExpelled || entry.name == *name);
+        if affected.is_empty() && named.iter().any(|entry| entry.is_owner) {
+            return Err(ExpelError::Owner);
+        }
+        let is_immune = |entry: &RosterEntry| {
+            entry.standing.is_active() && !entry.is_owner && !entry.rights.is_restricted()
+        };
+        if self.rights().is_restricted() && named.iter().any(is_immune) {
+            return Err(ExpelError::Unrestricted);
+        }
+        if roster.would_expel_itself(name) {
+            return Err(ExpulsionFault::Oneself.into());
+        }
+        Ok(affected)
+    }
+
+    /// Gives new certificates to members that are out only because one of their inviters was expelled. They keep their
+    /// names, keys and rights, and this member becomes their inviter.
+    ///
+    /// Each gets its certificate from any other member when it next connects. A running one waits 8 s for it before it
+    /// leaves, so call this right after [`expel`](Self::expel). Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`ReinstateError`], for example if this member could not invite one of them.
+    pub async fn reinstate(
+        &self,
+        names: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<(), ReinstateError> {
+        let names: Vec<_> =
+            names.into_iter().map(|name| MemberName::new(name.as_ref())).collect::<Result<_, _>>()?;
+        let (Some(credential), Some(roster)) = (self.credential(), self.driver.parts().roster()) else {
+            return Err(ReinstateError::NoCredential);
+        };
+        roster.await_exchange().await;
+        if self.driver.host().has_left() {
+            return Err(Left.into());
+        }
+        roster
+            .reinstate(&credential, &names)
+            .map_err(|(name, fault)| ReinstateError::Refused { name: name.to_string(), fault })?;
+        if let Some(sealing) = self.driver.parts().sealing() {
+            sealing.update_keys().await;
+        }
+        roster.save().await.map_err(|(path, error)| ReinstateError::NotStored { path, error })
+    }
+
+    /// Lists everybody that was enrolled, whether online or not, in the order of their names. It is empty unless this
+    /// node has joined with a member file or credential.
+    ///
+    /// Every member keeps a copy. If this node has just connected, it waits up to 2 s for a neighbor's. Cancel safe.
+    pub async fn roster(&self) -> Vec<RosterEntry> {
+        match self.driver.parts().roster() {
+            Some(roster) => roster.entries().await,
+            None => Vec::new(),
+        }
+    }
+
     /// Lists the names that this node knows to have been expelled, including those that were invited again. Cancel safe.
     ///
     /// # Errors
@@ -67,4 +161,9 @@ impl Mesh {
     pub async fn expelled(&self) -> Result<Vec<MemberName>, Left> {
         self.driver.ask(Command::Expelled).await
     }
+}
+
+fn name_to_expel(name: &str) -> Result<MemberName, ExpelError> {
+    let name = MemberName::new(name)?.normalized();
+    if name.as_str().trim().is_empty() { Err(ExpelError::Nameless) } else { Ok(name) }
 }

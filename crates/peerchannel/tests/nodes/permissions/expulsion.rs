@@ -56,6 +56,28 @@ async fn node_that_learns_of_its_own_expulsion_leaves_and_cannot_join_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_that_was_expelled_while_away_leaves_whoever_dials() {
+    for dials in [true, false] {
+        let mut plant = Plant::new().await;
+        let credential = plant.credential("sensor", "publish:a").await;
+        plant.owner.expel("sensor").await.unwrap();
+        let join = if dials { plant.join() } else { plant.world.join_mesh("m", "") };
+        let sensor = join.member(credential).standalone().await.unwrap();
+        let mut events = sensor.events();
+        let ann = if dials { None } else { Some(plant.credential("ann", "none").await) };
+        let _ann = match ann {
+            Some(ann) => Some(plant.join().member(ann).resolver(at(&sensor)).await.unwrap()),
+            None => None,
+        };
+        let mut is_reported = false;
+        while let Some(event) = crate::world::within(events.next()).await {
+            is_reported |= matches!(event, MeshEvent::Expelled { node, .. } if node == sensor.node_id());
+        }
+        assert!(is_reported && sensor.channel("a").publish("x").await.is_err(), "dials: {dials}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn many_expulsions_of_an_expelled_member_are_all_signed_again() {
     let mut plant = Plant::new().await;
     let admin = plant.member("admin", "expel").await;
@@ -120,11 +142,13 @@ async fn member_with_limits_cannot_expel_one_with_all_rights() {
     let credential = plant.credential("second", "all").await;
     let admin = plant.member("admin", "expel").await;
     wait(900).await;
+    assert!(matches!(admin.expel("second").await, Err(ExpelError::Unrestricted)));
+    admin.leave().await;
+    let admin = plant.join().member(admin.credential().unwrap()).ignore_own_rights().await.unwrap();
     admin.expel("second").await.unwrap();
     let _second = plant.join().member(credential).await.unwrap();
     wait(5).await;
     assert_eq!(names(&plant.owner).await, ["admin", "owner", "second"]);
-    assert!(matches!(admin.expel("second").await, Err(ExpelError::Unrestricted)));
     plant.owner.expel("admin").await.unwrap();
     wait(5).await;
     assert_eq!(names(&plant.owner).await, ["owner", "second"]);
@@ -136,7 +160,10 @@ async fn nobody_can_expel_the_owner() {
     let (credential, ann) = (plant.credential("thief", "all").await, plant.member("ann", "none").await);
     plant.owner.leave().await;
     wait(900).await;
-    let thief = plant.join().member(credential).resolver(at(&ann)).await.unwrap();
+    let honest = plant.join().member(credential.clone()).resolver(at(&ann)).await.unwrap();
+    assert!(matches!(honest.expel("owner").await, Err(ExpelError::Owner)));
+    honest.leave().await;
+    let thief = plant.join().member(credential).resolver(at(&ann)).ignore_own_rights().await.unwrap();
     thief.expel("owner").await.unwrap();
     let owner = plant.join().member(plant.owner.credential().unwrap()).resolver(at(&ann)).await.unwrap();
     wait(10).await;

@@ -3,12 +3,14 @@
 pub(crate) mod eavesdropper;
 mod enforcement;
 mod enrollment;
+mod expiry;
 mod expulsion;
+mod roster;
 mod sealing;
 
 use std::time::Duration;
 
-use peerchannel::security::{Invitee, MemberCredential, create_mesh};
+use peerchannel::security::{Invitee, MemberCredential, Standing, create_mesh};
 use peerchannel::{Incoming, Join, MemberName, Mesh, Subscription};
 use tokio::time::{sleep, timeout};
 
@@ -89,4 +91,10 @@ async fn names(mesh: &Mesh) -> Vec<String> {
     let mut names: Vec<_> = alive.map(|member| member.name.to_string()).collect();
     names.sort();
     names
+}
+
+/// Returns the names in the roster that have a standing.
+async fn with_standing(mesh: &Mesh, standing: Standing) -> Vec<String> {
+    let entries = mesh.roster().await.into_iter().filter(|entry| entry.standing == standing);
+    entries.map(|entry| entry.name.to_string()).collect()
 }

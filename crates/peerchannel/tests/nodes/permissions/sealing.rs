@@ -191,7 +191,7 @@ async fn keys_change_with_an_expulsion_and_reach_offline_readers_through_a_blind
 }
 
 #[tokio::test(start_paused = true)]
-async fn subscription_waits_for_a_missing_key_without_moving_its_cursor() {
+async fn subscription_of_a_group_waits_for_a_wider_reader_without_moving_its_cursor() {
     let mut site = Site::new(&[("sensor", "publish:s/#"), ("ann", "read:s/#")]).await;
     let archive = site.archive().await;
     site.publish_once("sensor", &archive, "s/7/heat", "early").await;
@@ -199,7 +199,9 @@ async fn subscription_waits_for_a_missing_key_without_moving_its_cursor() {
     let narrow = site.start("narrow", &archive).await;
     site.publish_once("sensor", &archive, "s/7/heat", "late").await;
 
-    let subscribe = async |history| narrow.channel("s/7/heat").subscribe().history(history).await.unwrap();
+    let subscribe = async |history| {
+        narrow.channel("s/7/heat").subscribe().wait_for_keys().history(history).await.unwrap()
+    };
     let mut first = subscribe(History::Last(9)).await;
     assert!(
         matches!(first.next().await, Some(Incoming::Incomplete(it)) if it.reason == IncompleteReason::KeyMissing)
@@ -215,6 +217,37 @@ async fn subscription_waits_for_a_missing_key_without_moving_its_cursor() {
     assert_eq!(next_message(&mut resumed).await.text(), "early");
     assert_eq!(items(&mut resumed).await, ["late"]);
     assert!(narrow.stats().await.unwrap().sealing.unwrap().key_requests > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn narrow_reader_gets_a_gap_for_earlier_messages_and_then_the_new_ones() {
+    for history in [History::Last(9), History::Latest] {
+        let mut site = Site::new(&[("sensor", "publish:s/7/#"), ("ann", "read:s/#")]).await;
+        let archive = site.archive().await;
+        let sensor = site.start("sensor", &archive).await;
+        within(sensor.channel("s/7/heat").publish_keyed("a", "early").await.unwrap().stored(1))
+            .await
+            .unwrap();
+        site.enroll("owner", "narrow", "read:s/7/heat").await;
+        let narrow = site.start("narrow", &archive).await;
+        let subscribe =
+            async || narrow.channel("s/7/heat").subscribe().lossless().history(history.clone()).await;
+
+        let mut inbox = subscribe().await.unwrap();
+        let began = Instant::now();
+        let first = within(inbox.next()).await;
+        assert!(matches!(&first, Some(Incoming::Gap(gap)) if gap.undecryptable), "{history:?}: {first:?}");
+        assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+        wait(2).await;
+        sensor.channel("s/7/heat").publish_keyed("b", "late").await.unwrap();
+        assert_eq!(items(&mut inbox).await, ["late"]);
+
+        let _ann = site.start("ann", &archive).await;
+        wait(2).await;
+        let mut all = items(&mut subscribe().await.unwrap()).await;
+        all.sort();
+        assert_eq!(all, ["early", "late"]);
+    }
 }
 
 /// Returns a sealed payload of a generation that nobody has.
@@ -383,7 +416,7 @@ async fn first_message_after_a_join_is_sealed_for_the_readers_that_neighbors_kno
 }
 
 #[tokio::test(start_paused = true)]
-async fn reader_keeps_waiting_for_the_key_of_an_expelled_publisher() {
+async fn group_keeps_waiting_for_the_key_of_an_expelled_publisher() {
     let mut site = Site::new(&[("sensor", "publish:s/#")]).await;
     let archive = site.archive().await;
     site.publish_once("sensor", &archive, "s/7/heat", "earlier").await;
@@ -392,7 +425,8 @@ async fn reader_keeps_waiting_for_the_key_of_an_expelled_publisher() {
     owner.leave().await;
     site.enroll("owner", "narrow", "read:s/+/heat").await;
     let narrow = site.start("narrow", &archive).await;
-    let mut history = narrow.channel("s/7/heat").subscribe().history(History::Last(9)).await.unwrap();
+    let mut history =
+        narrow.channel("s/7/heat").subscribe().wait_for_keys().history(History::Last(9)).await.unwrap();
     assert!(matches!(history.next().await, Some(Incoming::Incomplete(_))));
     wait(600).await;
     assert_eq!(history.try_next(), None);

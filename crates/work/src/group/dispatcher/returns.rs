@@ -101,8 +101,11 @@ impl Returns {
     pub(super) async fn open(&mut self) -> Result<(), String> {
         if matches!(self.scan, Scan::Due) {
             let Settings { mesh, dead_letters, .. } = &*self.settings;
-            let history =
-                mesh.channel(dead_letters.as_str()).subscribe().history_with_echo(History::Last(u32::MAX));
+            let history = mesh
+                .channel(dead_letters.as_str())
+                .subscribe()
+                .wait_for_keys()
+                .history_with_echo(History::Last(u32::MAX));
             // If this worker may not read them, they count as dead letters again.
             self.scan = Scan::Done;
             self.scan = Scan::Reading(Box::new(history.await.map_err(|error| error.to_string())?));

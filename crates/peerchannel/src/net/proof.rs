@@ -1,0 +1,59 @@
+//! The proof that follows the refusal of an expelled member (docs/protocol.md section 12.3).
+//!
+//! The member cannot learn of its expulsion from a neighbor, because it gets none. A refusal alone proves nothing, and
+//! earlier releases read nothing after it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_runtime::time::timeout;
+use peerchannel_security::{Refused, RefusedBy};
+use peerchannel_transport::ControlStream;
+use peerchannel_wire::limits::MEMBER_CERTIFICATE_MAX;
+use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, Expulsion};
+
+use super::inbox::{Arrival, ExpulsionProof};
+use super::state::MeshEntry;
+use super::stream::frame;
+use crate::platform::unix_time;
+
+/// Timeout for the proof, which usually shares a packet or a flight with the refusal.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum size of a frame: a certificate, and the other fields of an expulsion.
+const FRAME_MAX: usize = MEMBER_CERTIFICATE_MAX + 512;
+
+/// Sends or receives the proof after a refusal, if it is of a revoked certificate. `last` is the peer's last frame.
+pub(super) async fn exchange(
+    mesh: &MeshEntry,
+    control: &mut ControlStream,
+    refused: Refused,
+    last: Option<&AdmissionFrame>,
+) {
+    if refused.reason != AdmissionRefusal::Revoked {
+        return;
+    }
+    match refused.by {
+        RefusedBy::Us => _ = timeout(TIMEOUT, send(mesh, control, last)).await,
+        RefusedBy::Peer => _ = timeout(TIMEOUT, receive(mesh, control)).await,
+    }
+}
+
+async fn send(mesh: &MeshEntry, control: &mut ControlStream, last: Option<&AdmissionFrame>) -> Option<()> {
+    let Some(AdmissionFrame::Certificate(shown)) = last else { return None };
+    let expulsion = mesh.admission.certification()?.expulsion_of(shown)?;
+    let reinstatement = mesh.reinstatement(shown);
+    control.send(frame(expulsion.to_bytes())).await.ok()?;
+    control.send(frame(reinstatement?)).await.ok()
+}
+
+async fn receive(mesh: &MeshEntry, control: &mut ControlStream) -> Option<()> {
+    control.set_frame_limit(FRAME_MAX);
+    let expulsion = Expulsion::from_bytes(&control.recv().await.ok()??).ok()?;
+    let certification = mesh.admission.certification()?;
+    if !certification.proves_own_expulsion(mesh.admission.mesh(), &expulsion, unix_time()) {
+        return None;
+    }
+    let reinstatement: Option<Bytes> = control.recv().await.unwrap_or_default();
+    mesh.inbox.send(Arrival::Expelled(Box::new(ExpulsionProof { expulsion, reinstatement }))).await.ok()
+}
