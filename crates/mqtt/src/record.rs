@@ -18,6 +18,9 @@ pub(crate) const IMPORTS_PREFIX: &str = "$mqtt/imports/";
 /// The pattern of all these.
 pub(crate) const ALL_RECORDS: &str = "$mqtt/#";
 
+/// A channel that every listener may read, and that has no messages.
+pub(crate) const EMPTY_CHANNEL: &str = "$mqtt/empty";
+
 /// The random id of one run of a listener.
 pub(crate) type Run = u64;
 

@@ -17,6 +17,7 @@ use super::shared::Shared;
 use super::uplink::MeshUplink;
 use crate::engine::{Engine, SessionId};
 use crate::message::{Message, RETAINED_KEY, unix_ms};
+use crate::record::EMPTY_CHANNEL;
 
 /// Interval between checkpoints. After a crash, a client can get again what it has acknowledged in this time.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,8 +51,14 @@ pub(super) struct Feed {
 
 /// Subscribes to the channels of all topics.
 pub(super) async fn subscribe(mesh: &Mesh, history: History) -> Result<Subscription, HistoryError> {
-    let all = mesh.subscribe_matching("#").map_err(|_| Left)?;
-    all.lossless().history_with_echo(history).await
+    topics(mesh).ok_or(Left)?.history_with_echo(history).await
+}
+
+/// Subscribes to the topics that this listener may read. One that may only publish gets a subscription without messages.
+pub(super) fn topics(mesh: &Mesh) -> Option<Subscription> {
+    let may_read = mesh.rights().check_read(&Channels::Matching("#".parse().ok()?)).is_ok();
+    let pattern = if may_read { "#" } else { EMPTY_CHANNEL };
+    Some(mesh.subscribe_matching(pattern).ok()?.lossless())
 }
 
 /// Returns whether the mesh has an archive of any topic, or expects one to return.

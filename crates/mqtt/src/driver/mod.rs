@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel::Mesh;
-use peerchannel::channel::{ChannelPattern, Channels, Headers};
+use peerchannel::channel::{ChannelPattern, Headers};
 use peerchannel::error::MissingRight;
 use peerchannel::security::{Right, Rights};
 use tokio::task::JoinSet;
@@ -128,11 +128,12 @@ pub(crate) async fn start(
 
 /// Checks that a member may run a listener.
 pub(crate) fn check_rights(rights: &Rights) -> Result<(), MissingRight> {
-    let [records, topics] =
-        [ALL_RECORDS, "#"].map(|text| ChannelPattern::new(text).expect("a valid pattern"));
-    rights.check(Right::Read(records.clone()))?;
-    rights.check(Right::Publish(records))?;
-    rights.check_read(&Channels::Matching(topics))
+    rights.check(Right::Read(all_records()))?;
+    rights.check(Right::Publish(all_records()))
+}
+
+fn all_records() -> ChannelPattern {
+    ChannelPattern::new(ALL_RECORDS).expect("a valid pattern")
 }
 
 fn packet_max(mesh: &Mesh) -> usize {

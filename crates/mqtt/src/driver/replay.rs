@@ -133,7 +133,7 @@ fn is_loss(shared: &Shared, replay: &Replay, item: &Incoming) -> bool {
 async fn open(mesh: &Mesh, checkpoint: &CheckpointRecord, is_hasty: bool) -> Option<Subscription> {
     let subscribe = async |history| {
         if is_hasty {
-            mesh.subscribe_matching("#").ok()?.lossless().hasty_history(history, HASTY_GRACE).await.ok()
+            feed::topics(mesh)?.hasty_history(history, HASTY_GRACE).await.ok()
         } else {
             feed::subscribe(mesh, history).await.ok()
         }

@@ -2,7 +2,7 @@
 
 use mqtt_proto::QoS::{Level0, Level1, Level2};
 use mqtt_proto::v5::{self, Packet, Publish};
-use peerchannel::security::{Invitee, create_sealed_mesh};
+use peerchannel::security::{Invitee, MemberRole, create_sealed_mesh};
 use peerchannel::store::{Limits, SimulatedDisk, StoreOptions};
 use peerchannel_mqtt::{Broker, BrokerOptions};
 
@@ -189,6 +189,25 @@ async fn will_of_a_failed_listener_is_published_only_if_that_listener_had_the_ri
         wait(60).await;
         assert_eq!(watcher.rest().await, expected, "{topic}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn listener_that_may_only_publish_starts_and_keeps_its_sessions() {
+    let mut site = Site::new();
+    let credential = create_sealed_mesh("mqtt", "owner", []).unwrap();
+    let owner = site.join_without_credential().member(credential).await.unwrap();
+    let rights = MemberRole::Mqtt.add_to(&"publish:sensors/#".parse().unwrap()).unwrap();
+    let invitation = owner.invite_member(Invitee::new(peerchannel::MemberName::new("site").unwrap(), rights));
+    let invitation = invitation.await.unwrap();
+    let mesh = site.join_without_credential().ticket(invitation.ticket()).standalone().await.unwrap();
+    let broker = Broker::start(&mesh, BrokerOptions::default()).await.unwrap();
+    let listener = Listener { broker, mesh, disk: None };
+    let mut inbox = owner.channel("sensors/a").subscribe();
+    Client::connect(&listener, persistent("device")).await.disconnect().await;
+    wait(2).await;
+    Client::resume(&listener, "device").await.retain("sensors/a", "21").await;
+    assert_eq!(inbox.next().await.unwrap().message().unwrap().text(), "21");
+    assert_eq!(listener.stats().lost, 0);
 }
 
 #[tokio::test(start_paused = true)]
