@@ -53,7 +53,7 @@ pub(crate) use mesh_choice::{admits, with_ticket};
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
 pub(crate) use mqtt::{MqttArgs, MqttOptions, MqttPlan};
 pub(crate) use operands::{Doubt, NO_MESH, Payload, Resolved, WithoutPayload, channel_hint};
-pub(crate) use permissions::{CreateArgs, EnrollArgs, ExpelArgs, RightsArgs};
+pub(crate) use permissions::{CreateArgs, EnrollArgs, ExpelArgs, ReinstateArgs, RenewArgs, RightsArgs};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::{parse_due, parse_since};
 pub(crate) use store::{Archived, Keep};
@@ -159,6 +159,10 @@ pub(crate) enum Command {
     Enroll(EnrollArgs),
     /// Remove a member from a mesh with certificates
     Expel(ExpelArgs),
+    /// Let members back in whose inviter was expelled
+    Reinstate(ReinstateArgs),
+    /// Renew the certificates of members that are due
+    Renew(RenewArgs),
     /// Run the directory service
     #[command(subcommand)]
     Resolver(ResolverCommand),
@@ -215,6 +219,8 @@ impl Command {
             | Self::Invite(InviteArgs { mesh, options, .. })
             | Self::Enroll(EnrollArgs { mesh, options })
             | Self::Expel(ExpelArgs { mesh, options, .. })
+            | Self::Reinstate(ReinstateArgs { mesh, options, .. })
+            | Self::Renew(RenewArgs { mesh, options, .. })
             | Self::Doctor(DoctorArgs { mesh, options, .. }) => Some((mesh.as_deref(), options)),
             Self::Demo(_)
             | Self::Store(_)
@@ -299,6 +305,7 @@ One JSON object per line, events on stdout, commands on stdin:
   {\"cmd\":\"metadata\",\"payload\":\"out for lunch\"}  {\"cmd\":\"suspend\"}  {\"cmd\":\"resume\"}
   {\"cmd\":\"ban\",\"node\":\"NODE\",\"lasts_ms\":3600000}  {\"cmd\":\"unban\",\"node\":\"NODE\"}  {\"cmd\":\"bans\"}
   {\"cmd\":\"invite\",\"name\":\"ann\",\"rights\":\"read:chat\"}  {\"cmd\":\"expel\",\"name\":\"ann\"}  {\"cmd\":\"expulsions\"}
+  {\"cmd\":\"roster\"}  {\"cmd\":\"preview_expulsion\",\"name\":\"ann\"}  {\"cmd\":\"reinstate\",\"names\":[\"bo\"]}
   {\"cmd\":\"filter\",\"channel\":\"c\",\"verdict\":\"none|local|remote|local_and_remote\",\"contains\":\"text\"}
 Any payload may be given as payload_base64 instead. A command with a `ref` of any type is always answered,
 and the answer repeats the `ref`. A malformed command is answered by an `error` event.
@@ -345,7 +352,7 @@ pub(crate) struct ArchiveArgs {
 pub(crate) struct MembersArgs {
     #[command(flatten)]
     pub(crate) look: LookArgs,
-    /// Include members that left (--json always does)
+    /// Include members that left, and the roster of everybody that was enrolled (--json always does)
     #[arg(long)]
     pub(crate) all: bool,
 }
@@ -396,6 +403,7 @@ an inviter is reachable; default: 1y.
 
 Examples:
   peerchannel invite plant --name sensor-7 --publish 'sensors/7/#' --read 'cmd/7/#' --lifetime 1d
+  peerchannel invite plant --name worker-1 --role worker --read jobs
   peerchannel invite kitchen --password-file kitchen.pass
   peerchannel invite kitchen --password-file kitchen.pass --admit --lifetime 1h --out guests.ticket
   peerchannel invite kitchen --password-file kitchen.pass --uses 1 --out dan.ticket

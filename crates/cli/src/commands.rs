@@ -9,6 +9,7 @@ mod consume;
 mod dashboard;
 mod demo;
 mod doctor;
+mod expel;
 mod files;
 mod groups;
 mod invite;
@@ -18,9 +19,11 @@ mod mqtt;
 mod node;
 mod permissions;
 mod publish;
+mod renew;
 mod reply;
 mod request;
 mod resolver;
+mod roster;
 mod shell;
 mod status;
 mod store;
@@ -72,7 +75,9 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Mqtt(args) => mqtt::run(args, settings, stop).await,
         Command::Create(args) => permissions::create(args, settings),
         Command::Enroll(args) => permissions::enroll(args, settings, stop).await,
-        Command::Expel(args) => permissions::expel(args, settings, stop).await,
+        Command::Expel(args) => expel::run(args, settings, stop).await,
+        Command::Reinstate(args) => expel::reinstate(args, settings, stop).await,
+        Command::Renew(args) => renew::run(args, settings, stop).await,
         Command::Invite(args) => invite::run(args, settings, stop).await,
         Command::Resolver(ResolverCommand::Serve(args)) => resolver::serve(args, settings, stop).await,
         Command::Key(KeyCommand::New { file }) => key::new(&file),

@@ -17,23 +17,24 @@ mod tests;
 mod words;
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use data_encoding::BASE64;
+use message::MessageLine;
+use peerchannel::security::RosterEntry;
 use peerchannel::{
     Ban, Direct, Epoch, Gap, Incoming, IncomingDirect, MemberInfo, MeshEvent, MeshSize, neighbor_loss_text,
 };
 use serde::Serialize;
 use serde_json::Value;
-
-pub(crate) use groups::GroupLine;
-use message::MessageLine;
-pub(crate) use message::{Attributes, headers_text};
-pub(crate) use mqtt::MqttLine;
-pub(crate) use permissions::{PermissionLine, PermissionReply};
-pub(crate) use requests::{MemberFailure, MemberReply, RequestLine};
 use stats::StatsLine;
 use words::{certificate_word, member_loss_word, neighbor_loss_cause, neighbor_loss_word, refusal_word};
+
+pub(crate) use groups::GroupLine;
+pub(crate) use message::{Attributes, headers_text};
+pub(crate) use mqtt::MqttLine;
+pub(crate) use permissions::{PermissionLine, PermissionReply, RosterLine};
+pub(crate) use requests::{MemberFailure, MemberReply, RequestLine};
 pub(crate) use words::{direct_error_word, publish_error_word, request_reason_word, status_word};
 
 /// One line on stdout.
@@ -251,7 +252,11 @@ pub(crate) enum Line {
         // The size of the mesh, and whether all members are listed.
         size: usize,
         complete: bool,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        roster: Vec<RosterLine>,
     },
+    /// This node's certificate should have been renewed.
+    CertificateExpiring { expires_ms: u64, detail: String },
     /// This node has suspended.
     Suspended {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
@@ -467,6 +472,10 @@ impl Line {
             MeshEvent::CertificatesReloaded | MeshEvent::CertificateRenewed { .. } => {
                 Self::Certificates { reloaded: true, detail: None }
             }
+            MeshEvent::CertificateExpiring { expires, advice, .. } => Self::CertificateExpiring {
+                expires_ms: millis(expires.duration_since(UNIX_EPOCH).unwrap_or_default()),
+                detail: advice,
+            },
             MeshEvent::CertificatesUnusable { error } => {
                 Self::Certificates { reloaded: false, detail: Some(error) }
             }
@@ -575,7 +584,15 @@ impl Line {
                 rights: member.rights.is_restricted().then(|| member.rights.to_string()),
             })
             .collect();
-        Self::Members { reference, members, size: size.members, complete: size.complete }
+        Self::Members { reference, members, size: size.members, complete: size.complete, roster: Vec::new() }
+    }
+
+    /// Adds the roster to a list of members.
+    pub(crate) fn with_roster(mut self, entries: &[RosterEntry]) -> Self {
+        if let Self::Members { roster, .. } = &mut self {
+            *roster = RosterLine::list(entries);
+        }
+        self
     }
 
     /// Builds the reply to `bans`.

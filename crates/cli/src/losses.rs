@@ -47,7 +47,10 @@ impl Losses {
             Incoming::Incomplete(report) => self.incomplete = Some(report.reason),
             _ => return,
         }
-        if self.is_unthrottled || self.warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+        if self.is_unthrottled
+            || self.awaits_key
+            || self.warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+        {
             self.warned = Some(Instant::now());
             tell(&format!("warning: {incoming}"));
         }

@@ -65,11 +65,21 @@ pub(crate) fn explained(event: &MeshEvent) -> String {
     }
 }
 
-/// Returns the failure of a command, if `event` reports the expulsion of its own node.
+/// Returns the failure of a command, if `event` reports that its own node is expelled or has expired.
 pub(crate) fn own_expulsion(mesh: &Mesh, event: &MeshEvent) -> Option<Failure> {
-    matches!(event, MeshEvent::Expelled { node, .. } if *node == mesh.node_id()).then(|| {
-        Failure::runtime("this member was expelled: it needs a new invitation, or a new certificate")
-    })
+    let text = match event {
+        MeshEvent::Expelled { node, .. } if *node != mesh.node_id() => return None,
+        MeshEvent::Expelled { reason: CertificateRefusal::Expired, .. } => {
+            "this member's certificate has expired: check this machine's clock, or delete the member file and ask for \
+             a new invitation"
+        }
+        MeshEvent::Expelled { .. } => {
+            "this member was expelled, so its certificate is revoked: it needs a new invitation or certificate, or \
+             `peerchannel reinstate MESH --member NAME` if only its inviter was expelled"
+        }
+        _ => return None,
+    };
+    Some(Failure::runtime(text))
 }
 
 /// Tracks why this node has not been admitted.
@@ -89,6 +99,8 @@ impl RefusalTracker {
     pub(crate) fn note(&mut self, event: &MeshEvent) -> bool {
         match event {
             MeshEvent::Online => *self = Self { admitted: true, ..Self::default() },
+            // The refusal was of the previous certificate.
+            MeshEvent::CertificateRenewed { .. } => self.verdict = None,
             MeshEvent::Refused { reason, .. } if !self.admitted => {
                 let Some((grace, _)) = advice(reason) else {
                     if !matches!(reason, Refusal::Oneself | Refusal::DuplicateNeighbor) {

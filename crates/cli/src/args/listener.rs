@@ -34,13 +34,19 @@ pub(crate) struct ListenerOptions {
     #[arg(long, value_name = "ADDR[/PREFIX]", help_heading = BROWSERS)]
     #[serde(serialize_with = "texts")]
     pub(crate) ws_trusted_proxy: Vec<TrustedProxy>,
+    /// Let the pages of this origin, or * for every website, join an --open mesh (repeatable)
+    #[arg(long, value_name = "ORIGIN", help_heading = BROWSERS, value_parser = parse_origin)]
+    pub(crate) ws_allow_origin: Vec<String>,
 }
 
 impl ListenerOptions {
     /// Fills the unset options from a source of lower precedence.
     pub(super) fn over(self, lower: Self) -> Self {
         let proxies = Some(self.ws_trusted_proxy).filter(|proxies| !proxies.is_empty());
+        let origins =
+            if self.ws_allow_origin.is_empty() { lower.ws_allow_origin } else { self.ws_allow_origin };
         Self {
+            ws_allow_origin: origins,
             ws_listen: self.ws_listen.or(lower.ws_listen),
             ws_url: self.ws_url.or(lower.ws_url),
             // A key belongs to the certificate of its own source.
@@ -53,8 +59,8 @@ impl ListenerOptions {
     /// Returns the library's options, or `None` without a listener.
     pub(crate) fn build(self) -> Result<Option<WebSocketOptions>, Failure> {
         let Some(address) = self.ws_listen else {
-            let needs = "--ws-url, --ws-cert, --ws-key and --ws-trusted-proxy need --ws-listen ADDR:PORT, \
-                         also in a configuration file";
+            let needs = "--ws-url, --ws-cert, --ws-key, --ws-allow-origin and --ws-trusted-proxy need --ws-listen \
+                         ADDR:PORT, also in a configuration file";
             return if self == Self::default() { Ok(None) } else { Err(Failure::usage(needs)) };
         };
         if self.ws_cert.is_some() && self.ws_url.as_ref().is_some_and(|url| !url.is_tls()) {
@@ -67,8 +73,17 @@ impl ListenerOptions {
             (None, Some(_)) => return Err(Failure::usage("--ws-key needs --ws-cert FILE")),
             (None, None) => WebSocketOptions::new(address),
         };
+        let options = self.ws_allow_origin.into_iter().fold(options, WebSocketOptions::allow_origin);
         let options = self.ws_url.into_iter().fold(options, WebSocketOptions::url);
         Ok(Some(self.ws_trusted_proxy.into_iter().fold(options, WebSocketOptions::trusted_proxy)))
+    }
+}
+
+fn parse_origin(text: &str) -> Result<String, &'static str> {
+    if WebSocketOptions::is_origin(text) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected one such as https://app.example, or *")
     }
 }
 

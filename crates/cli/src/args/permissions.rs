@@ -1,10 +1,10 @@
-//! The options of `create`, `enroll` and `expel`, and those that grant rights.
+//! The options of `create`, `enroll`, `expel`, `reinstate` and `renew`, and those that grant rights.
 
 use std::time::Duration;
 
 use clap::Args;
 use peerchannel::channel::PatternHint;
-use peerchannel::security::{Right, Rights};
+use peerchannel::security::{MemberRole, Right, Rights};
 use peerchannel::{ChannelPattern, Channels};
 
 use super::duration::parse_duration;
@@ -50,11 +50,13 @@ pub(crate) struct EnrollArgs {
 #[command(
     allow_missing_positional = true,
     after_help = "\
-Also expels every member that NAME has invited or renewed. The expulsion reaches members that are offline when
-they return, and cannot be undone, but the name can be invited again. Needs the right `expel`.
+Also expels every member that NAME has invited or renewed, unless you keep it. The expulsion reaches members
+that are offline when they return, and cannot be undone, but the name can be invited again. Needs the right `expel`.
 
-Example:
-  peerchannel expel plant guest"
+Examples:
+  peerchannel expel plant guest
+  peerchannel expel plant admin --dry-run
+  peerchannel expel plant admin --keep-invitees"
 )]
 pub(crate) struct ExpelArgs {
     /// Mesh name or ticket; default: the configured mesh
@@ -62,6 +64,62 @@ pub(crate) struct ExpelArgs {
     /// The member's name
     #[arg(value_name = "NAME")]
     pub(crate) member: String,
+    /// Only list the members that would be expelled
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Keep all members that NAME has invited or renewed, and become their inviter
+    #[arg(long, conflicts_with = "keep_invitee")]
+    pub(crate) keep_invitees: bool,
+    /// Keep this one of them (repeatable)
+    #[arg(long, value_name = "NAME")]
+    pub(crate) keep_invitee: Vec<String>,
+    /// Expel NAME even if the roster does not list it, as for a member that release 0.3.0 has enrolled
+    #[arg(long)]
+    pub(crate) unlisted: bool,
+    /// How long to wait for the first neighbor
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// Arguments of `reinstate`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The members keep their names, keys and rights, and you become their inviter. Each gets its new certificate from
+any other member when it starts. Needs the right `invite`, and all rights that they have.
+
+Example:
+  peerchannel reinstate plant --member sensor-7 --member sensor-8")]
+pub(crate) struct ReinstateArgs {
+    /// Mesh name or ticket; default: the configured mesh
+    pub(crate) mesh: Option<String>,
+    /// A member whose inviter was expelled (repeatable)
+    #[arg(long, value_name = "NAME", required = true)]
+    pub(crate) member: Vec<String>,
+    /// How long to wait for the first neighbor
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// Arguments of `renew`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Stays online until the members that are past half their lifetime have asked for a new certificate, and lists those
+that have not. Exits 1 if one of them is about to expire. Run it as the owner; another inviter renews only its own
+invitees.
+
+Examples:
+  peerchannel renew plant
+  peerchannel renew plant --wait 1h")]
+pub(crate) struct RenewArgs {
+    /// Mesh name or ticket; default: the configured mesh
+    pub(crate) mesh: Option<String>,
+    /// Also wait this long for members that are offline, such as a sensor that runs once an hour
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
+    pub(crate) wait: Duration,
     /// How long to wait for the first neighbor
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
@@ -73,6 +131,9 @@ pub(crate) struct ExpelArgs {
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "one flag for each right")]
 pub(crate) struct RightsArgs {
+    /// Grant what this kind of member needs besides --publish and --read: archive, worker, mqtt or browser (repeatable)
+    #[arg(long, value_name = "ROLE")]
+    role: Vec<MemberRole>,
     /// Grant the right to publish and send requests in these channels (repeatable)
     #[arg(long, value_name = "PATTERN", value_parser = parse_pattern)]
     publish: Vec<ChannelPattern>,
@@ -92,7 +153,7 @@ pub(crate) struct RightsArgs {
     #[arg(long)]
     expel: bool,
     /// Grant all rights
-    #[arg(long, conflicts_with_all = ["publish", "read", "archive", "diagnostics", "invite", "expel"])]
+    #[arg(long, conflicts_with_all = ["role", "publish", "read", "archive", "diagnostics", "invite", "expel"])]
     all_rights: bool,
 }
 
@@ -109,10 +170,22 @@ impl RightsArgs {
             flags.into_iter().filter_map(|(is_set, right)| is_set.then_some(right)).collect();
         rights.extend(self.publish.iter().map(selected_pattern).map(Right::Publish));
         rights.extend(self.read.iter().map(selected_pattern).map(Right::Read));
-        if rights.is_empty() {
+        if rights.is_empty() && self.role.is_empty() {
             return Ok(self.all_rights.then_some(Rights::ALL));
         }
-        Rights::only(rights).map(Some).map_err(|error| Failure::usage(error.to_string()))
+        if self.role.contains(&MemberRole::Worker)
+            && self.read.is_empty()
+            && !self.role.contains(&MemberRole::Mqtt)
+        {
+            return Err(Failure::usage("--role worker needs --read PATTERN for the channels of its jobs"));
+        }
+        if self.role.contains(&MemberRole::Mqtt) && self.read.is_empty() && self.publish.is_empty() {
+            return Err(Failure::usage(
+                "--role mqtt needs --publish PATTERN or --read PATTERN for its topics",
+            ));
+        }
+        let with_roles = |given| self.role.iter().try_fold(given, |rights, role| role.add_to(&rights));
+        Rights::only(rights).and_then(with_roles).map(Some).map_err(|error| Failure::usage(error.to_string()))
     }
 }
 

@@ -1,16 +1,13 @@
-//! `create`, `enroll` and `expel`: the life cycle of the members of a mesh with rights.
+//! `create` and `enroll`, which write the member files of a mesh with rights.
 
 use std::io::{ErrorKind, IsTerminal as _};
-use std::time::Duration;
 
 use peerchannel::channel::{Channels, PatternHint};
 use peerchannel::error::IssueError;
-use peerchannel::security::{Right, create_sealed_mesh};
-use peerchannel::{ChannelPattern, Error, Features, Mesh, MeshName, Ticket};
-use tokio::time::{Instant, timeout_at};
+use peerchannel::security::create_sealed_mesh;
+use peerchannel::{ChannelPattern, Error, MeshName, Ticket};
 
-use super::status;
-use crate::args::{CreateArgs, EnrollArgs, ExpelArgs, Settings};
+use crate::args::{CreateArgs, EnrollArgs, Settings};
 use crate::credential::{default_member_file, member_file};
 use crate::failure::{Failure, with_causes};
 use crate::input::{self, InputLine};
@@ -123,55 +120,4 @@ async fn line_of_stdin() -> Result<String, Failure> {
         Some(InputLine::Failed(why)) => Err(Failure::runtime(why)),
         Some(InputLine::TooLong) | None => Err(Failure::usage("stdin has no ticket: give it as an argument")),
     }
-}
-
-/// Expels a name, and passes the expulsion to another member.
-pub(super) async fn expel(args: ExpelArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
-        return Err(Failure::Interrupted);
-    };
-    let result = tokio::select! {
-        result = expel_from(&mesh, &args.member, args.timeout) => result,
-        () = stop.requested() => Err(Failure::Interrupted),
-    };
-    session::leave(&mesh).await;
-    result
-}
-
-async fn expel_from(mesh: &Mesh, name: &str, timeout: Duration) -> Result<(), Failure> {
-    mesh.rights().check(Right::Expel)?;
-    let found = status::found(mesh, timeout).await;
-    let was_expelled = mesh.expelled().await?.iter().any(|known| known.matches(name));
-    let nodes = mesh.expel(name).await.map_err(|error| Failure::runtime(with_causes(&error)))?;
-    // The expelled member may have been the only neighbor.
-    let passed = if found.is_ok() { find_enforcing_neighbor(mesh, timeout).await } else { found };
-    passed.map_err(|failure| {
-        Failure::runtime(format!(
-            "{name:?} is expelled only on this machine so far; run this command again when another member \
-             is online: {failure}"
-        ))
-    })?;
-    tell(&format!("{name:?} is expelled, with any members that it has invited"));
-    if nodes.is_empty() && !was_expelled {
-        let exempt = if mesh.rights().is_restricted() { "a member with all rights" } else { "the owner" };
-        tell(&format!(
-            "warning: no member of that name is online: check the spelling, and note that {exempt} would stay"
-        ));
-    }
-    Ok(())
-}
-
-/// Waits for a neighbor that enforces and spreads expulsions.
-async fn find_enforcing_neighbor(mesh: &Mesh, time_limit: Duration) -> Result<(), Failure> {
-    let mut events = mesh.events();
-    status::found(mesh, time_limit).await?;
-    let deadline = Instant::now() + time_limit;
-    while !mesh.status().await?.neighbors.iter().any(|it| it.features.contains(Features::EXPULSIONS)) {
-        if !matches!(timeout_at(deadline, events.next()).await, Ok(Some(_))) {
-            return Err(Failure::runtime(
-                "no neighbor enforces expulsions: upgrade the members, and check their --features",
-            ));
-        }
-    }
-    Ok(())
 }

@@ -8,6 +8,7 @@ use peerchannel::{MemberInfo, MemberStatus, Mesh, MeshStats, Path, Status};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
+use super::roster;
 use crate::args::{LookArgs, MembersArgs, Settings, StatusArgs};
 use crate::failure::Failure;
 use crate::json::{Line, status_word};
@@ -34,12 +35,24 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 pub(super) async fn members(args: MembersArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let MembersArgs { look: args, all } = args;
     let json = args.json;
-    let Some(mesh) = join_briefly(args, None, settings, &mut stop).await? else { return Ok(()) };
+    let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
+        return Ok(());
+    };
+    let found = tokio::select! {
+        found = found(&mesh, args.timeout) => Some(found),
+        () = stop.requested() => None,
+    };
+    let enrolled = if all || json { mesh.roster().await } else { Vec::new() };
     let (members, size) = (mesh.members().await, mesh.size().await);
     session::leave(&mesh).await;
+    let Some(found) = found else { return Ok(()) };
+    if found.is_err() && !json && !enrolled.is_empty() {
+        say(&format!("the roster as this machine last saw it:\n{}", roster::table(&enrolled)))?;
+    }
+    found?;
     let (members, size) = (members?, size?);
     if json {
-        return say(&Line::members(None, &members, size).text());
+        return say(&Line::members(None, &members, size).with_roster(&enrolled).text());
     }
     let left = members.iter().filter(|member| member.status == MemberStatus::Left).count();
     let mut text = members_table(&members, if all { Listing::All } else { Listing::WithoutLeft });
@@ -48,6 +61,9 @@ pub(super) async fn members(args: MembersArgs, settings: &Settings, mut stop: St
     }
     if !size.complete {
         text += &format!("\n(a sample: the mesh has about {} members)", size.members);
+    }
+    if !enrolled.is_empty() {
+        text += &format!("\n\nroster:\n{}", roster::table(&enrolled));
     }
     say(&text)
 }

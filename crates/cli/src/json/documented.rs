@@ -60,8 +60,9 @@ fn names(object: &Value, skip: &str) -> BTreeSet<String> {
 /// Returns stats with every optional field set.
 fn full_stats() -> peerchannel::MeshStats {
     let mut stats = peerchannel::MeshStats::default();
-    stats.certificate_expiry = Some(std::time::UNIX_EPOCH);
+    stats.certificate_expiry = Some(UNIX_EPOCH);
     stats.sealing.get_or_insert_default();
+    stats.roster.get_or_insert_default();
     let store = stats.store.get_or_insert_default();
     store.archived_bytes = Some(1);
     store.archived_bytes_max = Some(1);
@@ -126,6 +127,7 @@ fn lines() -> Vec<Line> {
         Line::Listening { node: text(), addr, mesh: text(), epoch: 1 },
         Line::Online,
         Line::Offline,
+        Line::CertificateExpiring { expires_ms: 1, detail: text() },
         Line::NeighborUp { node: text(), addr },
         Line::NeighborDown { node: text(), reason: "x", cause: Some("x"), detail: text() },
         Line::Refused { node: Some(text()), addr: Some(addr), reason: "x", detail: text(), inbound: true },
@@ -187,6 +189,7 @@ fn lines() -> Vec<Line> {
         Line::Warning { detail: text() },
         Line::Ok { reference: Value::from(1), cmd: "x" },
         Line::Members {
+            roster: vec![RosterLine::sample()],
             reference: reference(),
             members: vec![member(b"x"), member(b"\xff")],
             size: 1,
@@ -251,9 +254,10 @@ fn kinds() -> usize {
         Line::Store { .. } => 43,
         Line::Stored { .. } => 44,
         Line::Warning { .. } => 45,
+        Line::CertificateExpiring { .. } => 46,
     };
     let numbers: BTreeSet<i32> = lines().iter().map(number).collect();
-    assert!(numbers.iter().copied().eq(0..46), "a kind of line is missing in `lines`: {numbers:?}");
+    assert!(numbers.iter().copied().eq(0..47), "a kind of line is missing in `lines`: {numbers:?}");
     numbers.len()
 }
 

@@ -1,11 +1,14 @@
 //! The JSON lines about enrollment and expulsion.
 
+use std::time::UNIX_EPOCH;
+
+use peerchannel::security::RosterEntry;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::text_of;
+use super::{millis, text_of};
 
-/// The reply to `invite`, `expel` or `expulsions`.
+/// The reply to a command about the members of a mesh with rights.
 #[derive(Debug, Serialize)]
 pub(crate) struct PermissionLine {
     #[serde(flatten)]
@@ -25,6 +28,52 @@ pub(crate) enum PermissionReply {
     Expulsion { name: String, nodes: Vec<String> },
     /// The names that have been expelled.
     Expulsions { names: Vec<String> },
+    /// Everybody that was enrolled.
+    Roster { members: Vec<RosterLine> },
+    /// The members that an expulsion of `name` would remove.
+    ExpulsionPreview { name: String, members: Vec<RosterLine> },
+    /// These members have new certificates.
+    Reinstated { names: Vec<String> },
+}
+
+/// One enrolled member.
+#[derive(Debug, Serialize)]
+pub(crate) struct RosterLine {
+    name: String,
+    rights: String,
+    inviters: Vec<String>,
+    expires_ms: u64,
+    standing: &'static str,
+    owner: bool,
+    online: bool,
+}
+
+impl RosterLine {
+    pub(crate) fn list(entries: &[RosterEntry]) -> Vec<Self> {
+        let line = |entry: &RosterEntry| Self {
+            name: entry.name.to_string(),
+            rights: entry.rights.to_string(),
+            inviters: entry.inviters.iter().map(ToString::to_string).collect(),
+            expires_ms: millis(entry.expires.duration_since(UNIX_EPOCH).unwrap_or_default()),
+            standing: entry.standing.name(),
+            owner: entry.is_owner,
+            online: entry.is_online,
+        };
+        entries.iter().map(line).collect()
+    }
+
+    #[cfg(test)]
+    pub(super) const fn sample() -> Self {
+        Self {
+            name: String::new(),
+            rights: String::new(),
+            inviters: Vec::new(),
+            expires_ms: 1,
+            standing: "valid",
+            owner: true,
+            online: true,
+        }
+    }
 }
 
 impl PermissionLine {
@@ -34,13 +83,16 @@ impl PermissionLine {
 
     /// Returns one line of each kind, with every field.
     #[cfg(test)]
-    pub(super) fn samples() -> [Self; 4] {
+    pub(super) fn samples() -> [Self; 7] {
         let text = String::new;
         [
             PermissionReply::Invitation { name: text(), ticket: text() },
             PermissionReply::Enrolled { name: text() },
             PermissionReply::Expulsion { name: text(), nodes: Vec::new() },
             PermissionReply::Expulsions { names: Vec::new() },
+            PermissionReply::Roster { members: vec![RosterLine::sample()] },
+            PermissionReply::ExpulsionPreview { name: text(), members: Vec::new() },
+            PermissionReply::Reinstated { names: Vec::new() },
         ]
         .map(|reply| Self { reply, reference: Some(1.into()) })
     }

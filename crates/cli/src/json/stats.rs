@@ -46,6 +46,12 @@ pub(crate) struct StatsLine {
     expulsions: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     certificate_expiry_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    roster_members: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    roster_expiring: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    roster_expired: Option<u64>,
     #[serde(flatten)]
     store: Option<StoreFields>,
     #[serde(flatten)]
@@ -122,6 +128,9 @@ impl Line {
             admissions_refused: stats.admissions_refused,
             forbidden: mesh.forbidden + stats.forbidden,
             expulsions: stats.expulsions,
+            roster_members: stats.roster.map(|roster| roster.active),
+            roster_expiring: stats.roster.map(|roster| roster.expiring),
+            roster_expired: stats.roster.map(|roster| roster.expired),
             certificate_expiry_ms: stats
                 .certificate_expiry
                 .and_then(|expiry| expiry.duration_since(UNIX_EPOCH).ok())

@@ -2,7 +2,10 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
 
+use peerchannel::MemberName;
+use peerchannel::security::{Identity, Invitee, MemberCredential};
 use serde_json::{Value, json};
 
 #[cfg(target_os = "linux")]
@@ -42,8 +45,12 @@ impl Plant {
 
     /// Enrolls a member, and returns its ticket.
     fn enroll(&self, name: &str, rights: &str) -> String {
+        self.enroll_by("owner", name, rights)
+    }
+
+    fn enroll_by(&self, inviter: &str, name: &str, rights: &str) -> String {
         let invite = format!("invite plant --name {name} {rights} --out {name}.ticket");
-        let mut inviter = Proc::start("inviter", self.command("owner", &invite));
+        let mut inviter = Proc::start("inviter", self.command(inviter, &invite));
         let path = self.0.path(&format!("{name}.ticket"));
         eventually("the ticket", ONLINE, || path.exists());
         self.run(name, &format!("enroll --ticket-file {name}.ticket")).expect(0, &["enrolled in \"plant\""]);
@@ -183,6 +190,7 @@ fn commands_that_cannot_have_their_effect_fail() {
 fn expel_fails_until_a_neighbor_that_enforces_expulsions_has_it() {
     let plant = Plant::create();
     plant.enroll("ann", "--read #");
+    plant.enroll("guest", "--read #");
     let expel =
         |near: &Proc| plant.run("owner", &format!("expel plant guest --timeout 5s -r {}", near.addr()));
     let old = Proc::start("old", plant.command("ann", "node plant --features membership"));
@@ -190,6 +198,106 @@ fn expel_fails_until_a_neighbor_that_enforces_expulsions_has_it() {
     let repeated = expel(&plant.node("ann", "none"));
     repeated.expect(0, &["is expelled"]);
     assert!(!repeated.stderr.contains("check the spelling"), "{repeated:?}");
+}
+
+#[test]
+fn expel_refuses_a_name_that_is_misspelled_or_out_of_reach() {
+    let plant = Plant::create();
+    plant.enroll("hub", "--all-rights");
+    plant.enroll("admin", "--expel");
+    let owner = plant.node("owner", "none");
+    let expel = |args: &str| plant.run("admin", &format!("expel plant {args} -r {}", owner.addr()));
+    expel("hbu").expect(1, &["no member \"hbu\"", "--all", "--unlisted"]);
+    expel("hub").expect(1, &["all rights"]);
+    expel("owner").expect(1, &["owner"]);
+    expel("old --unlisted").expect(0, &["is expelled"]);
+}
+
+#[test]
+fn invitees_of_an_expelled_administrator_are_listed_kept_and_reinstated() {
+    let plant = Plant::create();
+    plant.enroll("hub", "--read #");
+    plant.enroll("admin", "--invite --read # --publish #");
+    plant.enroll_by("admin", "kept", "--publish c");
+    plant.enroll_by("admin", "later", "--role browser");
+    let hub = plant.node("hub", "none");
+    let mut kept = plant.node("kept", &hub.addr());
+    kept.wait("online", ONLINE);
+    let run = |member, args: &str| plant.run(member, &format!("{args} -r {}", hub.addr()));
+    let roster = run("admin", "members plant --all").stdout;
+    assert!(roster.contains("publish:chat publish:whiteboard read:chat read:whiteboard"), "{roster}");
+
+    let preview = run("owner", "expel plant admin --dry-run --keep-invitee kept").stdout;
+    let (expelled, staying) = preview.split_once("would keep").unwrap();
+    assert!(
+        expelled.contains("later") && !expelled.contains("kept") && staying.contains("kept"),
+        "{preview}"
+    );
+    run("owner", "expel plant admin --keep-invitee hub").expect(1, &["nobody is expelled"]);
+    run("owner", "expel plant admin --keep-invitee kept").expect(0, &["later", "reinstate plant"]);
+    kept.wait("certificates", ONLINE);
+    kept.send(&json!({ "cmd": "publish", "channel": "c", "payload": "still here" }));
+    assert_eq!(hub.wait("message", ONLINE).event["payload"], "still here");
+
+    run("later", "publish plant -c chat x").expect(1, &["revoked"]);
+    run("owner", "reinstate plant --member admin").expect(1, &["invite it again"]);
+    run("owner", "reinstate plant --member later").expect(0, &["reinstated"]);
+    run("later", "publish plant -c chat x").expect(0, &[]);
+    let listed: Value = serde_json::from_str(&run("later", "members plant --json").stdout).unwrap();
+    let standings: Vec<_> = listed["roster"].as_array().unwrap().iter().map(|it| &it["standing"]).collect();
+    assert_eq!(standings, ["expelled", "valid", "valid", "valid", "valid"]);
+}
+
+#[test]
+fn invitation_of_a_name_in_use_warns() {
+    let plant = Plant::create();
+    plant.enroll("ann", "--read #");
+    let inviter = Proc::start_unread("inviter", plant.command("owner", "invite plant --name ann --read c"));
+    inviter.wait_stderr("is in use by a member", ONLINE);
+}
+
+#[test]
+fn doctor_warns_of_an_expiry_with_the_command_that_renews() {
+    let plant = Plant::create();
+    let ticket = plant.enroll("hub", "--read #").parse().unwrap();
+    let file = |member: &str| plant.0.path(&format!("{member}/peerchannel/members/plant.member"));
+    let owner = MemberCredential::load(&file("owner")).unwrap();
+    for (name, days) in [("ann", 350), ("gone", 370)] {
+        let key = Identity::generate();
+        let then = UNIX_EPOCH.elapsed().unwrap() - Duration::from_hours(24 * days);
+        let invitee = Invitee::new(MemberName::new(name).unwrap(), "read:#".parse().unwrap());
+        let issued = owner.enroll(&invitee, *key.node_id().as_bytes(), None, then).unwrap();
+        MemberCredential::enrolled(&ticket, &key, issued, then).unwrap().save_new(&file(name)).unwrap();
+    }
+    let hub = plant.node("hub", "none");
+    let run = |member, args: &str| plant.run(member, &format!("{args} -r {}", hub.addr()));
+    run("gone", "members plant").expect(1, &["this member's certificate has expired"]);
+    for member in ["ann", "hub"] {
+        let report = run(member, "doctor plant").stdout;
+        assert!(report.contains("about to expire: \"ann\"") && report.contains("renew plant"), "{report}");
+    }
+    run("owner", "renew plant").expect(1, &["about to expire", "--wait"]);
+
+    let ann = plant.node("ann", &hub.addr());
+    ann.wait("certificate_expiring", ONLINE);
+    run("owner", "renew plant").expect(0, &[]);
+    assert!(!run("hub", "doctor plant").stdout.contains("expire"));
+}
+
+#[test]
+fn narrow_reader_prints_new_messages_after_the_report_of_those_that_it_cannot_open() {
+    let plant = Plant::create_with("--seal #");
+    plant.enroll("archive", "--role archive");
+    plant.enroll("sensor", "--publish sensors/#");
+    let archive = Proc::start("archive", plant.command("archive", "node plant --store archive/store"));
+    let run = |member, args: &str| plant.run(member, &format!("{args} -r {}", archive.addr()));
+    run("sensor", "publish plant -c sensors/t earlier --stored 1").expect(0, &[]);
+    plant.enroll("display", "--read sensors/t");
+    run("display", "members plant").expect(0, &[]);
+    run("sensor", "publish plant -c sensors/t later --stored 1").expect(0, &[]);
+    let read = run("display", "subscribe plant -c sensors/t --history 9 --until-caught-up");
+    read.expect(1, &["1 message was lost"]);
+    assert!(read.stdout.ends_with("sensor: later\n") && !read.stdout.contains("waiting"), "{read:?}");
 }
 
 #[cfg(target_os = "linux")]
@@ -228,7 +336,7 @@ fn commands_without_their_right_fail_at_once() {
     plant.run("sensor", &format!("enroll {ticket}")).expect(0, &["as \"sensor\""]);
     plant.run("owner", &format!("enroll {ticket}")).expect(1, &["already holds the member \"owner\""]);
     plant.run("owner", "create plant").expect(1, &["exists"]);
-    plant.run("owner", "invite plant --name ann").expect(2, &["--all-rights"]);
+    plant.run("owner", "invite plant --name ann").expect(2, &["--role"]);
     plant.run("owner", "invite plant --open --name ann --read c").expect(2, &["peerchannel create"]);
     plant.run("owner", "expel plant sensor --timeout 10ms").expect(1, &["only on this machine"]);
 }
@@ -253,6 +361,11 @@ fn node_invites_and_expels_by_json() {
         assert_eq!(ask(&mut ann, &command, "error")["reason"], "forbidden", "{command}");
     }
 
+    assert_eq!(ask(&mut owner, &json!({ "cmd": "roster" }), "roster")["members"][0]["online"], true);
+    let preview = |name| json!({ "cmd": "preview_expulsion", "name": name });
+    assert_eq!(ask(&mut owner, &preview("ann"), "expulsion_preview")["members"][0]["rights"], "read:news");
+    assert_eq!(ask(&mut owner, &preview("an"), "error")["code"], "unknown_member");
+    assert_eq!(ask(&mut owner, &json!({ "cmd": "reinstate", "names": ["ann"] }), "error")["code"], "invalid");
     assert_eq!(
         ask(&mut owner, &json!({ "cmd": "expel", "name": "ann" }), "expulsion")["nodes"],
         json!([ann.id()])

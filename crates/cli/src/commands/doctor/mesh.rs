@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use peerchannel::{CertificateRefusal, MemberStatus, Mesh, MeshEvent, NodeId, Refusal, ResolverInfo};
+use peerchannel::security::{RosterEntry, Standing};
+use peerchannel::{CertificateRefusal, Events, MemberStatus, Mesh, MeshEvent, NodeId, Refusal, ResolverInfo};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Finding, network};
 use crate::args::{MeshOptions, Settings, admits, duration_text};
+use crate::commands::roster;
 use crate::credential::member_file;
 use crate::failure::Failure;
 use crate::refusals::{REFUSED_GRACE, explained};
-use crate::session;
+use crate::session::{self, hint};
 use crate::signals::Stop;
 use crate::watch::is_discovery_disabled;
 
@@ -48,24 +50,52 @@ pub(super) async fn examine(
         Err(Failure::Runtime(why)) => return Ok(vec![("mesh", Finding::Fail(why))]),
         Err(failure) => return Err(failure),
     };
+    let events = mesh.events();
+    let mut warnings = mesh.events();
     let all = async {
-        let joined = check_join(&mesh, time_limit).await.into_iter().map(|finding| ("mesh", finding));
+        let joined = check_join(&mesh, events, time_limit).await.into_iter().map(|finding| ("mesh", finding));
         let (unreachable_nodes, network) =
             tokio::join!(unreachable_nodes(&mesh, time_limit), network::examine(&mesh));
         joined.chain(unreachable_nodes.map(|finding| ("mesh", finding))).chain(network).collect()
     };
-    let findings = tokio::select! {
+    let mut findings: Vec<_> = tokio::select! {
         findings = all => findings,
         () = stop.requested() => Vec::new(),
     };
+    let enrolled = mesh.roster().await;
+    let expiry = mesh.stats().await.ok().and_then(|stats| stats.certificate_expiry);
     session::leave(&mesh).await;
+    // A node warns of its expiry when it leaves, at the latest.
+    let warning = std::iter::from_fn(|| warnings.try_next())
+        .find(|event| matches!(event, MeshEvent::CertificateExpiring { .. }));
+    if let Some(warning) = warning {
+        findings.push(("certificate", Finding::Warn(warning.to_string())));
+    } else if let Some(expiry) = expiry {
+        findings.push(("certificate", Finding::Ok(format!("valid until {}", roster::date(expiry)))));
+    }
+    findings.extend(roster_findings(&mesh, &enrolled).into_iter().map(|finding| ("roster", finding)));
     Ok(findings)
 }
 
+/// Reports the enrolled members that need an operator.
+fn roster_findings(mesh: &Mesh, enrolled: &[RosterEntry]) -> Vec<Finding> {
+    let renew = hint::for_others("renew", mesh.mesh_name(), "");
+    let mut findings = Vec::new();
+    if let Some(names) = roster::with_standing(enrolled, Standing::Expiring) {
+        findings.push(Finding::Warn(format!("about to expire: {names}; as the owner, run `{renew}`")));
+    }
+    if let Some(names) = roster::with_standing(enrolled, Standing::Expired) {
+        findings.push(Finding::Warn(format!(
+            "expired: {names}; expel each, and invite those again that should stay"
+        )));
+    }
+    findings
+}
+
 /// Reports each resolver's result, then the neighbor that admitted this node or the reason why none did.
-async fn check_join(mesh: &Mesh, time_limit: Duration) -> Vec<Finding> {
+async fn check_join(mesh: &Mesh, events: Events, time_limit: Duration) -> Vec<Finding> {
     let deadline = Instant::now() + time_limit;
-    let seen = watch(mesh, deadline).await;
+    let seen = watch(events, deadline).await;
     // A peer may have dialed this node before its resolvers answered, so wait for them.
     let resolvers = loop {
         let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
@@ -160,8 +190,7 @@ fn resolver_finding(resolver: &ResolverInfo) -> Finding {
     }
 }
 
-async fn watch(mesh: &Mesh, mut deadline: Instant) -> Vec<Finding> {
-    let mut events = mesh.events();
+async fn watch(mut events: Events, mut deadline: Instant) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     let mut wrong_password = false;
     while let Ok(Some(event)) = timeout_at(deadline, events.next()).await {

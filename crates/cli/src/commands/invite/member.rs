@@ -37,7 +37,7 @@ pub(super) fn invitee(args: &InviteArgs, settings: &Settings) -> Result<Option<I
     let name = MemberName::new(name).map_err(|error| Failure::usage(format!("--name {name:?}: {error}")))?;
     let rights: Rights = rights.ok_or_else(|| {
         Failure::usage(
-            "give the newcomer's rights, such as --publish PATTERN and --read PATTERN, or --all-rights",
+            "give the newcomer's rights, such as --publish PATTERN and --read PATTERN, or a --role",
         )
     })?;
     let mut invitee = Invitee::new(name, rights);

@@ -140,7 +140,8 @@ impl Request {
         } else {
             Err("no \"cmd\": use one of publish, subscribe, unsubscribe, direct, request, serve, \
                  stop_serving, reply, fail, consume, stop_consuming, ack, release, groups, group, members, stats, \
-                 filter, metadata, suspend, resume, ban, unban, bans, invite, expel, expulsions, refresh, leave"
+                 filter, metadata, suspend, resume, ban, unban, bans, invite, expel, expulsions, roster, \
+                 preview_expulsion, reinstate, refresh, leave"
                 .to_owned())
         };
         match parsed {

@@ -1,10 +1,10 @@
-//! The commands `invite`, `expel` and `expulsions` of `node --json`.
+//! The commands of `node --json` that enroll, list, expel and reinstate members.
 
 use peerchannel::Mesh;
 use peerchannel::security::Invitee;
 use serde_json::Value;
 
-use crate::json::{Line, PermissionLine, PermissionReply};
+use crate::json::{Line, PermissionLine, PermissionReply, RosterLine};
 use crate::output::Lines;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -12,6 +12,9 @@ pub(super) enum PermissionCommand {
     Invite(Invitee),
     Expel(String),
     Expulsions,
+    Roster,
+    PreviewExpulsion(String),
+    Reinstate(Vec<String>),
 }
 
 impl PermissionCommand {
@@ -43,6 +46,17 @@ impl PermissionCommand {
                     nodes: nodes.iter().map(ToString::to_string).collect(),
                 }),
                 Err(why) => error("expel", why.code(), &why),
+            },
+            Self::Roster => line(PermissionReply::Roster { members: RosterLine::list(&mesh.roster().await) }),
+            Self::PreviewExpulsion(name) => match mesh.preview_expulsion(&name).await {
+                Ok(members) => {
+                    line(PermissionReply::ExpulsionPreview { name, members: RosterLine::list(&members) })
+                }
+                Err(why) => error("expel", why.code(), &why),
+            },
+            Self::Reinstate(names) => match mesh.reinstate(&names).await {
+                Ok(()) => line(PermissionReply::Reinstated { names }),
+                Err(why) => error("invite", why.code(), &why),
             },
             Self::Expulsions => match mesh.expelled().await {
                 Ok(names) => line(PermissionReply::Expulsions {

@@ -1,6 +1,6 @@
 //! The three output formats of `subscribe`.
 
-use peerchannel::Incoming;
+use peerchannel::{Incoming, IncompleteReason};
 
 use super::selection::Selection;
 use crate::args::SubscribeArgs;
@@ -42,6 +42,12 @@ impl Format {
                 } else {
                     format!("[{}] {message}", about.join(" "))
                 }
+            }
+            // It marks no missing message, and stderr has it.
+            (Self::Text { .. }, Incoming::Incomplete(report))
+                if report.reason == IncompleteReason::KeyMissing =>
+            {
+                return None;
             }
             (Self::Text { .. }, notice) => notice.to_string(),
         };

@@ -56,7 +56,7 @@ impl Link {
             Access::Password => "Open this link in a browser; Ctrl-C stops. The page asks for the password.",
             Access::Enrolled => {
                 "Enrolled browsers open this link; Ctrl-C stops. To enroll one, run \
-                 `peerchannel invite MESH --link --name NAME --all-rights`."
+                 `peerchannel invite MESH --link --name NAME --role browser`."
             }
             Access::Ticket(_) => {
                 "Open this link in a browser; Ctrl-C stops. Whoever has it can join the mesh."

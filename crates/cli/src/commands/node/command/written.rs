@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use data_encoding::BASE64;
 use peerchannel::channel::{DUE_HEADER, Headers};
-use peerchannel::security::Invitee;
+use peerchannel::security::{Invitee, MemberRole};
 use peerchannel::{ChannelName, ChannelPattern, Channels, MemberName, NodeId, Verdict};
 use serde::Deserialize;
 use serde_json::Value;
@@ -56,9 +56,12 @@ enum Written {
     Ban { node: String, lasts_ms: Option<u64> },
     Unban { node: String },
     Bans {},
-    Invite { name: String, rights: String, lifetime_ms: Option<u64> },
+    Invite { name: String, rights: String, roles: Option<Vec<String>>, lifetime_ms: Option<u64> },
     Expel { name: String },
     Expulsions {},
+    Roster {},
+    PreviewExpulsion { name: String },
+    Reinstate { names: Vec<String> },
     Refresh {},
     Leave {},
 }
@@ -204,14 +207,21 @@ fn check(written: Written) -> Result<Command, String> {
         }
         Written::Unban { node } => Command::Unban(node_id("node", &node)?),
         Written::Bans {} => Command::Bans,
-        Written::Invite { name, rights, lifetime_ms } => {
+        Written::Invite { name, rights, roles, lifetime_ms } => {
             let name = MemberName::new(&name).map_err(|error| format!("name {name:?}: {error}"))?;
             let mut invitee = Invitee::new(name, rights.parse().map_err(|error| format!("rights: {error}"))?);
+            for role in roles.unwrap_or_default() {
+                let role: MemberRole = role.parse().map_err(|error| format!("roles: {error}"))?;
+                invitee.rights = role.add_to(&invitee.rights).map_err(|error| format!("rights: {error}"))?;
+            }
             invitee.lifetime = lifetime_ms.map_or(invitee.lifetime, Duration::from_millis);
             Command::Permission(PermissionCommand::Invite(invitee))
         }
         Written::Expel { name } => Command::Permission(PermissionCommand::Expel(name)),
         Written::Expulsions {} => Command::Permission(PermissionCommand::Expulsions),
+        Written::Roster {} => Command::Permission(PermissionCommand::Roster),
+        Written::PreviewExpulsion { name } => Command::Permission(PermissionCommand::PreviewExpulsion(name)),
+        Written::Reinstate { names } => Command::Permission(PermissionCommand::Reinstate(names)),
         Written::Refresh {} => Command::Refresh,
         Written::Leave {} => Command::Leave,
     })

@@ -1,0 +1,175 @@
+//! `expel` and `reinstate`: remove a member, and keep or restore those that it has invited.
+
+use std::time::Duration;
+
+use peerchannel::error::ExpelError;
+use peerchannel::security::{Right, RosterEntry};
+use peerchannel::{Features, Mesh};
+use tokio::time::{Instant, timeout_at};
+
+use super::{roster, status};
+use crate::args::{ExpelArgs, ReinstateArgs, Settings};
+use crate::failure::{Failure, with_causes};
+use crate::output::{say, tell};
+use crate::session::{self, hint};
+use crate::signals::Stop;
+
+/// Expels a name, and passes the expulsion to another member.
+pub(super) async fn run(args: ExpelArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let Some(mesh) = session::visit(args.mesh.as_deref(), args.options.clone(), settings, &mut stop).await?
+    else {
+        return Err(Failure::Interrupted);
+    };
+    let result = tokio::select! {
+        result = expel(&mesh, &args) => result,
+        () = stop.requested() => Err(Failure::Interrupted),
+    };
+    session::leave(&mesh).await;
+    result
+}
+
+async fn expel(mesh: &Mesh, args: &ExpelArgs) -> Result<(), Failure> {
+    let name = args.member.as_str();
+    mesh.rights().check(Right::Expel)?;
+    let found = status::found(mesh, args.timeout).await;
+    let affected = preview(mesh, args).await?;
+    let invitees: Vec<_> = affected.iter().filter(|entry| !entry.name.matches(name)).cloned().collect();
+    let kept = choose_kept(mesh, &invitees, args)?;
+    let (staying, leaving): (Vec<_>, Vec<_>) =
+        invitees.into_iter().partition(|entry| kept.contains(&entry.name.to_string()));
+    if args.dry_run {
+        if found.is_err() {
+            tell("warning: no other member is online, so the roster may be out of date");
+        }
+        return describe(name, &affected, &staying);
+    }
+    if !leaving.is_empty() {
+        tell(&format!("these members were invited or renewed by {name:?}, and are expelled with it:"));
+        tell(&roster::table(&leaving));
+    }
+    let was_expelled = mesh.expelled().await?.iter().any(|known| known.matches(name));
+    let nodes = mesh.expel(name).await.map_err(|error| Failure::runtime(with_causes(&error)))?;
+    if !kept.is_empty() {
+        let failed =
+            |error| Failure::runtime(format!("{name:?} is expelled, and so are its invitees: {error}"));
+        mesh.reinstate(&kept).await.map_err(failed)?;
+    }
+    // The expelled member may have been the only neighbor.
+    let passed = if found.is_ok() { find_enforcing_neighbor(mesh, args.timeout).await } else { found };
+    passed.map_err(|failure| {
+        Failure::runtime(format!(
+            "{name:?} is expelled only on this machine so far; run this command again when another member \
+             is online: {failure}"
+        ))
+    })?;
+    tell(&format!("{name:?} is expelled"));
+    if !kept.is_empty() {
+        tell(&format!("kept, with this member as their inviter: {kept:?}"));
+    }
+    if !leaving.is_empty() {
+        let command = hint::for_others("reinstate", mesh.mesh_name(), " --member NAME");
+        tell(&format!("let one of its invitees back in with: {command}"));
+    }
+    if mesh.credential().is_none() && nodes.is_empty() && !was_expelled {
+        tell("warning: no member of that name is online, and this mesh has no roster: check the spelling");
+    }
+    Ok(())
+}
+
+/// Returns the members that the expulsion would remove, as far as they are known.
+async fn preview(mesh: &Mesh, args: &ExpelArgs) -> Result<Vec<RosterEntry>, Failure> {
+    let needs_roster = args.dry_run || args.keep_invitees || !args.keep_invitee.is_empty();
+    match mesh.preview_expulsion(&args.member).await {
+        Ok(affected) => Ok(affected),
+        Err(ExpelError::NoRoster) if !needs_roster => Ok(Vec::new()),
+        Err(ExpelError::Unknown) if args.unlisted => Ok(Vec::new()),
+        Err(ExpelError::Unknown) => Err(Failure::runtime(format!(
+            "the roster has no member {:?}: check the spelling with `{}`; if release 0.3.0 has enrolled it, or its \
+             inviter has not been online since, add --unlisted",
+            args.member,
+            hint::for_others("members", mesh.mesh_name(), " --all")
+        ))),
+        Err(error) => Err(Failure::runtime(with_causes(&error))),
+    }
+}
+
+/// Returns the names to keep. Fails if one cannot be kept, so that nobody is expelled by mistake.
+fn choose_kept(mesh: &Mesh, invitees: &[RosterEntry], args: &ExpelArgs) -> Result<Vec<String>, Failure> {
+    let active: Vec<_> = invitees.iter().filter(|entry| entry.standing.is_active()).collect();
+    let mut kept = args.keep_invitee.clone();
+    if args.keep_invitees {
+        kept.extend(active.iter().map(|entry| entry.name.to_string()));
+    }
+    for name in &mut kept {
+        let named: Vec<_> = active.iter().filter(|entry| entry.name.matches(name)).collect();
+        let why = match named[..] {
+            [] => "it is not among the members that would be expelled; see --dry-run",
+            [_] if !mesh.rights().holds(&Right::Invite) => "this member lacks the right `invite`",
+            [entry] if !mesh.rights().covers(&entry.rights) => "it has rights that this member lacks",
+            [entry] => {
+                *name = entry.name.to_string();
+                continue;
+            }
+            _ => {
+                "several members have that name, and one may be an impostor; name the others with --keep-invitee"
+            }
+        };
+        return Err(Failure::runtime(format!("nobody is expelled, because {name:?} cannot be kept: {why}")));
+    }
+    Ok(kept)
+}
+
+fn describe(name: &str, affected: &[RosterEntry], staying: &[RosterEntry]) -> Result<(), Failure> {
+    let leaving: Vec<_> = affected.iter().filter(|entry| !staying.contains(entry)).cloned().collect();
+    if leaving.is_empty() {
+        say(&format!("would expel {name:?}, and no member that the roster lists"))?;
+    } else {
+        say(&format!("would expel:\n{}", roster::table(&leaving)))?;
+    }
+    if staying.is_empty() { Ok(()) } else { say(&format!("\nwould keep:\n{}", roster::table(staying))) }
+}
+
+/// Waits for a neighbor that enforces and spreads expulsions.
+async fn find_enforcing_neighbor(mesh: &Mesh, time_limit: Duration) -> Result<(), Failure> {
+    let mut events = mesh.events();
+    status::found(mesh, time_limit).await?;
+    let deadline = Instant::now() + time_limit;
+    while !mesh.status().await?.neighbors.iter().any(|it| it.features.contains(Features::EXPULSIONS)) {
+        if !matches!(timeout_at(deadline, events.next()).await, Ok(Some(_))) {
+            return Err(Failure::runtime(
+                "no neighbor enforces expulsions: upgrade the members, and check their --features",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Gives new certificates to members whose inviter was expelled, and passes them to another member.
+pub(super) async fn reinstate(
+    args: ReinstateArgs,
+    settings: &Settings,
+    mut stop: Stop,
+) -> Result<(), Failure> {
+    let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
+        return Err(Failure::Interrupted);
+    };
+    let work = async {
+        mesh.rights().check(Right::Invite)?;
+        let found = status::found(&mesh, args.timeout).await;
+        mesh.reinstate(&args.member).await.map_err(|error| Failure::runtime(error.to_string()))?;
+        found.map_err(|failure| {
+            Failure::runtime(format!(
+                "they are reinstated only on this machine so far; any command of this member passes that on when \
+                 another member is online: {failure}"
+            ))
+        })?;
+        tell(&format!("reinstated: {:?}; start those again that have stopped", args.member));
+        Ok(())
+    };
+    let result = tokio::select! {
+        result = work => result,
+        () = stop.requested() => Err(Failure::Interrupted),
+    };
+    session::leave(&mesh).await;
+    result
+}
