@@ -179,6 +179,7 @@ struct Listener {
     url: Option<WebSocketUrl>,
     certificate: Option<(PathBuf, PathBuf)>,
     proxies: Vec<TrustedProxy>,
+    origins: Vec<String>,
 }
 
 impl Listener {
@@ -192,13 +193,15 @@ impl Listener {
             fields.get::<String>("url")?.map(|url| url.parse()).transpose().map_err(Failure::invalid)?;
         let proxy = |text: &String| text.parse().map_err(|why| Failure::invalid(format!("{text:?}: {why}")));
         let proxies = fields.list::<String>("trusted_proxy")?.iter().map(proxy).collect::<Result<_, _>>()?;
-        Ok(Self { listen: fields.required("listen")?, url, certificate, proxies })
+        let origins = fields.list("allow_origin")?;
+        Ok(Self { listen: fields.required("listen")?, url, certificate, proxies, origins })
     }
 
     /// Looks up the listen address, which blocks.
     fn resolve(self) -> Result<WebSocketOptions, Failure> {
         let options = WebSocketOptions::new(self.listen.resolve("websocket")?);
         let options = self.url.into_iter().fold(options, WebSocketOptions::url);
+        let options = self.origins.into_iter().fold(options, WebSocketOptions::allow_origin);
         let options = self.proxies.into_iter().fold(options, WebSocketOptions::trusted_proxy);
         Ok(self
             .certificate

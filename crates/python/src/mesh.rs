@@ -304,13 +304,35 @@ impl Mesh {
         self.spawn(async move |joined| Ok(joined.mesh.revoke_ticket(&ticket).await?))
     }
 
-    fn invite_member(&self, name: String, rights: String, lifetime: Option<Seconds>) -> PyResult<Pending> {
-        self.spawn(|joined| Invitation::new(self.joined.runtime(), joined, (name, rights), lifetime))
+    fn invite_member(
+        &self,
+        name: String,
+        rights: String,
+        roles: Vec<String>,
+        lifetime: Option<Seconds>,
+    ) -> PyResult<Pending> {
+        self.spawn(|joined| Invitation::new(self.joined.runtime(), joined, (name, rights, roles), lifetime))
     }
 
     fn expel(&self, name: String) -> PyResult<Pending> {
         self.spawn(async move |joined| {
             Ok(joined.mesh.expel(&name).await?.iter().map(ToString::to_string).collect::<Vec<_>>())
+        })
+    }
+
+    fn preview_expulsion(&self, name: String) -> PyResult<Pending> {
+        self.spawn(async move |joined| Ok(joined.mesh.preview_expulsion(&name).await?))
+    }
+
+    fn reinstate(&self, names: Vec<String>) -> PyResult<Pending> {
+        self.spawn(async move |joined| Ok(joined.mesh.reinstate(names).await?))
+    }
+
+    fn roster(&self) -> PyResult<Pending> {
+        self.spawn(async |joined| {
+            // Raises `Closed` after leaving, instead of returning the last roster.
+            joined.mesh.size().await?;
+            Ok(joined.mesh.roster().await)
         })
     }
 

@@ -2,11 +2,13 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
-use peerchannel::error::{ExpelError, InviteMemberError};
-use peerchannel::security::{Invitee, create_sealed_mesh};
+use peerchannel::error::{ExpelError, InviteMemberError, ReinstateError};
+use peerchannel::security::{Invitee, MemberRole, RosterEntry, create_sealed_mesh};
 use peerchannel::{ChannelPattern, MemberName};
 use pyo3::prelude::*;
+use pyo3::types::PyDict;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -15,6 +17,7 @@ use crate::failure::Failure;
 use crate::mesh::Joined;
 use crate::pending::{Pending, within};
 use crate::runtime::{Local, Runtime};
+use crate::values::{ToPython, dict, value};
 
 /// Creates a mesh by writing its owner's member file.
 #[pyfunction]
@@ -49,11 +52,15 @@ impl Invitation {
     pub(crate) async fn new(
         runtime: &'static Runtime,
         joined: Arc<Joined>,
-        (name, rights): (String, String),
+        (name, rights, roles): (String, String, Vec<String>),
         lifetime: Option<Seconds>,
     ) -> Result<Self, Failure> {
         let name = MemberName::new(&name).map_err(Failure::invalid)?;
         let mut invitee = Invitee::new(name, rights.parse().map_err(Failure::invalid)?);
+        for role in roles {
+            let role: MemberRole = role.parse().map_err(Failure::invalid)?;
+            invitee.rights = role.add_to(&invitee.rights).map_err(Failure::invalid)?;
+        }
         invitee.lifetime = lifetime.map_or(invitee.lifetime, |Seconds(lifetime)| lifetime);
         let invitation = joined.mesh.invite_member(invitee).await.map_err(|error| failure(&error))?;
         let ticket = invitation.ticket().to_owned();
@@ -98,5 +105,33 @@ impl From<ExpelError> for Failure {
             ExpelError::Name(_) | ExpelError::Nameless => Self::invalid(error),
             error => Self::coded("ExpelError", error.code(), error),
         }
+    }
+}
+
+impl From<ReinstateError> for Failure {
+    fn from(error: ReinstateError) -> Self {
+        match error {
+            ReinstateError::Left(_) => Self::Left,
+            ReinstateError::Name(_) => Self::invalid(error),
+            error => Self::coded("ExpelError", error.code(), error),
+        }
+    }
+}
+
+impl ToPython for RosterEntry {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        let inviters: Vec<_> = self.inviters.iter().map(ToString::to_string).collect();
+        value!(
+            py,
+            RosterEntry {
+                name: self.name.as_str(),
+                rights: self.rights.to_string(),
+                inviters: inviters,
+                expires: self.expires.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64(),
+                standing: self.standing.name(),
+                owner: self.is_owner,
+                online: self.is_online,
+            }
+        )
     }
 }

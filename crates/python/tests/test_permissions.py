@@ -73,6 +73,24 @@ def test_sealed_channels_are_readable_for_readers_and_ciphertext_in_a_store(memb
     assert b"secret reading" not in stored
 
 
+def test_the_roster_lists_the_invitees_of_an_administrator_which_can_be_kept(member, owner):
+    admin = member("admin", owner.invite_member("admin", "all").ticket)
+    worker = member("worker", admin.invite_member("worker", "read:jobs", roles="worker").ticket)
+    owner.member("worker", timeout=PATIENCE)
+    assert "publish:$groups/#" in worker.rights
+    roster = {entry.name: entry for entry in worker.roster()}
+    assert (roster["worker"].inviters, roster["owner"].owner) == (["admin"], True)
+    assert [entry.name for entry in owner.preview_expulsion("admin")] == ["admin", "worker"]
+    with pytest.raises(ExpelError, match="no member"):
+        owner.preview_expulsion("admni")
+
+    events = worker.events()
+    owner.expel("admin")
+    owner.reinstate("worker")
+    next_event(events, "certificate_renewed")
+    assert [entry.standing for entry in owner.roster()] == ["expelled", "valid", "valid"]
+
+
 def test_bad_arguments_and_a_cancelled_invitation_are_errors(owner, tmp_path):
     with pytest.raises(FileError, match="exists"):
         peerchannel.create("plant", tmp_path / "owner")

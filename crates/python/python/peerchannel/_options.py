@@ -50,6 +50,8 @@ class WebSocket:
     """Its unencrypted private key, unless `cert` holds it."""
     trusted_proxy: str | Sequence[str] = ()
     """Reverse proxies, as "ip" or "ip/prefix", whose X-Forwarded-For header is believed."""
+    allow_origin: str | Sequence[str] = ()
+    """Other sites whose pages may join an open mesh, such as "https://app.example", or "*"."""
 
 
 @dataclass(frozen=True)

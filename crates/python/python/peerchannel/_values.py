@@ -106,6 +106,24 @@ class Member:
 
 
 @dataclass(frozen=True, kw_only=True)
+class RosterEntry:
+    """An enrolled member, whether or not it is online."""
+
+    name: str
+    rights: str
+    """What it may do, in the form of `Mesh.rights`."""
+    inviters: list[str] = field(hash=False)
+    """The members other than the owner whose expulsion also expels it."""
+    expires: float
+    """When its certificate expires, in seconds since 1970."""
+    standing: Literal["valid", "expiring", "expired", "inviter_expelled", "expelled"]
+    owner: bool
+    """Whether it created the mesh."""
+    online: bool
+    """Whether it may connect, and a node of its name is online."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class Neighbor:
     """A member to which this node has a link."""
 

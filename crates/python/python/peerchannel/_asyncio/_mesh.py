@@ -12,7 +12,17 @@ from .._loop import (
 )
 from .._options import Certificate, Config, Path, Payload, Seconds, Store, WebSocket
 from .._tasks import interruptions
-from .._values import Direct, Event, GroupStatus, Loss, Member, Status, StoreStatus, StoreUsage
+from .._values import (
+    Direct,
+    Event,
+    GroupStatus,
+    Loss,
+    Member,
+    RosterEntry,
+    Status,
+    StoreStatus,
+    StoreUsage,
+)
 from ._channel import Channel
 from ._files import Files
 from ._group_admin import GroupAdmin
@@ -436,7 +446,12 @@ class Mesh:
         await finish(self._native.revoke_ticket(ticket))
 
     async def invite_member(
-        self, name: str, rights: str, *, lifetime: Seconds | None = None
+        self,
+        name: str,
+        rights: str = "none",
+        *,
+        roles: str | Sequence[str] = (),
+        lifetime: Seconds | None = None,
     ) -> Invitation:
         """Makes a single-use ticket that enrolls a member, in a mesh made with `create`.
 
@@ -444,13 +459,16 @@ class Mesh:
             name: The newcomer's name.
             rights: "all", or any of "publish:PATTERN", "read:PATTERN", "archive", "diagnostics",
                 "invite" and "expel", separated by spaces.
+            roles: Adds the rights that these kinds of member need: "archive", "worker", "mqtt" or
+                "browser".
             lifetime: The validity of its certificate, which renews itself while an inviter is
                 reachable. The default is 365 days.
 
         Raises:
             TicketError: This member may not invite, or lacks one of the rights.
         """
-        return Invitation(await finish(self._native.invite_member(name, rights, lifetime)))
+        listed = [roles] if isinstance(roles, str) else list(roles)
+        return Invitation(await finish(self._native.invite_member(name, rights, listed, lifetime)))
 
     async def expel(self, name: str) -> list[str]:
         """Expels a name for good, and all members that it has invited or renewed.
@@ -461,6 +479,28 @@ class Mesh:
             ExpelError: The mesh has no certificates, or this member may not expel the other.
         """
         return await finish(self._native.expel(name))
+
+    async def preview_expulsion(self, name: str) -> list[RosterEntry]:
+        """Lists the members that `expel` would remove: those of that name, and their invitees.
+
+        Raises:
+            ExpelError: As for `expel`, or the roster has no such name (code "unknown_member").
+        """
+        return await finish(self._native.preview_expulsion(name))
+
+    async def reinstate(self, names: str | Sequence[str]) -> None:
+        """Lets members back in that are out only because their inviter was expelled.
+
+        They keep their keys and rights. A running one waits 8 s for this before it leaves.
+
+        Raises:
+            ExpelError: One of them cannot be reinstated, so none was.
+        """
+        await finish(self._native.reinstate([names] if isinstance(names, str) else list(names)))
+
+    async def roster(self) -> list[RosterEntry]:
+        """Lists everybody that was enrolled, whether online or not; empty without a member file."""
+        return await finish(self._native.roster())
 
     async def expelled(self) -> list[str]:
         """Lists the names that have been expelled, including those that were invited again."""
