@@ -49,6 +49,7 @@ pub(crate) const ASSETS: &[Asset] = assets![
     "src/panels.css",
     "src/publish.js",
     "src/rate-history.js",
+    "src/roster.js",
     "src/scheduler.js",
     "src/server.js",
     "src/slow-members.js",

@@ -51,6 +51,7 @@ mod connections;
 mod failure;
 mod guard;
 mod public_url;
+mod roster;
 mod server;
 
 pub use archive::{Archive, ArchiveProblem, ArchiveReport, ArchiveRule};

@@ -12,6 +12,7 @@ use crate::groups::GroupList;
 use crate::journal::{Event, Journal};
 use crate::mqtt::Listener;
 use crate::poll::INTERVAL;
+use crate::roster::RosterList;
 use crate::survey::Survey;
 use crate::topology::Topology;
 use crate::traffic::{Preview, Summary, Traffic};
@@ -22,6 +23,7 @@ use crate::traffic::{Preview, Summary, Traffic};
 pub(crate) struct Update {
     time: u64,
     pub(crate) topology: Topology,
+    roster: RosterList,
     traffic: Summary,
     events: Vec<Event>,
     messages: Vec<Preview>,
@@ -48,6 +50,7 @@ impl Update {
             time: u64,
             demo: bool,
             topology: &'a Topology,
+            roster: &'a RosterList,
             groups: &'a GroupList,
             mqtt: &'a [Listener],
             #[serde(flatten)]
@@ -59,8 +62,8 @@ impl Update {
         let messages = &self.messages[self.messages.partition_point(|message| message.id <= seen.message)..];
         seen.event = events.last().map_or(seen.event, |event| event.id);
         seen.message = messages.last().map_or(seen.message, |message| message.id);
-        let Self { time, ref topology, ref traffic, .. } = *self;
-        serde_json::to_string(&Json { time, demo, topology, groups, mqtt, traffic, events, messages })
+        let Self { time, ref topology, ref roster, ref traffic, .. } = *self;
+        serde_json::to_string(&Json { time, demo, topology, roster, groups, mqtt, traffic, events, messages })
     }
 }
 
@@ -73,7 +76,7 @@ pub(crate) async fn monitor(
 ) -> Result<(), Left> {
     let (mut events, mut messages) = (mesh.events(), mesh.subscribe_all());
     let mut journal = Journal::new(&mesh.members().await?);
-    let (mut survey, mut traffic) = (Survey::new(mesh), Traffic::new(Instant::now()));
+    let (mut survey, mut traffic) = (Survey::new(mesh.clone()), Traffic::new(Instant::now()));
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -85,7 +88,8 @@ pub(crate) async fn monitor(
                 journal.topology(now, &topology);
                 let summary = traffic.end_interval(now);
                 let (events, messages) = (journal.events(), traffic.tail());
-                let update = Update { time: unix_ms(), topology, traffic: summary, events, messages };
+                let roster = RosterList::new(mesh.roster().await);
+                let update = Update { time: unix_ms(), topology, roster, traffic: summary, events, messages };
                 updates.send_replace(Some(Arc::new(update)));
             }
             Some(key) = dismissals.recv() => survey.dismiss_archive(&key),

@@ -1,7 +1,7 @@
 /** @file Banners for conditions that affect the whole page: no server, no links, partitions. */
 
 import { byId, create, setText } from "./dom.js";
-import { clock, count } from "./format.js";
+import { clock, count, plural, printable } from "./format.js";
 import { KeyedList } from "./keyed-list.js";
 
 /** @typedef {{ title: string, text: string, severity: "error" | "warning" }} Banner */
@@ -25,7 +25,7 @@ export class Banners {
       const text = `${age}The dashboard server has stopped sending updates.`;
       this.#list.render([{ title: "The data is stale.", text, severity: "warning" }]);
     } else {
-      this.#list.render(latest ? meshBanners(latest.mesh) : []);
+      this.#list.render(latest ? [...meshBanners(latest.mesh), ...rosterBanners(latest.update)] : []);
     }
   }
 }
@@ -51,6 +51,14 @@ function meshBanners(mesh) {
     banners.push({ title: "The mesh is partitioned.", text, severity: "error" });
   }
   return banners;
+}
+
+/** @type {(update: Update) => Banner[]} */
+function rosterBanners({ roster, topology }) {
+  if (roster.expiring === 0) return [];
+  const command = `peerchannel renew ${printable(topology.mesh)}`;
+  const text = `The roster lists ${plural(roster.expiring, "such member")}. As the owner, run “${command}”.`;
+  return [{ title: "Certificates are about to expire.", text, severity: "warning" }];
 }
 
 /** @type {(banner: Banner) => Row<Banner>} */

@@ -10,6 +10,7 @@ interface Update {
   groups: GroupList;
   /** By name. */
   mqtt: MqttListener[];
+  roster: RosterList;
   /** At most 256, by name. */
   channels: Channel[];
   /** Messages/s in channels beyond those. */
@@ -156,6 +157,27 @@ interface ArchiveRule {
   bytes: number;
   bytes_max: number;
   age_max_ms: number | null;
+}
+
+/** Everybody that was enrolled; empty in a mesh without member files. */
+interface RosterList {
+  /** At most 256, with those first that need an operator. */
+  listed: Enrolled[];
+  omitted: number;
+  /** How many are about to expire. */
+  expiring: number;
+}
+
+interface Enrolled {
+  name: string;
+  rights: string;
+  /** The members other than the owner whose expulsion also expels it. */
+  inviters: string[];
+  /** In ms since 1970. */
+  expires: number;
+  standing: "valid" | "expiring" | "expired" | "inviter_expelled" | "expelled";
+  owner: boolean;
+  online: boolean;
 }
 
 /** A running MQTT listener, with its counters since it started. */
