@@ -35,3 +35,11 @@ export function icon(name: string): SVGSVGElement {
 export function setText(target: Element, text: string): void {
   if (target.textContent !== text) target.textContent = text;
 }
+
+/** Control characters other than tabs and line ends, and those that reorder the text around them. */
+const CONTROLS = /(?![\t\n\r])\p{Cc}|[\u202a-\u202e\u2066-\u2069]/gu;
+
+/** Replaces the characters with which another member could make its text look like something else. */
+export function printable(text: string): string {
+  return text.replace(CONTROLS, "\ufffd");
+}

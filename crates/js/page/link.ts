@@ -1,5 +1,7 @@
 // The page's link: `PAGE#TICKET`, followed by `&open` for an open mesh, or `&member` for one that enrolls.
 
+import { load, save } from "./support.js";
+
 export interface Link {
   ticket: string;
   open: boolean;
@@ -12,8 +14,30 @@ export interface Link {
 /** `join` takes any other text for the name of a mesh. */
 const TICKET = /^pc\d[a-z0-9]{62,}$/;
 
-export function parseLink(href: string): Link | "no_ticket" | "damaged_ticket" {
-  const [ticket = "", ...flags] = new URL(href).hash.slice(1).toLowerCase().split("&");
+/**
+ * Reads the page's link. A ticket that may be a secret moves from the address bar, where it would be bookmarked or
+ * shown on a shared screen, to the storage of this tab.
+ */
+export function takeLink(): Link | "no_ticket" | "damaged_ticket" {
+  const storageName = `link ${location.pathname}`;
+  const fragment = location.hash.slice(1) || load("sessionStorage", storageName);
+  const link = parseLink(location.href, fragment);
+  if (typeof link === "string" || link.open || link.member) return link;
+  save("sessionStorage", storageName, fragment);
+  // Without storage, a reload needs it.
+  if (load("sessionStorage", storageName) === fragment) {
+    history.replaceState(null, "", location.pathname + location.search);
+  }
+  return link;
+}
+
+/** Puts a ticket back that has turned out to admit nobody, so that the page can be bookmarked. */
+export function showTicket({ ticket }: Link): void {
+  history.replaceState(null, "", `#${ticket}`);
+}
+
+function parseLink(href: string, fragment: string): Link | "no_ticket" | "damaged_ticket" {
+  const [ticket = "", ...flags] = fragment.toLowerCase().split("&");
   if (ticket === "") return "no_ticket";
   if (!TICKET.test(ticket)) return "damaged_ticket";
   const { protocol, host, pathname } = new URL("peerchannel", href);

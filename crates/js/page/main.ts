@@ -2,9 +2,10 @@
 
 import { Whiteboard } from "./board/whiteboard.js";
 import { Chat } from "./chat/chat.js";
+import { printable } from "./dom.js";
 import { showProblem } from "./gate.js";
 import { setUpLayout, showMeshName } from "./layout.js";
-import { parseLink } from "./link.js";
+import { takeLink } from "./link.js";
 import { ownName } from "./names.js";
 import { People } from "./people.js";
 import { setUpRenaming, showOwnName } from "./rename.js";
@@ -13,7 +14,7 @@ import { Session } from "./session.js";
 // A link that differs only in its fragment does not load the page again.
 addEventListener("hashchange", () => location.reload());
 
-const link = parseLink(location.href);
+const link = takeLink();
 if (typeof WebAssembly !== "object") {
   showProblem("no_webassembly");
 } else if (typeof link === "string") {
@@ -22,7 +23,7 @@ if (typeof WebAssembly !== "object") {
   const session = new Session(link, ownName());
   // First, so that the Worker loads while the rest is set up.
   void session.run((mesh) => {
-    showMeshName(mesh.meshName);
+    showMeshName(printable(mesh.meshName));
     showOwnName(mesh.name);
     people.attach(mesh);
     return Promise.all([chat.attach(mesh), whiteboard.attach(mesh)]);

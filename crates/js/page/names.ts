@@ -1,6 +1,6 @@
 // The user's own name, and the labels and avatars of members.
 
-import { element } from "./dom.js";
+import { element, printable } from "./dom.js";
 import type { Member } from "./peerchannel.js";
 import { load, save } from "./support.js";
 
@@ -55,7 +55,7 @@ export function labeler(present: Member[]): Labeler {
     const holder = holders.get(author.name.normalize());
     const isShared = holder !== undefined && holder !== author.nodeId;
     const imitatesLabel = /#[0-9a-f]{6,}$/i.test(author.name);
-    return isShared || imitatesLabel ? `${author.name}#${shortId}` : author.name;
+    return printable(isShared || imitatesLabel ? `${author.name}#${shortId}` : author.name);
   };
 }
 

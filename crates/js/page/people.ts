@@ -1,6 +1,6 @@
 // Presence: the list of the members that are here.
 
-import { byId, element, icon } from "./dom.js";
+import { byId, element, icon, printable } from "./dom.js";
 import { avatar, labeler, type Labeler } from "./names.js";
 import type { Member, Mesh } from "./peerchannel.js";
 import { delay, ignore } from "./support.js";
@@ -69,7 +69,7 @@ function row(member: Member, label: string): HTMLLIElement {
     : ["terminal", member.archive ? "Archive" : "Native"];
   const details = element("span", "person-details", icon(symbol), kind);
   // `/away` of `peerchannel chat` sets this. Other programs' metadata is not meant for people.
-  const metadata = new TextDecoder().decode(member.metadata);
+  const metadata = printable(new TextDecoder().decode(member.metadata));
   if (/^away($|: )/.test(metadata)) details.append(" · ", element("bdi", "", metadata));
   const name = element("bdi", "person-name", label);
   const created = element("li", "person", avatar(member), element("div", "", name, details));

@@ -4,9 +4,10 @@
 import { CHAT_CHANNEL } from "./chat/chat.js";
 import { askPassword, hideGate, showProblem } from "./gate.js";
 import { showConnection } from "./layout.js";
-import type { Link } from "./link.js";
+import { showTicket, type Link } from "./link.js";
 import { ClosedError, JoinError, join, type Mesh } from "./peerchannel.js";
 import { problemOf } from "./problems.js";
+import { may } from "./rights.js";
 import { delay, ignore } from "./support.js";
 
 /** How long a listener may stay silent before it is reported as unreachable. */
@@ -47,6 +48,7 @@ export class Session {
         if (!isRefusal(error, "credential") || this.#link.open) {
           return showProblem(problemOf(error), error);
         }
+        showTicket(this.#link);
         this.#password = await askPassword(this.#password === undefined ? "first" : "wrong");
         this.#wantsRejoin = true;
       }
@@ -140,6 +142,7 @@ function isRefusal(error: unknown, reason: JoinError["reason"]): boolean {
 
 /** A running subscription does not report the end of a repair, so a second one asks for the newest message. */
 async function readNewestMessage(mesh: Mesh): Promise<void> {
+  if (!may(mesh, "read", CHAT_CHANNEL)) return;
   const newest = mesh.channel(CHAT_CHANNEL).subscribe({ history: 1, untilCaughtUp: true });
   while (!(await newest.next()).done);
 }

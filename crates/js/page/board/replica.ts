@@ -2,11 +2,12 @@
 // shown at once, and taken back if they cannot be published.
 
 import type { Channel, Mesh, Message } from "../peerchannel.js";
+import { may } from "../rights.js";
 import { delay, ignore } from "../support.js";
 import type { Picture } from "./picture.js";
 import { decodeStroke, encodeStroke, type Stroke } from "./stroke.js";
 
-const CHANNEL = "whiteboard";
+export const BOARD_CHANNEL = "whiteboard";
 
 /** The pause before the values are read again after a loss, which bounds the cost of repeated losses. */
 const REREAD_DELAY_MS = 2_000;
@@ -27,8 +28,9 @@ export class Replica {
   attach(mesh: Mesh): Promise<void> {
     this.#mesh = mesh;
     this.#unechoed.clear();
+    if (!may(mesh, "read", BOARD_CHANNEL)) return Promise.resolve();
     // A read fails only with the Worker, which the session reports.
-    return new Promise((resolve) => this.#follow(mesh.channel(CHANNEL), resolve).catch(ignore));
+    return new Promise((resolve) => this.#follow(mesh.channel(BOARD_CHANNEL), resolve).catch(ignore));
   }
 
   /** Publishes the stroke of a key, or deletes it. */
@@ -37,7 +39,7 @@ export class Replica {
     const value = stroke ? encodeStroke(stroke) : "";
     this.#picture.set(key, stroke);
     this.#unechoed.set(key, value);
-    const published = this.#mesh?.channel(CHANNEL).publish(value, { key }) ?? Promise.reject();
+    const published = this.#mesh?.channel(BOARD_CHANNEL).publish(value, { key }) ?? Promise.reject();
     published.catch(() => {
       if (this.#unechoed.get(key) !== value) return;
       this.#unechoed.delete(key);

@@ -2,11 +2,12 @@
 
 import { byId, setText } from "../dom.js";
 import type { Mesh } from "../peerchannel.js";
+import { may, missingRights } from "../rights.js";
 import { touches } from "./geometry.js";
 import { followInput, type Gesture } from "./input.js";
 import { Pen } from "./pen.js";
 import { Picture, STROKES_MAX } from "./picture.js";
-import { Replica } from "./replica.js";
+import { BOARD_CHANNEL, Replica } from "./replica.js";
 import type { Point } from "./stroke.js";
 
 /** In board units. It is about 5 px on a phone. */
@@ -18,6 +19,8 @@ export class Whiteboard {
   #pen = new Pen(this.#picture, this.#replica);
   #tools = byId<HTMLFormElement>("tools");
   #warning = "";
+  #missingRights = "";
+  #mayDraw = true;
   #isUpdateDue = false;
 
   constructor() {
@@ -45,10 +48,15 @@ export class Whiteboard {
 
   /** Resolves when the current picture is shown. */
   attach(mesh: Mesh): Promise<void> {
+    this.#missingRights = missingRights(mesh, BOARD_CHANNEL);
+    this.#mayDraw = may(mesh, "publish", BOARD_CHANNEL);
+    for (const input of this.#tools.querySelectorAll("input")) input.disabled = !this.#mayDraw;
+    this.#scheduleUpdate();
     return this.#replica.attach(mesh);
   }
 
   #begin(start: Point): Gesture {
+    if (!this.#mayDraw) return { move() {}, end() {} };
     this.#warn("");
     if (this.#choice("tool").value === "eraser") return this.#beginErasing(start);
     const [color, width] = [+this.#choice("color").value, +this.#choice("width").value];
@@ -87,15 +95,15 @@ export class Whiteboard {
       this.#isUpdateDue = false;
       const { size } = this.#picture;
       byId<HTMLButtonElement>("undo").disabled = !this.#pen.canUndo;
-      byId<HTMLButtonElement>("clear").disabled = size === 0;
-      byId("board-empty").hidden = size > 0;
+      byId<HTMLButtonElement>("clear").disabled = size === 0 || !this.#mayDraw;
+      byId("board-empty").hidden = size > 0 || !this.#mayDraw;
       byId("board").setAttribute(
         "aria-label",
         `Drawing area, ${size} stroke${size === 1 ? "" : "s"}`,
       );
       const fullness =
         size >= STROKES_MAX ? "The board is full. Erase something to draw more." : "";
-      setText(byId("board-warning"), this.#warning || fullness);
+      setText(byId("board-warning"), this.#missingRights || this.#warning || fullness);
     });
   }
 }

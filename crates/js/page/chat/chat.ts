@@ -2,8 +2,9 @@
 
 import { labeler, type Labeler } from "../names.js";
 import type { Item, Mesh, Subscription } from "../peerchannel.js";
+import { may, missingRights } from "../rights.js";
 import { ignore } from "../support.js";
-import { setUpComposer } from "./composer.js";
+import { restrictComposer, setUpComposer } from "./composer.js";
 import { Log } from "./log.js";
 import { Outbox } from "./outbox.js";
 import { lossRow, messageRow, relabel } from "./rows.js";
@@ -30,10 +31,12 @@ export class Chat {
   /** Resolves when the history is shown. */
   attach(mesh: Mesh): Promise<void> {
     const channel = mesh.channel(CHAT_CHANNEL);
+    restrictComposer(may(mesh, "publish", CHAT_CHANNEL), missingRights(mesh, CHAT_CHANNEL));
+    this.#outbox.attach(channel);
+    if (!may(mesh, "read", CHAT_CHANNEL)) return Promise.resolve(this.#log.endHistory());
     const subscription = channel.subscribe({ history: HISTORY_MAX, from: this.#cursor });
     // A read fails only with the Worker, which the session reports.
     this.#read(subscription).catch(ignore);
-    this.#outbox.attach(channel);
     return subscription.caughtUp.then(() => this.#log.endHistory());
   }
 

@@ -1,6 +1,6 @@
 // The field in which the user writes. Its draft survives a reload.
 
-import { byId } from "../dom.js";
+import { byId, setText } from "../dom.js";
 import { load, save } from "../support.js";
 import { TEXT_LENGTH_MAX } from "./preview.js";
 
@@ -42,4 +42,12 @@ export function setUpComposer(scope: string, send: (text: string) => boolean): v
     }
   };
   if (matchMedia("(pointer: fine)").matches) input.focus();
+}
+
+/** `missing` names the rights that the member lacks. */
+export function restrictComposer(mayPublish: boolean, missing: string): void {
+  byId<HTMLTextAreaElement>("message").disabled = !mayPublish;
+  byId<HTMLButtonElement>("send").disabled = !mayPublish;
+  byId("composer-rights").hidden = missing === "";
+  setText(byId("composer-rights"), missing);
 }

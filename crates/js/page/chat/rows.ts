@@ -1,6 +1,6 @@
 // The rows of the log: messages and loss reports.
 
-import { element, icon, setText } from "../dom.js";
+import { element, icon, printable, setText } from "../dom.js";
 import { avatar, hueClass, type Author, type Labeler } from "../names.js";
 import type { LossReport, Message } from "../peerchannel.js";
 import { preview } from "./preview.js";
@@ -63,7 +63,7 @@ function lossText(report: LossReport): (Node | string)[] {
   const messages = (count: number) => (count === 1 ? "1 message" : `${count} messages`);
   switch (report.type) {
     case "gap": {
-      const sender = element("bdi", "", report.senderName || report.sender.slice(0, 10));
+      const sender = element("bdi", "", printable(report.senderName) || report.sender.slice(0, 10));
       return [`Missing here: ${messages(report.last - report.first + 1)} from `, sender];
     }
     case "lagged":
