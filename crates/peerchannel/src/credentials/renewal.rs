@@ -36,21 +36,24 @@ pub(crate) async fn renew(host: Arc<Host>, source: MemberSource, reloader: Arc<R
     let Some(lifetime) = source.credential().lifetime() else { return };
     let interval = (lifetime / 20).clamp(RETRY_MIN, RETRY_MAX);
     let mut peers = host.watches().peers();
-    let mut due = source.credential().expires().saturating_sub(lifetime / 2);
+    let is_due = |credential: &MemberCredential| {
+        credential.expires().saturating_sub(unix_time()) <= lifetime / 2 || credential.awaits_renewal()
+    };
+    let mut urgent_within = lifetime / 4;
     let mut is_saved = true;
-    source.set_overdue(unix_time() >= due || source.credential().awaits_renewal());
+    source.set_overdue(is_due(&source.credential()));
     while host.settled().await.is_ok() {
         let credential = source.credential();
         let now = unix_time();
-        let is_urgent = credential.expires().saturating_sub(now) < lifetime / 4;
-        if now >= due || credential.awaits_renewal() {
+        let is_urgent = credential.expires().saturating_sub(now) < urgent_within;
+        if is_due(&credential) {
             peers.mark_unchanged();
             if let Some(renewed) = ask_inviters(&host, &credential, is_urgent).await
                 && adopt(&host, &source, &reloader, renewed)
             {
                 // An inviter's own expiry can make the certificate shorter than its lifetime.
-                let expires = source.credential().expires();
-                due = expires - expires.saturating_sub(now) / 2;
+                let validity = source.credential().expires().saturating_sub(now);
+                urgent_within = (lifetime / 4).min(validity / 2);
                 is_saved = save(&host, &source, true).await;
             }
         }
@@ -101,6 +104,7 @@ async fn ask_inviters(
         let is_inviter = record.rights().holds(&Right::Invite) && record.rights().covers(credential.rights());
         is_inviter.then(|| record.clone())
     });
+    inviters.retain(|record| credential.awaits_renewal() || credential.is_outlasted_by(record));
     inviters.retain(|record| is_urgent || credential.trusts_to_renew(record));
     inviters.shuffle(&mut rand::rng());
     inviters.sort_by_cached_key(|record| !credential.trusts_to_renew(record));

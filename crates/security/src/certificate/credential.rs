@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 
 use super::facts::sealed_channels;
 use super::inviter::{self, Invitee, Inviter, IssueError};
-use super::subject::Subject;
+use super::subject::{self, Subject};
 use super::terms::{Terms, is_owner};
 use super::{Authorities, CertificateError, CertificateHolder, X509File};
 use crate::durable::{self, AtomicFile};
@@ -301,6 +301,13 @@ impl MemberCredential {
     #[must_use]
     pub fn lifetime(&self) -> Option<Duration> {
         self.terms.renewal.as_ref().map(|renewal| renewal.lifetime)
+    }
+
+    /// Returns whether this other member's certificate expires after this one, so that it could extend it.
+    #[must_use]
+    pub fn is_outlasted_by(&self, other: &MemberRecord) -> bool {
+        let Some(certificate) = other.facts().certificate.as_deref() else { return false };
+        subject::expires(certificate.own()).is_ok_and(|expires| expires > self.expires())
     }
 
     /// Returns whether a renewal by this other member would add no inviter to the certificate: it is the owner, or it

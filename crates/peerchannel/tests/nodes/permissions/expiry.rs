@@ -49,6 +49,24 @@ async fn member_and_its_peers_warn_weeks_ahead_until_the_owner_renews_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn certificate_that_its_inviter_cut_short_is_renewed_when_the_owner_returns() {
+    let mut plant = Plant::new().await;
+    let mut admin = invitee("admin", "all");
+    admin.lifetime = 40 * DAY;
+    let admin = plant.enroll_by(&plant.owner.clone(), admin).await;
+    let credential = sensor_of_age(&plant, YEAR - 10 * DAY).await;
+    plant.owner.leave().await;
+    let sensor = plant.join().member(credential).resolver(at(&admin)).await.unwrap();
+    wait(120).await;
+    assert_eq!(sensor.credential().unwrap().expires(), admin.credential().unwrap().expires());
+
+    let _owner = plant.join().member(plant.owner.credential().unwrap()).resolver(at(&admin)).await.unwrap();
+    wait(120).await;
+    let expires = SystemTime::UNIX_EPOCH + sensor.credential().unwrap().expires();
+    assert!(expires > SystemTime::now() + YEAR - DAY);
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_that_runs_only_briefly_warns_unless_it_is_renewed() {
     let mut plant = Plant::new().await;
     let credential = sensor_of_age(&plant, YEAR - DAY).await;
