@@ -2,8 +2,11 @@
 //!
 //! `PEERCHANNEL_SEEDS=FIRST..END` selects the runs. See [`seeds`] for what a seed determines.
 
+mod calendar;
 mod consumers;
 mod durable;
+#[path = "../../../../mqtt/tests/broker/client.rs"]
+mod mqtt_client;
 mod oracle;
 mod outages;
 mod outcomes;
@@ -11,6 +14,7 @@ mod permissions;
 mod schedule;
 mod seeds;
 mod world;
+mod years;
 
 use self::seeds::Runs;
 
@@ -52,6 +56,13 @@ mod full {
     #[test]
     fn sealed_channels_keep_every_guarantee() {
         super::Runs::new("full::sealed_channels_keep_every_guarantee", super::durable::run_sealed)
+            .check(1..2);
+    }
+
+    #[test]
+    fn years_pass_without_an_expiry_or_a_gained_right() {
+        super::Runs::new("full::years_pass_without_an_expiry_or_a_gained_right", super::years::run)
+            .with_calendar()
             .check(1..2);
     }
 

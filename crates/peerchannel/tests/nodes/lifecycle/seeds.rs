@@ -13,6 +13,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
+use super::calendar::Calendar;
 use super::oracle::Verdict;
 use crate::common::skip;
 
@@ -26,6 +27,7 @@ pub(super) struct Runs<F> {
     /// The name of the test, as a path relative to this module's parent.
     test: &'static str,
     run: F,
+    has_calendar: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -37,12 +39,20 @@ struct Outcome {
 
 impl<F: AsyncFn(u64) -> Verdict> Runs<F> {
     pub(super) const fn new(test: &'static str, run: F) -> Self {
-        Self { test, run }
+        Self { test, run, has_calendar: false }
+    }
+
+    /// Lets each run open a [`Calendar`].
+    pub(super) fn with_calendar(self) -> Self {
+        Self { has_calendar: true, ..self }
     }
 
     pub(super) fn check(&self, default: Range<u64>) {
         if self.run_if_child() {
             return;
+        }
+        if self.has_calendar && faketime().is_none() {
+            return skip(self.test, "libfaketime is not installed");
         }
         let seeds = std::env::var("PEERCHANNEL_SEEDS").map_or(default, |seeds| {
             let (first, end) = seeds.split_once("..").expect("PEERCHANNEL_SEEDS is FIRST..END");
@@ -75,6 +85,10 @@ impl<F: AsyncFn(u64) -> Verdict> Runs<F> {
         let mut child = Command::new(std::env::current_exe().unwrap());
         child.args([&format!("lifecycle::{}", self.test), "--exact", "--nocapture"]);
         child.env(CHILD, seed.to_string()).env("FAKERANDOM_SEED", weyl_constant(seed).to_string());
+        let folder = tempfile::tempdir().unwrap();
+        if self.has_calendar {
+            Calendar::prepare(&mut child, folder.path());
+        }
         let output =
             child.envs(faketime().map(|path| ("LD_PRELOAD", path))).stderr(Stdio::inherit()).output();
         let stdout = String::from_utf8(output.unwrap().stdout).unwrap();

@@ -8,9 +8,6 @@
 //! * a session that was imported from Mosquitto, and is absent until the end, gets its queue and all that was added;
 //! * a bridge carries every acknowledged message to and from another broker at least once.
 
-#[path = "../../../../../mqtt/tests/broker/client.rs"]
-mod client;
-
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,8 +22,8 @@ use peerchannel_simnet::{Conditions, Network};
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::client::{Client, clean, persistent, text};
 use super::{READERS, Site, ms};
+use crate::lifecycle::mqtt_client::{Client, clean, persistent, text};
 
 const MACHINES: [u16; 2] = [3, READERS];
 
