@@ -77,23 +77,32 @@ h.test("a link enrolls a browser, whose tabs keep its rights until it is expelle
   await shows(second, "#gate-title", "The mesh declined this browser");
 });
 
-h.test("the page names the rights that its member lacks, and shows no reordering controls", async (t) => {
-  const credential = ["--member-file", join(h.temporaryFolder(t), "owner.member")];
-  await new h.Command(t, "create", h.MESH, ...credential).succeeded();
-  const web = await h.startWeb(t, { credential });
-  const network = [...credential, "--listen", "127.0.0.1:0", "--resolver", `ticket:${web.ticket}`];
-  const invite = new h.Command(
-    t,
-    ...["invite", h.MESH, ...network, "--ws-listen", "127.0.0.1:0", "--link"],
-    ...["--name", "viewer", "--read", "chat"],
-  );
-  const page = await h.openTab(await h.newProfile(t, browser), await invite.line());
-  await shows(page, "#connection", "Online");
-  await shows(page, "#composer-rights", "Your invitation lacks the right “publish:chat”.");
-  const both = "“read:whiteboard” and “publish:whiteboard”";
-  await shows(page, "#board-warning", `Your invitation lacks the rights ${both}.`);
-  assert.ok(await page.evaluate(() => document.querySelector("#message").disabled));
+h.test(
+  "the page names the rights that its member lacks, and shows no reordering controls",
+  async (t) => {
+    const credential = ["--member-file", join(h.temporaryFolder(t), "owner.member")];
+    await new h.Command(t, "create", h.MESH, ...credential).succeeded();
+    const web = await h.startWeb(t, { credential });
+    const network = [
+      ...credential,
+      "--listen",
+      "127.0.0.1:0",
+      "--resolver",
+      `ticket:${web.ticket}`,
+    ];
+    const invite = new h.Command(
+      t,
+      ...["invite", h.MESH, ...network, "--ws-listen", "127.0.0.1:0", "--link"],
+      ...["--name", "viewer", "--read", "chat"],
+    );
+    const page = await h.openTab(await h.newProfile(t, browser), await invite.line());
+    await shows(page, "#connection", "Online");
+    await shows(page, "#composer-rights", "Your invitation lacks the right “publish:chat”.");
+    const both = "“read:whiteboard” and “publish:whiteboard”";
+    await shows(page, "#board-warning", `Your invitation lacks the rights ${both}.`);
+    assert.ok(await page.evaluate(() => document.querySelector("#message").disabled));
 
-  await new h.Command(t, "publish", h.MESH, "-c", "chat", "a\u202eb", ...network).succeeded();
-  await shows(page, "#log .text", "a\ufffdb");
-});
+    await new h.Command(t, "publish", h.MESH, "-c", "chat", "a\u202eb", ...network).succeeded();
+    await shows(page, "#log .text", "a\ufffdb");
+  },
+);

@@ -25,7 +25,9 @@ export class Banners {
       const text = `${age}The dashboard server has stopped sending updates.`;
       this.#list.render([{ title: "The data is stale.", text, severity: "warning" }]);
     } else {
-      this.#list.render(latest ? [...meshBanners(latest.mesh), ...rosterBanners(latest.update)] : []);
+      this.#list.render(
+        latest ? [...meshBanners(latest.mesh), ...rosterBanners(latest.update)] : [],
+      );
     }
   }
 }

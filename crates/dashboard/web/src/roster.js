@@ -39,7 +39,10 @@ function createRow() {
       setText(standing, member.standing === "valid" ? presence : member.standing.replace("_", " "));
       standing.classList.toggle("bad", !["valid", "expelled"].includes(member.standing));
       setText(expires, DATE.format(member.expires));
-      setText(inviters, member.owner ? "" : member.inviters.map(printable).join(", ") || "the owner");
+      setText(
+        inviters,
+        member.owner ? "" : member.inviters.map(printable).join(", ") || "the owner",
+      );
     },
   };
 }

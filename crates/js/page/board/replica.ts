@@ -30,7 +30,9 @@ export class Replica {
     this.#unechoed.clear();
     if (!may(mesh, "read", BOARD_CHANNEL)) return Promise.resolve();
     // A read fails only with the Worker, which the session reports.
-    return new Promise((resolve) => this.#follow(mesh.channel(BOARD_CHANNEL), resolve).catch(ignore));
+    return new Promise((resolve) =>
+      this.#follow(mesh.channel(BOARD_CHANNEL), resolve).catch(ignore),
+    );
   }
 
   /** Publishes the stroke of a key, or deletes it. */
@@ -39,7 +41,8 @@ export class Replica {
     const value = stroke ? encodeStroke(stroke) : "";
     this.#picture.set(key, stroke);
     this.#unechoed.set(key, value);
-    const published = this.#mesh?.channel(BOARD_CHANNEL).publish(value, { key }) ?? Promise.reject();
+    const published =
+      this.#mesh?.channel(BOARD_CHANNEL).publish(value, { key }) ?? Promise.reject();
     published.catch(() => {
       if (this.#unechoed.get(key) !== value) return;
       this.#unechoed.delete(key);
