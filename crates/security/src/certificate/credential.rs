@@ -141,6 +141,7 @@ impl MemberCredential {
     }
 
     fn with_same_terms(&self, chain: Vec<Bytes>, issuer: Bytes, now: Duration) -> Option<Self> {
+        self.authorities().ok()?.check_chain(&chain).ok()?;
         let mut file = self.file.clone();
         file.certificates.chain = chain;
         file.certificates.issuer = issuer;

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{Epoch, Expulsion, MemberCertificate, MemberName, MeshId, MeshName, Rights};
+use peerchannel_wire::{
+    Epoch, Expulsion, MemberCertificate, MemberName, MeshId, MeshName, Rights, SignedKeyEntry,
+};
 
 use super::inviter::Inviter;
 use super::{CertificateFault, Certification, ExpulsionFault, Invitee, MemberCredential};
@@ -110,4 +112,46 @@ fn renewal_may_only_extend_the_validity() {
     for other in [invitee("bob", "read:a"), invitee("ann", "none"), invitee("ann", "read:a")] {
         assert!(ann.renewed(issue(&other, later), later).is_none(), "{other:?}");
     }
+}
+
+#[test]
+fn invitee_cannot_come_back_under_its_reinstated_inviter() {
+    let ((owner, certification), key) = (mesh(), Identity::generate());
+    let admin = enroll(&owner, &invitee("admin", "read:# invite"));
+    let deputy = enroll(&admin, &invitee("deputy", "read:# invite"));
+    let mut issued =
+        deputy.enroll(&invitee("guest", "read:a"), *key.node_id().as_bytes(), None, NOW).unwrap();
+
+    let entry = SignedKeyEntry::member(owner.reinstate(&deputy.chain()[0], NOW).unwrap());
+    let deputy = deputy.reinstated(&entry.encoded, NOW).unwrap();
+    let renewed = owner.renew(&shown(&deputy, &key), NOW).unwrap();
+    issued.chain = vec![issued.chain[0].clone(), renewed.issuer];
+    let is_admitted = MemberCredential::unverified(&key, issued)
+        .is_ok_and(|guest| certification.check(&MESH, &key.node_id(), &shown(&guest, &key), NOW).is_ok());
+    assert!(!is_admitted);
+}
+
+#[test]
+fn reinstatement_with_a_stray_certificate_is_refused() {
+    let (owner, _) = mesh();
+    let admin = enroll(&owner, &invitee("admin", "read:# invite"));
+    let sensor = enroll(&admin, &invitee("sensor", "read:a"));
+    let mut chain = owner.reinstate(&sensor.chain()[0], NOW).unwrap();
+    assert!(sensor.reinstated(&SignedKeyEntry::member(chain.clone()).encoded, NOW).is_some());
+    chain.push(admin.chain()[0].clone());
+    assert!(sensor.reinstated(&SignedKeyEntry::member(chain).encoded, NOW).is_none());
+}
+
+#[test]
+fn expired_administrator_proves_no_expulsion_to_a_member_that_it_dials() {
+    let ((owner, _), node) = (mesh(), Identity::generate());
+    let mut brief = invitee("admin", "expel");
+    brief.lifetime = Duration::from_secs(3600);
+    let admin = shown(&enroll(&owner, &brief), &node);
+    let sensor = shown(&enroll(&owner, &invitee("sensor", "read:a")), &Identity::generate());
+    let sensor = Certification::new(sensor, owner.authorities().unwrap());
+    let signer = (node.node_id(), Arc::new(admin), NOW.as_secs());
+    let expulsion = Expulsion::new(&MESH, (&name("sensor"), NOW.as_secs()), signer, |bytes| node.sign(bytes));
+    assert!(sensor.is_signer_current(&MESH, &expulsion, NOW));
+    assert!(!sensor.is_signer_current(&MESH, &expulsion, NOW + 2 * brief.lifetime));
 }

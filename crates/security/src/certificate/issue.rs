@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use rand::distr::{Alphanumeric, SampleString as _};
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyUsagePurpose, PublicKeyData, SerialNumber, SignatureAlgorithm, SigningKey,
@@ -36,11 +37,12 @@ fn params(Template { name, terms, expires, is_ca, sealed, .. }: &Template<'_>) -
     params.distinguished_name.push(DnType::CommonName, *name);
     let time = |seconds| (UNIX_EPOCH + Duration::from_secs(seconds)).into();
     (params.not_before, params.not_after) = (time(terms.since), time(*expires));
-    // Positive, and one of 2^126.
-    params.serial_number = Some(SerialNumber::from_slice(&(rand::random::<u128>() >> 2 | 1).to_be_bytes()));
+    // Positive, and one of 2^62.
+    params.serial_number = Some(SerialNumber::from_slice(&(rand::random::<u64>() >> 1 | 1).to_be_bytes()));
     if *is_ca {
         // An inviter's two certificates have one key, and need different subjects.
-        params.distinguished_name.push(DnType::OrganizationalUnitName, "CA");
+        let unit = if terms.is_owner { "CA".to_owned() } else { unique_unit() };
+        params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     } else {
@@ -66,6 +68,12 @@ fn params(Template { name, terms, expires, is_ca, sealed, .. }: &Template<'_>) -
         params.custom_extensions.push(CustomExtension::from_oid_content(&SEALED_OID, content));
     }
     params
+}
+
+/// Each CA certificate of an inviter has its own subject, so that an invitee cannot exchange the one in its chain. That
+/// of a reinstated inviter would hide the expelled member that it descends from.
+fn unique_unit() -> String {
+    Alphanumeric.sample_string(&mut rand::rng(), 6)
 }
 
 struct PublicKey([u8; 32]);

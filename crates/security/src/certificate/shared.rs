@@ -183,7 +183,13 @@ impl Certification {
             .cloned()
     }
 
-    /// Returns whether an expulsion from an unauthenticated peer is valid, and covers this node's certificate.
+    /// Returns whether the signer of an expulsion would still be admitted. One that has expired can backdate it.
+    #[must_use]
+    pub fn is_signer_current(&self, mesh: &MeshId, expulsion: &Expulsion, now: Duration) -> bool {
+        self.check(mesh, &expulsion.signer, &expulsion.certificate, now).is_ok()
+    }
+
+    /// Returns whether an expulsion is valid, and covers this node's certificate.
     #[must_use]
     pub fn proves_own_expulsion(&self, mesh: &MeshId, expulsion: &Expulsion, now: Duration) -> bool {
         Lineage::of(&self.own()).is_ok_and(|lineage| Expelled::by(expulsion).applies_to(&lineage))
