@@ -20,8 +20,9 @@ use tokio::task::JoinSet;
 use super::inbox::{Arrival, Opened};
 use super::peer::Peer;
 use super::pool::{Use, Uses};
+use super::proof::{self, Proved};
 use super::state::NodeState;
-use super::{clones, incoming, proof};
+use super::{clones, incoming};
 use crate::platform::unix_time;
 use crate::types::{MeshEvent, Refusal, log_target};
 
@@ -123,8 +124,13 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
     // Deadline for sends, so that a peer cannot stall the admission through flow control.
     let send_until = began + ADMISSION_DEADLINE;
     let mut last = None;
+    let mut proved = Proved::Nothing;
     loop {
         while let Some(output) = responder.poll_output() {
+            // A responder shows its certificate only after the proof of the password.
+            if matches!(output, Output::Send(AdmissionFrame::Certificate(_))) {
+                proved = Proved::Password;
+            }
             match output {
                 Output::Send(frame) => match timeout_at(send_until, control.send(frame.encode())).await {
                     Ok(Ok(())) => {}
@@ -145,7 +151,7 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
                 Output::Refused(refused) => {
                     report_refusal(&node, &responder, peer, address, refused);
                     if let Some(mesh) = responder.mesh().and_then(|mesh| node.mesh(mesh)) {
-                        proof::exchange(&mesh, &mut control, refused, last.as_ref()).await;
+                        proof::exchange(&mesh, &mut control, refused, proved, last.as_ref()).await;
                     }
                     return control.finish(CloseReason::Refused).await;
                 }

@@ -11,7 +11,7 @@ use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError}
 use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, Features};
 
 use super::peer::Peer;
-use super::proof;
+use super::proof::{self, Proved};
 use super::state::{MeshEntry, NodeState};
 use crate::platform::unix_time;
 use crate::types::Refusal;
@@ -147,7 +147,12 @@ async fn try_admission(
                     return Ok((control, Peer::new(admitted.features, certificate, admission)));
                 }
                 Output::Refused(refused) => {
-                    proof::exchange(mesh, &mut control, refused, last.as_ref()).await;
+                    let proved = if opener.peer_certificate().is_some() {
+                        Proved::Membership
+                    } else {
+                        Proved::Nothing
+                    };
+                    proof::exchange(mesh, &mut control, refused, proved, last.as_ref()).await;
                     // Flush the last frame in the background.
                     node.spawn(control.finish(CloseReason::Refused));
                     return Err(AdmissionError::Refused(refused));

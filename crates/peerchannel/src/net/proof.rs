@@ -23,11 +23,22 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of a frame: a certificate, and the other fields of an expulsion.
 const FRAME_MAX: usize = MEMBER_CERTIFICATE_MAX + 512;
 
+/// What the peer has proved before the refusal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Proved {
+    Nothing,
+    /// That it has the password, if the mesh has one. A responder has not seen the opener's certificate yet.
+    Password,
+    /// Also that it has a valid certificate.
+    Membership,
+}
+
 /// Sends or receives the proof after a refusal, if it is of a revoked certificate. `last` is the peer's last frame.
 pub(super) async fn exchange(
     mesh: &MeshEntry,
     control: &mut ControlStream,
     refused: Refused,
+    proved: Proved,
     last: Option<&AdmissionFrame>,
 ) {
     if refused.reason != AdmissionRefusal::Revoked {
@@ -35,7 +46,8 @@ pub(super) async fn exchange(
     }
     match refused.by {
         RefusedBy::Us => _ = timeout(TIMEOUT, send(mesh, control, last)).await,
-        RefusedBy::Peer => _ = timeout(TIMEOUT, receive(mesh, control)).await,
+        RefusedBy::Peer if proved == Proved::Nothing => {}
+        RefusedBy::Peer => _ = timeout(TIMEOUT, receive(mesh, control, proved)).await,
     }
 }
 
@@ -47,11 +59,14 @@ async fn send(mesh: &MeshEntry, control: &mut ControlStream, last: Option<&Admis
     control.send(frame(reinstatement?)).await.ok()
 }
 
-async fn receive(mesh: &MeshEntry, control: &mut ControlStream) -> Option<()> {
+async fn receive(mesh: &MeshEntry, control: &mut ControlStream, proved: Proved) -> Option<()> {
     control.set_frame_limit(FRAME_MAX);
     let expulsion = Expulsion::from_bytes(&control.recv().await.ok()??).ok()?;
     let certification = mesh.admission.certification()?;
-    if !certification.proves_own_expulsion(mesh.admission.mesh(), &expulsion, unix_time()) {
+    let id = mesh.admission.mesh();
+    let is_from_member =
+        proved == Proved::Membership || certification.is_signer_current(id, &expulsion, unix_time());
+    if !is_from_member || !certification.proves_own_expulsion(id, &expulsion, unix_time()) {
         return None;
     }
     let reinstatement: Option<Bytes> = control.recv().await.unwrap_or_default();
