@@ -1,10 +1,11 @@
 //! `expel` and `reinstate`: remove a member, and keep or restore those that it has invited.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
 
 use peerchannel::error::ExpelError;
-use peerchannel::security::{Right, RosterEntry};
-use peerchannel::{Features, Mesh};
+use peerchannel::security::{Invitee, Right, RosterEntry, Standing};
+use peerchannel::{Features, Mesh, NodeId};
 use tokio::time::{Instant, timeout_at};
 
 use super::{roster, status};
@@ -33,8 +34,15 @@ async fn expel(mesh: &Mesh, args: &ExpelArgs) -> Result<(), Failure> {
     mesh.rights().check(Right::Expel)?;
     let found = status::found(mesh, args.timeout).await;
     let affected = preview(mesh, args).await?;
-    let invitees: Vec<_> = affected.iter().filter(|entry| !entry.name.matches(name)).cloned().collect();
-    let kept = choose_kept(mesh, &invitees, args)?;
+    let was_expelled = mesh.expelled().await?.iter().any(|known| known.matches(name));
+    let enrolled = mesh.roster().await;
+    let mut invitees: Vec<_> = affected.iter().filter(|entry| !entry.name.matches(name)).cloned().collect();
+    // An earlier run may have expelled them already.
+    let is_out = |entry: &&RosterEntry| {
+        entry.standing == Standing::InviterExpelled && entry.inviters.iter().any(|it| it.matches(name))
+    };
+    invitees.extend(enrolled.iter().filter(is_out).cloned());
+    let kept = choose_kept(mesh, &enrolled, &invitees, was_expelled, args)?;
     let (staying, leaving): (Vec<_>, Vec<_>) =
         invitees.into_iter().partition(|entry| kept.contains(&entry.name.to_string()));
     if args.dry_run {
@@ -47,13 +55,7 @@ async fn expel(mesh: &Mesh, args: &ExpelArgs) -> Result<(), Failure> {
         tell(&format!("these members were invited or renewed by {name:?}, and are expelled with it:"));
         tell(&roster::table(&leaving));
     }
-    let was_expelled = mesh.expelled().await?.iter().any(|known| known.matches(name));
-    let nodes = mesh.expel(name).await.map_err(|error| Failure::runtime(with_causes(&error)))?;
-    if !kept.is_empty() {
-        let failed =
-            |error| Failure::runtime(format!("{name:?} is expelled, and so are its invitees: {error}"));
-        mesh.reinstate(&kept).await.map_err(failed)?;
-    }
+    let nodes = expel_and_keep(mesh, name, &kept).await?;
     // The expelled member may have been the only neighbor.
     let passed = if found.is_ok() { find_enforcing_neighbor(mesh, args.timeout).await } else { found };
     passed.map_err(|failure| {
@@ -93,30 +95,64 @@ async fn preview(mesh: &Mesh, args: &ExpelArgs) -> Result<Vec<RosterEntry>, Fail
     }
 }
 
+async fn expel_and_keep(mesh: &Mesh, name: &str, kept: &[String]) -> Result<Vec<NodeId>, Failure> {
+    let expelled = mesh.expel(name).await;
+    let is_in_force = matches!(expelled, Ok(_) | Err(ExpelError::NotStored { .. }));
+    let reinstated = if is_in_force && !kept.is_empty() { mesh.reinstate(kept).await } else { Ok(()) };
+    let nodes = expelled.map_err(|error| Failure::runtime(with_causes(&error)))?;
+    reinstated.map_err(|error| {
+        Failure::runtime(format!("{name:?} is expelled, but keeping its invitees has failed: {error}"))
+    })?;
+    Ok(nodes)
+}
+
+fn may_be_kept(entry: &RosterEntry) -> bool {
+    entry.standing.is_active()
+        || (entry.standing == Standing::InviterExpelled && entry.expires > SystemTime::now())
+}
+
 /// Returns the names to keep. Fails if one cannot be kept, so that nobody is expelled by mistake.
-fn choose_kept(mesh: &Mesh, invitees: &[RosterEntry], args: &ExpelArgs) -> Result<Vec<String>, Failure> {
-    let active: Vec<_> = invitees.iter().filter(|entry| entry.standing.is_active()).collect();
-    let mut kept = args.keep_invitee.clone();
+fn choose_kept(
+    mesh: &Mesh,
+    enrolled: &[RosterEntry],
+    invitees: &[RosterEntry],
+    was_expelled: bool,
+    args: &ExpelArgs,
+) -> Result<Vec<String>, Failure> {
+    let mut wanted = args.keep_invitee.clone();
     if args.keep_invitees {
-        kept.extend(active.iter().map(|entry| entry.name.to_string()));
+        wanted.extend(invitees.iter().filter(|entry| may_be_kept(entry)).map(|entry| entry.name.to_string()));
     }
-    for name in &mut kept {
-        let named: Vec<_> = active.iter().filter(|entry| entry.name.matches(name)).collect();
-        let why = match named[..] {
-            [] => "it is not among the members that would be expelled; see --dry-run",
-            [_] if !mesh.rights().holds(&Right::Invite) => "this member lacks the right `invite`",
-            [entry] if !mesh.rights().covers(&entry.rights) => "it has rights that this member lacks",
-            [entry] => {
-                *name = entry.name.to_string();
-                continue;
+    let mut kept = BTreeSet::new();
+    for name in wanted {
+        let named: Vec<_> =
+            enrolled.iter().filter(|entry| entry.name.matches(&name) && may_be_kept(entry)).collect();
+        let checked = match named[..] {
+            [entry] if invitees.iter().any(|it| it.name == entry.name && may_be_kept(it)) => {
+                check_keeping(mesh, entry).map(|()| entry)
             }
-            _ => {
-                "several members have that name, and one may be an impostor; name the others with --keep-invitee"
-            }
+            // An earlier run has kept it.
+            [entry] if was_expelled && entry.standing.is_active() => continue,
+            [] | [_] => Err("it is not among the members that would be expelled; see --dry-run".to_owned()),
+            _ => Err("several members have that name, and one may be an impostor; name the others with \
+                      --keep-invitee, and invite this one again"
+                .to_owned()),
         };
-        return Err(Failure::runtime(format!("nobody is expelled, because {name:?} cannot be kept: {why}")));
+        let entry = checked.map_err(|why| {
+            Failure::runtime(format!("nobody is expelled, because {name:?} cannot be kept: {why}"))
+        })?;
+        kept.insert(entry.name.to_string());
     }
-    Ok(kept)
+    Ok(kept.into_iter().collect())
+}
+
+/// Checks that this member could issue a member's certificate.
+fn check_keeping(mesh: &Mesh, entry: &RosterEntry) -> Result<(), String> {
+    let credential = mesh.credential().ok_or("this member has no member file")?;
+    let mut invitee = Invitee::new(entry.name.clone(), entry.rights.clone());
+    invitee.lifetime = entry.lifetime.ok_or("no inviter has issued its certificate")?;
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    credential.check_invitee(&invitee, now).map_err(|error| error.to_string())
 }
 
 fn describe(name: &str, affected: &[RosterEntry], staying: &[RosterEntry]) -> Result<(), Failure> {

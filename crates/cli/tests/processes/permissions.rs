@@ -239,6 +239,7 @@ fn invitees_of_an_expelled_administrator_are_listed_kept_and_reinstated() {
     kept.send(&json!({ "cmd": "publish", "channel": "c", "payload": "still here" }));
     assert_eq!(hub.wait("message", ONLINE).event["payload"], "still here");
 
+    run("owner", "expel plant admin --keep-invitee kept").expect(0, &["is expelled"]);
     run("later", "publish plant -c chat x").expect(1, &["revoked"]);
     run("owner", "reinstate plant --member admin").expect(1, &["invite it again"]);
     run("owner", "reinstate plant --member later").expect(0, &["reinstated"]);
@@ -429,4 +430,37 @@ fn failed_invitation_and_expulsion_have_the_code_of_their_cause() {
         assert_eq!(error["reason"], command["cmd"]);
         assert_eq!(error["code"], "credential");
     }
+}
+
+#[test]
+fn expel_keeps_all_invitees_or_expels_nobody() {
+    let plant = Plant::create();
+    plant.enroll("hub", "--read #");
+    plant.enroll("admin", "--all-rights");
+    plant.enroll_by("admin", "sensor", "--publish c");
+    plant.enroll_by("admin", "twin", "--publish c");
+    fs::remove_dir_all(plant.0.path("twin")).unwrap();
+    fs::remove_file(plant.0.path("twin.ticket")).unwrap();
+    plant.enroll("twin", "--publish c");
+    let hub = plant.node("hub", "none");
+    let run = |member, args: &str| plant.run(member, &format!("{args} -r {}", hub.addr()));
+    run("admin", "members plant --all").expect(0, &[]);
+    run("owner", "expel plant admin --keep-invitees").expect(1, &["nobody is expelled", "\"twin\""]);
+    run("admin", "members plant").expect(0, &[]);
+
+    run("owner", "expel plant admin").expect(0, &["sensor"]);
+    run("owner", "expel plant admin --keep-invitee sensor").expect(0, &["kept"]);
+    run("sensor", "publish plant -c c x").expect(0, &[]);
+}
+
+#[test]
+fn unreadable_roster_does_not_keep_a_member_out() {
+    let plant = Plant::create();
+    plant.enroll("ann", "--read #");
+    let folder = plant.0.path("ann/peerchannel/members/plant.member.keys");
+    let file = folder.read_dir().unwrap().next().unwrap().unwrap().path();
+    fs::remove_file(&file).unwrap();
+    fs::create_dir(&file).unwrap();
+    let owner = plant.node("owner", "none");
+    plant.run("ann", &format!("members plant --all -r {}", owner.addr())).expect(0, &["cannot be read"]);
 }
