@@ -52,8 +52,22 @@ impl Keys {
         let folders = if HAS_FILES { folders } else { Vec::new() };
         for path in folders {
             let mut opened = KeyFolder::new(path.clone(), &mesh, credential);
+            let unread = KeyFolder::new(path.clone(), &mesh, credential);
+            let has_keys = !credential.sealed_channels().is_empty();
             let load = move || {
-                let ids = restore(&mut keyring, &mut opened)?;
+                let ids = match restore(&mut keyring, &mut opened) {
+                    Err((path, error)) if !has_keys => {
+                        tracing::warn!(
+                            target: log_target::CERTIFICATES,
+                            "{} cannot be read, so other members must send the roster again: {error}",
+                            path.display()
+                        );
+                        // A merge must not remove the files whose entries were dropped.
+                        opened = unread;
+                        BTreeSet::new()
+                    }
+                    restored => restored?,
+                };
                 Ok((keyring, Some(opened), ids))
             };
             let loaded = blocking(load).await.unwrap_or_else(|error| Err((path, error)));

@@ -48,6 +48,18 @@ pub(super) enum Age {
     Stale,
 }
 
+/// The wider readers online that the last round has asked for a key.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum WiderReaders {
+    /// No round has ended, or this member may be granted the key itself.
+    #[default]
+    None,
+    /// Another one may have it.
+    Some,
+    /// None of them has it.
+    All,
+}
+
 /// The state of a lookup.
 #[derive(Default)]
 pub(super) struct LookupState {
@@ -56,8 +68,8 @@ pub(super) struct LookupState {
     pub(super) age: Age,
     /// Whether a member with all rights gave a final answer in the last round, so that no other would know better.
     pub(super) is_authoritative: bool,
-    /// Whether only wider readers can open the message, and none of those online has in the last round.
-    pub(super) is_out_of_reach: bool,
+    /// How many wider readers have been asked, if only they can open the message.
+    pub(super) asked: WiderReaders,
     /// Whether the lookup has stopped, because this node has left the mesh.
     pub(super) has_ended: bool,
 }
@@ -194,7 +206,9 @@ impl Lookups {
             let mut is_authoritative = self.is_authority(&search.wanted);
             // An incomplete member table, or a member that did not answer, may hide a wider reader.
             let mut has_asked_all = self.host.knows_members() || self.host.is_standalone();
-            for (member, is_unrestricted) in self.holders(search, first.take()) {
+            let holders = self.holders(search, first.take());
+            has_asked_all &= holders.len() <= REQUESTS_MAX;
+            for (member, is_unrestricted) in holders.into_iter().take(REQUESTS_MAX) {
                 let _turn = self.turns.acquire().await;
                 self.requests.fetch_add(1, Ordering::Relaxed);
                 let keys = match session::request(&self.host, member, &search.wanted).await {
@@ -210,13 +224,16 @@ impl Lookups {
                 if !keys.is_empty() {
                     *lock(&self.holder) = Some(member);
                     search.update(|progress| progress.keys = keys);
+                    // The keys may be wrong.
+                    has_asked_all = false;
                     break;
                 }
             }
             search.update(|progress| {
                 progress.is_authoritative = is_authoritative;
-                progress.is_out_of_reach =
-                    search.is_for_wider_readers && (has_asked_all || progress.age >= Age::Overdue);
+                if search.is_for_wider_readers {
+                    progress.asked = if has_asked_all { WiderReaders::All } else { WiderReaders::Some };
+                }
             });
             sleep(INTERVAL_MIN).await;
             let _ = timeout(interval - INTERVAL_MIN, peers.changed()).await;
@@ -233,7 +250,7 @@ impl Lookups {
             && Envelope::decode(envelope, channel).is_some_and(has_all_grants)
     }
 
-    /// Returns some live members that may have the key, and whether each has all rights. `first` and one with all
+    /// Returns the live members that may have the key, and whether each has all rights. `first` and one with all
     /// rights lead.
     fn holders(&self, search: &Search, first: Option<NodeId>) -> Vec<(NodeId, bool)> {
         let Wanted { publisher, channel, envelope } = &search.wanted;
@@ -248,7 +265,6 @@ impl Lookups {
         holders.shuffle(&mut rand::rng());
         let authority = holders.iter().find(|(_, is_unrestricted)| *is_unrestricted).map(|(node, _)| *node);
         holders.sort_by_key(|(node, _)| (Some(*node) != first, Some(*node) != authority));
-        holders.truncate(REQUESTS_MAX);
         holders
     }
 }

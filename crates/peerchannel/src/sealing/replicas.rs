@@ -120,7 +120,7 @@ impl Replicas {
             Err(SessionError::Stream(StreamError::NotTaken | StreamError::Unsupported))
                 if self.host.info().sealed().is_empty() =>
             {
-                Ok(Reconciled { version, failure: None })
+                return Some(version);
             }
             result => result,
         };

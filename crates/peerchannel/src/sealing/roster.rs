@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use super::replicas::{EXCHANGE_WAIT, Replicas};
 use super::session;
 use crate::host::{Host, Task};
 use crate::net::MemberStream;
-use crate::types::RosterStats;
+use crate::types::{RosterStats, log_target};
 
 /// Maximum number of certificates of members that await their entry: more than a complete member table has.
 const SEEN_MAX: usize = 16_384;
@@ -38,6 +39,8 @@ pub(crate) struct Roster {
     unadded: Mutex<Option<mpsc::Receiver<Arc<MemberCertificate>>>>,
     /// The driver reads it without waiting for the keyring.
     stats: Mutex<RosterStats>,
+    /// Whether a caller has waited for the first exchange. Neighbors of release 0.3.0 never make one.
+    has_waited: AtomicBool,
 }
 
 impl Roster {
@@ -49,6 +52,7 @@ impl Roster {
             seen,
             unadded: Mutex::new(Some(unadded)),
             stats: Mutex::new(count(&keys)),
+            has_waited: AtomicBool::new(false),
             host,
             keys,
         }
@@ -102,8 +106,9 @@ impl Roster {
 
     /// Waits briefly for the first exchange with a neighbor, if there is one. Cancel safe.
     pub(crate) async fn await_exchange(&self) {
-        if self.host.is_online() {
+        if self.host.is_online() && !self.has_waited.load(Ordering::Relaxed) {
             let _ = timeout(EXCHANGE_WAIT, self.replicas.reached(0)).await;
+            self.has_waited.store(true, Ordering::Relaxed);
         }
     }
 
@@ -145,7 +150,13 @@ impl Roster {
     /// Passes this member's entries to a neighbor before it leaves. Cancel safe.
     pub(crate) async fn hand_over(&self) {
         let version = self.keys.with(|keyring, _| keyring.own_version());
-        let _ = timeout(EXCHANGE_WAIT, self.replicas.reached(version)).await;
+        if timeout(EXCHANGE_WAIT, self.replicas.reached(version)).await.is_err() {
+            tracing::warn!(
+                target: log_target::CERTIFICATES,
+                "no neighbor has taken this member's changes of the roster, which release 0.3.0 cannot: they spread \
+                 when this member next connects to a newer one"
+            );
+        }
     }
 
     /// Adds a member that is online. Release 0.3.0 adds itself only in a mesh with sealed channels, and there an

@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 use super::Sealing;
 use super::keys::lock;
-use super::lookup::{Age, Lookup, LookupState};
+use super::lookup::{Age, Lookup, LookupState, WiderReaders};
 use super::sealers::{CHANNELS_MAX, DELETION_HEADER};
 use super::session::Wanted;
 use crate::dispatch::Queued as _;
@@ -185,12 +185,14 @@ impl Unsealer {
         self.abandoned.retain(|(_, since)| since.elapsed() < ABANDONED_FOR);
         let was_abandoned = self.abandoned.iter().any(|(name, _)| *name == message.name);
         let is_denied = progress.is_authoritative && (progress.age == Age::Stale || was_abandoned);
-        if self.patience != Patience::Unlimited && progress.is_out_of_reach {
+        if self.patience != Patience::Unlimited && progress.asked == WiderReaders::All {
             return false;
         }
+        let is_overdue = was_abandoned || progress.age >= Age::Overdue;
         let gives_up = match self.patience {
-            Patience::Brief => was_abandoned || progress.age >= Age::Overdue,
-            Patience::UntilGranted | Patience::Unlimited => is_denied,
+            Patience::Brief => is_overdue,
+            Patience::UntilGranted => is_denied || (progress.asked == WiderReaders::Some && is_overdue),
+            Patience::Unlimited => is_denied,
         };
         if gives_up && !was_abandoned {
             self.abandoned.push_front((message.name.clone(), Instant::now()));
