@@ -3,7 +3,7 @@
 //! This state is shared by the handles. A request to a member that has an idle session involves neither the
 //! driver's task nor any other.
 
-mod roster;
+mod pool;
 
 mod sessions;
 mod workers;

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::lock;
-use super::roster::{Demand, Probe, Roster};
+use super::pool::{Demand, Probe, WorkerPool};
 use super::sessions::Sessions;
 use crate::net::exchange::{Availability, Lane, Unserved};
 use crate::types::{MemberInfo, RequestError};
@@ -41,7 +41,7 @@ pub(crate) struct Workers {
 
 #[derive(Default)]
 struct State {
-    roster: Roster,
+    pool: WorkerPool,
     // Whether a request was assigned since the last call of `take_use`.
     was_used: bool,
     scout: Option<AbortHandle>,
@@ -86,7 +86,7 @@ impl Workers {
 
     /// Returns why a request has found no worker.
     pub(crate) fn shortage(&self) -> RequestError {
-        lock(&self.state).roster.shortage()
+        lock(&self.state).pool.shortage()
     }
 
     pub(super) fn abort_scout(&self) {
@@ -131,11 +131,11 @@ impl Workers {
         let mut state = lock(&self.state);
         // A scout also ends if the runtime of the request that spawned it shuts down.
         if state.scout.as_ref().is_none_or(AbortHandle::is_finished) {
-            state.roster.cancel_probes();
+            state.pool.cancel_probes();
             state.scout = Some(tokio::spawn(scout(self.clone())).abort_handle());
         }
         let is_oldest = state.waiting.keys().next().is_none_or(|oldest| ticket <= *oldest);
-        if is_oldest && let Some(worker) = state.roster.assign() {
+        if is_oldest && let Some(worker) = state.pool.assign() {
             state.was_used = true;
             return Poll::Ready(worker);
         }
@@ -193,7 +193,7 @@ impl Assignment<'_> {
 impl Drop for Assignment<'_> {
     fn drop(&mut self) {
         let result = self.result.as_ref().map(|result| result.as_ref().copied());
-        self.workers.update(|state| state.roster.request_ended(self.worker, result, Instant::now()));
+        self.workers.update(|state| state.pool.request_ended(self.worker, result, Instant::now()));
     }
 }
 
@@ -219,7 +219,7 @@ async fn scout(workers: Arc<Workers>) {
         let Ok(members) = workers.sessions.members().await else { return };
         let candidates = candidates(&members);
         let refreshed = Instant::now();
-        workers.with(|state| state.roster.set_members(&candidates));
+        workers.with(|state| state.pool.set_members(&candidates));
         let mut demand = workers.with(|state| state.demand());
         start_probes(&workers, demand, &mut probes);
         loop {
@@ -250,11 +250,11 @@ async fn scout(workers: Arc<Workers>) {
 }
 
 fn start_probes(workers: &Arc<Workers>, demand: Demand, probes: &mut JoinSet<()>) {
-    for (member, kind) in workers.with(|state| state.roster.start_probes(demand, Instant::now())) {
+    for (member, kind) in workers.with(|state| state.pool.start_probes(demand, Instant::now())) {
         let workers = workers.clone();
         probes.spawn(async move {
             let result = probe(&workers, member, kind).await;
-            workers.update(|state| state.roster.probe_ended(member, &result, Instant::now()));
+            workers.update(|state| state.pool.probe_ended(member, &result, Instant::now()));
         });
     }
 }

@@ -25,7 +25,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The group's workers as this node knows them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Roster {
+pub(super) struct Lineup {
     pub(super) dispatcher: Option<NodeId>,
     pub(super) workers: BTreeSet<NodeId>,
 }
@@ -38,11 +38,11 @@ pub(super) struct Election {
     events: Events,
     ledger: Ledger,
     began: Instant,
-    roster: watch::Sender<Roster>,
+    lineup: watch::Sender<Lineup>,
 }
 
 impl Election {
-    pub(super) fn new(settings: &Arc<Settings>, roster: watch::Sender<Roster>) -> Self {
+    pub(super) fn new(settings: &Arc<Settings>, lineup: watch::Sender<Lineup>) -> Self {
         let (mesh, id) = (settings.mesh.clone(), settings.names.id());
         let channel = mesh.channel(settings.names.workers());
         let (notices, events) = (channel.subscribe(), mesh.events());
@@ -55,7 +55,7 @@ impl Election {
             events,
             ledger,
             began: Instant::now(),
-            roster,
+            lineup,
         }
     }
 
@@ -140,7 +140,7 @@ impl Election {
                     let publish = timeout(NOTICE_TIMEOUT, self.channel.publish(encode(news)));
                     publish.await.map_or(Ok(()), |published| published.map(drop))
                 }
-                // The roster reflects the other actions.
+                // The lineup reflects the other actions.
                 _ => Ok(()),
             };
             if let Err(error) = outcome {
@@ -148,8 +148,8 @@ impl Election {
             }
         }
         let dispatcher = self.ledger.standing_claim().map(|(by, _)| by);
-        let roster = Roster { dispatcher, workers: self.ledger.workers().collect() };
-        self.roster.send_if_modified(|current| std::mem::replace(current, roster) != *current);
+        let lineup = Lineup { dispatcher, workers: self.ledger.workers().collect() };
+        self.lineup.send_if_modified(|current| std::mem::replace(current, lineup) != *current);
     }
 }
 

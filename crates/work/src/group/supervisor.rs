@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::checkpoint::Checkpoint;
 use super::dispatcher::{self, Arrival, Ending};
-use super::election::{self, Election, Roster, has_departed};
+use super::election::{self, Election, Lineup, has_departed};
 use super::link::{self, Duplex, JOB_FRAME_MAX};
 use super::names::Names;
 use super::worker::Worker;
@@ -46,7 +46,7 @@ enum Change {
 
 pub(super) struct Supervisor {
     connector: Connector,
-    roster: watch::Receiver<Roster>,
+    lineup: watch::Receiver<Lineup>,
     streams: Streams,
     stop: oneshot::Receiver<()>,
 }
@@ -69,12 +69,12 @@ impl Supervisor {
         stop: oneshot::Receiver<()>,
     ) -> impl Future<Output = ()> {
         let settings = Arc::new(settings);
-        let ((elected, roster), (absent, absences)) = (watch::channel(Roster::default()), mpsc::channel(1));
+        let ((elected, lineup), (absent, absences)) = (watch::channel(Lineup::default()), mpsc::channel(1));
         let election = Election::new(&settings, elected);
         let streams = settings.mesh.channel(settings.names.workers()).streams();
         let connector =
             Connector { settings: settings.clone(), worker: worker.clone(), absent, handover: Vec::new() };
-        let supervisor = Self { connector, roster, streams, stop };
+        let supervisor = Self { connector, lineup, streams, stop };
         async move {
             let outcome = tokio::select! {
                 biased;
@@ -92,7 +92,7 @@ impl Supervisor {
 
     async fn run(mut self) -> Result<(), GroupError> {
         loop {
-            let elected = self.roster.borrow_and_update().dispatcher;
+            let elected = self.lineup.borrow_and_update().dispatcher;
             let change = if elected == Some(self.connector.settings.mesh.node_id()) {
                 self.dispatch().await
             } else {
@@ -109,11 +109,11 @@ impl Supervisor {
 
     /// Works for the dispatcher on another node, for as long as that node is elected.
     async fn work_for(&mut self, elected: Option<NodeId>) -> Change {
-        let Self { connector, roster, streams, stop } = self;
+        let Self { connector, lineup, streams, stop } = self;
         let mut link = std::pin::pin!(connector.follow(elected));
         let change = tokio::select! {
             biased;
-            change = next_change(roster, elected, stop) => change,
+            change = next_change(lineup, elected, stop) => change,
             change = accept(streams, None) => change,
             never = &mut link => match never {},
         };
@@ -129,18 +129,18 @@ impl Supervisor {
 
     /// Runs the dispatcher on this node, for as long as the node is elected.
     async fn dispatch(&mut self) -> Change {
-        let Self { connector, roster, streams, stop } = self;
+        let Self { connector, lineup, streams, stop } = self;
         let (me, (arrivals, arrived)) = (connector.settings.mesh.node_id(), mpsc::channel(ARRIVALS_MAX));
         let (end, ending) = oneshot::channel();
         let (settings, worker) = (connector.settings.clone(), connector.worker.clone());
         // A task of its own lets the dispatcher and the worker run in parallel. The set aborts it when dropped.
         let mut task = JoinSet::new();
-        task.spawn(dispatcher::run(settings, worker, roster.clone(), arrived, ending));
+        task.spawn(dispatcher::run(settings, worker, lineup.clone(), arrived, ending));
         let (change, checkpoint) = {
             let mut local = std::pin::pin!(connector.follow_local(me, &arrivals));
             let change = tokio::select! {
                 biased;
-                change = next_change(roster, Some(me), stop) => change,
+                change = next_change(lineup, Some(me), stop) => change,
                 change = accept(streams, Some((&arrivals, &connector.settings.names))) => change,
                 ended = task.join_next() => {
                     last_checkpoint(ended);
@@ -226,14 +226,14 @@ impl Connector {
 
 /// Waits until `elected` is no longer the dispatcher, or the consumer stops.
 async fn next_change(
-    roster: &mut watch::Receiver<Roster>,
+    lineup: &mut watch::Receiver<Lineup>,
     elected: Option<NodeId>,
     stop: &mut oneshot::Receiver<()>,
 ) -> Change {
     tokio::select! {
         biased;
         stopped = stop => if stopped.is_ok() { Change::Closed } else { Change::Dropped },
-        changed = roster.wait_for(|roster| roster.dispatcher != elected) => match changed {
+        changed = lineup.wait_for(|lineup| lineup.dispatcher != elected) => match changed {
             Ok(_) => Change::Elected,
             Err(_) => Change::Failed(GroupError::Left),
         },

@@ -23,7 +23,7 @@ use self::returns::{Returned, Returns};
 use self::saver::Saver;
 use self::warnings::Warnings;
 use super::checkpoint::{Checkpoint, Jobs, Place};
-use super::election::Roster;
+use super::election::Lineup;
 use super::frames::{Frame, Outcome};
 use super::link::Duplex;
 use super::position::{Position, unix_ms};
@@ -97,7 +97,7 @@ struct Dispatcher {
 pub(super) async fn run(
     settings: Arc<Settings>,
     worker: Arc<Worker>,
-    roster: watch::Receiver<Roster>,
+    lineup: watch::Receiver<Lineup>,
     arrivals: mpsc::Receiver<Arrival>,
     mut ending: oneshot::Receiver<Ending>,
 ) -> Option<Checkpoint> {
@@ -107,7 +107,7 @@ pub(super) async fn run(
         _ = &mut ending => return None,
         loaded = Dispatcher::load(settings, worker) => loaded.ok()?,
     };
-    let ending = dispatcher.serve(roster, events, arrivals, ending).await.ok()?;
+    let ending = dispatcher.serve(lineup, events, arrivals, ending).await.ok()?;
     dispatcher.stop(ending).await
 }
 
@@ -161,12 +161,12 @@ impl Dispatcher {
 
     async fn serve(
         &mut self,
-        mut roster: watch::Receiver<Roster>,
+        mut lineup: watch::Receiver<Lineup>,
         mut events: Events,
         mut arrivals: mpsc::Receiver<Arrival>,
         mut ending: oneshot::Receiver<Ending>,
     ) -> Result<Ending, GroupError> {
-        self.on_roster(&roster.borrow_and_update());
+        self.on_lineup(&lineup.borrow_and_update());
         let mut timer = std::pin::pin!(sleep_until(self.began));
         loop {
             self.read_burst()?;
@@ -178,7 +178,7 @@ impl Dispatcher {
             tokio::select! {
                 biased;
                 ending = &mut ending => return Ok(ending.unwrap_or(Ending::Deposed)),
-                Ok(()) = roster.changed() => self.on_roster(&roster.borrow_and_update()),
+                Ok(()) = lineup.changed() => self.on_lineup(&lineup.borrow_and_update()),
                 event = events.next() => {
                     if let MeshEvent::MemberDown { node, .. } = event.ok_or(GroupError::Left)? {
                         self.remove_worker(node);
@@ -448,7 +448,7 @@ impl Dispatcher {
         self.saver.note_change();
     }
 
-    fn on_roster(&mut self, Roster { workers, .. }: &Roster) {
+    fn on_lineup(&mut self, Lineup { workers, .. }: &Lineup) {
         let before = std::mem::replace(&mut self.announced, workers.clone());
         for worker in before.difference(workers) {
             self.remove_worker(*worker);

@@ -33,12 +33,12 @@ const PROBES_MAX: usize = 16;
 /// Maximum number of busy workers that are watched concurrently. Further ones take turns.
 const WATCHES_MAX: usize = 32;
 
-/// Maximum number of probes that one call of [`Roster::start_probes`] starts while no request waits.
+/// Maximum number of probes that one call of [`WorkerPool::start_probes`] starts while no request waits.
 const RELAXED_PROBES_MAX: usize = 4;
 
 /// The other members, as workers of one channel. It is bounded by the member table.
 #[derive(Debug, Default)]
-pub(super) struct Roster {
+pub(super) struct WorkerPool {
     // In the order of `set_members`, which breaks ties.
     members: Vec<Member>,
     // The number of requests assigned so far.
@@ -52,7 +52,7 @@ struct Member {
     standing: Standing,
     in_flight: usize,
     window: usize,
-    // The value of `Roster::assigned` at the member's latest request.
+    // The value of `WorkerPool::assigned` at the member's latest request.
     last_assigned: u64,
     probe: Option<Probe>,
     // The number of consecutive refusals, and when the latest probe or refusal was.
@@ -88,7 +88,7 @@ pub(super) enum Demand {
     Met,
 }
 
-impl Roster {
+impl WorkerPool {
     /// Replaces the list of members. A member that has restarted is probed anew.
     pub(super) fn set_members(&mut self, members: &[(NodeId, Epoch)]) {
         let mut added: HashMap<_, _> = members.iter().copied().collect();
@@ -275,52 +275,52 @@ mod tests {
         NodeId::from_bytes(bytes)
     }
 
-    /// Returns a roster whose members have answered their first probe with these results.
-    fn probed(results: &[Result<Availability, Unserved>], now: Instant) -> Roster {
-        let mut roster = Roster::default();
+    /// Returns a pool whose members have answered their first probe with these results.
+    fn probed(results: &[Result<Availability, Unserved>], now: Instant) -> WorkerPool {
+        let mut pool = WorkerPool::default();
         let members: Vec<_> = (0..).zip(results).map(|(n, _)| (node(n), Epoch::new(1).unwrap())).collect();
-        roster.set_members(&members);
+        pool.set_members(&members);
         for ((node, _), result) in members.iter().zip(results) {
-            roster.probe_ended(*node, result, now);
+            pool.probe_ended(*node, result, now);
         }
-        roster
+        pool
     }
 
     #[test]
     fn requests_rotate_over_free_workers_only() {
         let (free, now) = (Ok(Availability::Free), Instant::now());
-        let mut roster = probed(&[Err(NOT_TAKEN), free.clone(), Ok(Availability::Busy), free], now);
+        let mut pool = probed(&[Err(NOT_TAKEN), free.clone(), Ok(Availability::Busy), free], now);
         for expected in [1, 3, 1, 3] {
-            assert_eq!(roster.assign(), Some(node(expected)));
-            roster.request_ended(node(expected), Some(Ok(())), now);
+            assert_eq!(pool.assign(), Some(node(expected)));
+            pool.request_ended(node(expected), Some(Ok(())), now);
         }
-        assert_eq!([(); 3].map(|()| roster.assign()), [Some(node(1)), Some(node(3)), None]);
+        assert_eq!([(); 3].map(|()| pool.assign()), [Some(node(1)), Some(node(3)), None]);
     }
 
     #[test]
     fn declining_worker_is_watched_until_it_is_free() {
         let now = Instant::now();
-        let mut roster = probed(&[Ok(Availability::Free)], now);
-        assert_eq!(roster.assign(), Some(node(0)));
-        roster.request_ended(node(0), Some(Err(&Unserved::Declined)), now);
-        assert_eq!(roster.assign(), None);
-        assert_eq!(roster.start_probes(Demand::Waiting, now), [(node(0), Probe::Watch)]);
-        assert_eq!(roster.start_probes(Demand::Waiting, now), []);
-        roster.probe_ended(node(0), &Ok(Availability::Free), now);
-        assert_eq!(roster.assign(), Some(node(0)));
+        let mut pool = probed(&[Ok(Availability::Free)], now);
+        assert_eq!(pool.assign(), Some(node(0)));
+        pool.request_ended(node(0), Some(Err(&Unserved::Declined)), now);
+        assert_eq!(pool.assign(), None);
+        assert_eq!(pool.start_probes(Demand::Waiting, now), [(node(0), Probe::Watch)]);
+        assert_eq!(pool.start_probes(Demand::Waiting, now), []);
+        pool.probe_ended(node(0), &Ok(Availability::Free), now);
+        assert_eq!(pool.assign(), Some(node(0)));
     }
 
     #[test]
     fn large_mesh_without_workers_is_probed_at_a_bounded_rate() {
         let start = Instant::now();
-        let mut roster = probed(&vec![Err(NOT_TAKEN); 1000], start);
+        let mut pool = probed(&vec![Err(NOT_TAKEN); 1000], start);
         let mut probes_per_minute = [0; 3];
         for step in 0..1800 {
             let now = start + Duration::from_millis(100) * step;
-            let probes = roster.start_probes(Demand::Waiting, now);
+            let probes = pool.start_probes(Demand::Waiting, now);
             assert!(probes.len() <= PROBES_MAX);
             probes_per_minute[step as usize / 600] += probes.len();
-            probes.iter().for_each(|(node, _)| roster.probe_ended(*node, &Err(NOT_TAKEN), now));
+            probes.iter().for_each(|(node, _)| pool.probe_ended(*node, &Err(NOT_TAKEN), now));
         }
         assert!((2000..=3000).contains(&probes_per_minute[2]), "{probes_per_minute:?}");
     }
