@@ -218,6 +218,30 @@ test("an MQTT listener is listed while it runs", async (t) => {
   await page.locator("#mqtt").waitFor({ state: "hidden" });
 });
 
+test("the roster lists an offline member as text, and warns before it expires", async (t) => {
+  function start(file, ...args) {
+    const command = new Command(...args, "--member-file", join(stores, file));
+    commands.push(command);
+    return command;
+  }
+  const local = ["--listen", "127.0.0.1:0", "--resolver"];
+  start("owner", "create", "plant");
+  await eventually(() => readFile(join(stores, "owner")));
+  const owner = start("owner", "node", "plant", "--json", ...local, "none");
+  const { addr } = JSON.parse(await owner.firstLine());
+  const server = start("owner", "dashboard", "plant", ...local, `static:${addr}`);
+  const dashboard = await DashboardPage.open(t, browser, await server.firstLine());
+
+  owner.send({ cmd: "invite", name: "<u>sensor", rights: "publish:a", lifetime_ms: 30_000 });
+  const ticket = await eventually(
+    () => owner.lines.map((line) => JSON.parse(line)).find((line) => line.ticket).ticket,
+  );
+  start("sensor", "enroll", ticket, "--listen", "127.0.0.1:0");
+  await dashboard.shows("#roster-rows td", "<u>sensor");
+  await dashboard.shows("#roster-rows td.bad", "expiring");
+  await dashboard.page.getByText("peerchannel renew plant").waitFor();
+});
+
 test("a consumer group shows its backlog, workers and dead letters as text", async (t) => {
   const [group, channel] = ["<img src=x onerror=alert(1)>", "<b>orders"];
   const { dashboard, page, ann, startNode } = await open(t);
