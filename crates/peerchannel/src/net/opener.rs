@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use peerchannel_runtime::time::{Instant, sleep_until, timeout, timeout_at};
 use peerchannel_security::{
-    ADMISSION_DEADLINE, Admission, Context, EXPORTER_LABEL, Offer, Opener, Output, Refused, RefusedBy,
+    ADMISSION_DEADLINE, Admission, Certification, Context, EXPORTER_LABEL, Offer, Opener, Output, Refused,
+    RefusedBy,
 };
 use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError};
 use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, Features};
@@ -98,7 +99,17 @@ pub(super) async fn run_admission(
     purpose: Purpose,
 ) -> Result<(ControlStream, Peer), AdmissionError> {
     let admission = &mesh.admission;
+    let own = || admission.certification().map(Certification::own);
+    let shown = own();
     let mut ended = try_admission(node, mesh, admission, connection, purpose).await;
+    let is_revoked = matches!(
+        ended,
+        Err(AdmissionError::Refused(Refused { reason: AdmissionRefusal::Revoked, by: RefusedBy::Peer, .. }))
+    );
+    // A reinstatement has replaced the certificate meanwhile.
+    if is_revoked && own() != shown {
+        ended = try_admission(node, mesh, admission, connection, purpose).await;
+    }
     let other_password =
         Refused { reason: AdmissionRefusal::BadCredential, retry_after: None, by: RefusedBy::Us };
     for fallback in admission.fallbacks() {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_runtime::time::timeout;
+use peerchannel_runtime::time::{sleep, timeout};
 use peerchannel_security::{Refused, RefusedBy};
 use peerchannel_transport::ControlStream;
 use peerchannel_wire::limits::MEMBER_CERTIFICATE_MAX;
@@ -19,6 +19,8 @@ use crate::platform::unix_time;
 
 /// Timeout for the proof, which usually shares a packet or a flight with the refusal.
 const TIMEOUT: Duration = Duration::from_secs(2);
+
+const ADOPTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Maximum size of a frame: a certificate, and the other fields of an expulsion.
 const FRAME_MAX: usize = MEMBER_CERTIFICATE_MAX + 512;
@@ -63,6 +65,7 @@ async fn receive(mesh: &MeshEntry, control: &mut ControlStream, proved: Proved) 
     control.set_frame_limit(FRAME_MAX);
     let expulsion = Expulsion::from_bytes(&control.recv().await.ok()??).ok()?;
     let certification = mesh.admission.certification()?;
+    let refused = certification.own();
     let id = mesh.admission.mesh();
     let is_from_member =
         proved == Proved::Membership || certification.is_signer_current(id, &expulsion, unix_time());
@@ -70,5 +73,11 @@ async fn receive(mesh: &MeshEntry, control: &mut ControlStream, proved: Proved) 
         return None;
     }
     let reinstatement: Option<Bytes> = control.recv().await.unwrap_or_default();
-    mesh.inbox.send(Arrival::Expelled(Box::new(ExpulsionProof { expulsion, reinstatement }))).await.ok()
+    let is_offered = reinstatement.is_some();
+    mesh.inbox.send(Arrival::Expelled(Box::new(ExpulsionProof { expulsion, reinstatement }))).await.ok()?;
+    // The opener then repeats the admission, instead of reporting the refusal.
+    while is_offered && certification.own() == refused {
+        sleep(ADOPTION_POLL_INTERVAL).await;
+    }
+    Some(())
 }

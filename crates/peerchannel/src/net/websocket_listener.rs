@@ -88,7 +88,9 @@ impl WebSocketOptions {
     #[doc(hidden)]
     #[must_use]
     pub fn is_origin(text: &str) -> bool {
-        text == "*" || text.split_once("://").is_some_and(|(_, rest)| !rest.is_empty() && !rest.contains('*'))
+        let Some((_, rest)) = text.split_once("://") else { return text == "*" };
+        let authority = rest.trim_end_matches('/');
+        !authority.is_empty() && !authority.contains(['*', '/'])
     }
 
     /// Passes each connection whose first request is not a WebSocket upgrade to `serve`, for example to serve

@@ -53,7 +53,9 @@ async fn page_of_another_site_cannot_reach_an_open_mesh_unless_it_is_allowed() {
     assert!(upgrades(&open, "https://app.example").await && upgrades(&open, "http://localhost:5173").await);
     let guarded = join_with_password("ws").websocket(options()).await.unwrap();
     assert!(upgrades(&guarded, "https://other.example").await);
-    assert!(join("ws").websocket(options().allow_origin("app.example")).await.is_err());
+    for origin in ["app.example", "https://app.example/page"] {
+        assert!(join("ws").websocket(options().allow_origin(origin)).await.is_err());
+    }
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use peerchannel::error::{ExpelError, InviteMemberError, IssueError, ReinstateError, ReinstateFault};
 use peerchannel::security::{RosterEntry, Standing, create_sealed_mesh};
-use peerchannel::{Features, JoinError, Mesh};
+use peerchannel::{Features, JoinError, Mesh, MeshEvent};
 
 use super::{Plant, invitee, items, names, wait, with_standing};
 use crate::common::at;
@@ -133,7 +133,9 @@ async fn stopped_member_is_reinstated_by_any_member_while_the_owner_is_offline()
     plant.owner.leave().await;
     for _run in 0..2 {
         let sensor = plant.join().member_file(&path).resolver(at(&hub)).await.unwrap();
+        let mut events = sensor.events();
         within(sensor.channel("a").publish("x").await.unwrap().committed()).await.unwrap();
+        assert!(!std::iter::from_fn(|| events.try_next()).any(|it| matches!(it, MeshEvent::Refused { .. })));
         assert_eq!(sensor.rights().to_string(), "publish:a");
         sensor.leave().await;
     }
