@@ -28,6 +28,11 @@ fn advice(reason: &Refusal) -> Option<(Duration, String)> {
             let text = match reason {
                 CertificateRefusal::NotYetValid => "or wait until it becomes valid",
                 CertificateRefusal::Declined => "ask the mesh's operator",
+                CertificateRefusal::Revoked => {
+                    "if only its inviter was expelled, ask for `peerchannel reinstate MESH --member NAME`; otherwise \
+                     delete the member file and ask for a new invitation, or ask the CA's operator for a new \
+                     certificate (`peerchannel cert issue DIR NAME`)"
+                }
                 _ => {
                     "with a member file, delete it and ask for a new invitation; otherwise ask the operator of \
                      this mesh's CA for a new one (`peerchannel cert issue DIR NAME`)"

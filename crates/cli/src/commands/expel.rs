@@ -51,6 +51,10 @@ async fn expel(mesh: &Mesh, args: &ExpelArgs) -> Result<(), Failure> {
         }
         return describe(name, &affected, &staying);
     }
+    let named: Vec<_> = affected.iter().filter(|entry| entry.name.matches(name)).cloned().collect();
+    if named.len() > 1 {
+        tell(&format!("all members of this name are expelled:\n{}", roster::table(&named)));
+    }
     if !leaving.is_empty() {
         tell(&format!("these members were invited or renewed by {name:?}, and are expelled with it:"));
         tell(&roster::table(&leaving));

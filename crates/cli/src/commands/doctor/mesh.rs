@@ -84,9 +84,13 @@ fn roster_findings(mesh: &Mesh, enrolled: &[RosterEntry]) -> Vec<Finding> {
     if let Some(names) = roster::with_standing(enrolled, Standing::Expiring) {
         findings.push(Finding::Warn(format!("about to expire: {names}; as the owner, run `{renew}`")));
     }
-    if let Some(names) = roster::with_standing(enrolled, Standing::Expired) {
+    let is_replaced =
+        |entry: &RosterEntry| enrolled.iter().any(|it| it.standing.is_active() && it.name == entry.name);
+    let mut expired = enrolled.to_vec();
+    expired.retain(|entry| entry.standing == Standing::Expired && !is_replaced(entry));
+    if let Some(names) = roster::with_standing(&expired, Standing::Expired) {
         findings.push(Finding::Warn(format!(
-            "expired: {names}; expel each, and invite those again that should stay"
+            "expired: {names}; invite those again that should stay, and expel the others"
         )));
     }
     findings
