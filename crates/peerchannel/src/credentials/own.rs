@@ -107,7 +107,9 @@ impl OwnStanding {
     pub(super) fn warn(&mut self, env: &Env<'_>) {
         let now = unix_time();
         let Some(expiry) = self.expiry else { return };
-        if !self.is_warning_due(now) {
+        // Nobody can renew it any more.
+        let is_final = self.is_enrolled && expiry.has_passed(now);
+        if is_final || !self.is_warning_due(now) {
             return;
         }
         self.warned = Some((now, expiry.has_passed(now)));

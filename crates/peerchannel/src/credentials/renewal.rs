@@ -17,6 +17,7 @@ use super::certificate_files::Reloader;
 use crate::host::{Host, MemberSource};
 use crate::net::{Builtin, MemberStream, stream};
 use crate::platform::unix_time;
+use crate::sealing::Roster;
 use crate::types::{MeshEvent, log_target};
 
 /// Timeout of one exchange, which allows for hole punching.
@@ -32,7 +33,12 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// Renews this member's certificate from half its lifetime on, until the node leaves.
-pub(crate) async fn renew(host: Arc<Host>, source: MemberSource, reloader: Arc<Reloader>) {
+pub(crate) async fn renew(
+    host: Arc<Host>,
+    source: MemberSource,
+    reloader: Arc<Reloader>,
+    roster: Arc<Roster>,
+) {
     let Some(lifetime) = source.credential().lifetime() else { return };
     let interval = (lifetime / 20).clamp(RETRY_MIN, RETRY_MAX);
     let mut peers = host.watches().peers();
@@ -48,7 +54,12 @@ pub(crate) async fn renew(host: Arc<Host>, source: MemberSource, reloader: Arc<R
         let is_urgent = credential.expires().saturating_sub(now) < urgent_within;
         if is_due(&credential) {
             peers.mark_unchanged();
-            if let Some(renewed) = ask_inviters(&host, &credential, is_urgent).await
+            let mut renewed = ask_inviters(&host, &credential, is_urgent).await;
+            // The roster has no certificate for inviting, so an inviter takes its entry only as a last resort.
+            if renewed.is_none() && (is_urgent || !credential.rights().holds(&Right::Invite)) {
+                renewed = find_in_roster(&roster, &reloader, &credential).await;
+            }
+            if let Some(renewed) = renewed
                 && adopt(&host, &source, &reloader, renewed)
             {
                 // An inviter's own expiry can make the certificate shorter than its lifetime.
@@ -63,6 +74,17 @@ pub(crate) async fn renew(host: Arc<Host>, source: MemberSource, reloader: Arc<R
         // A new member may be an inviter that is online only briefly.
         let _ = timeout(interval - RETRY_MIN, peers.changed()).await;
     }
+}
+
+/// Returns an earlier renewal that did not reach the member file.
+async fn find_in_roster(
+    roster: &Roster,
+    reloader: &Reloader,
+    credential: &MemberCredential,
+) -> Option<MemberCredential> {
+    roster.await_exchange().await;
+    let entry = roster.keys().reinstatement(&reloader.certification().own())?;
+    credential.reinstated(&entry, unix_time()).filter(|listed| listed.expires() > credential.expires())
 }
 
 /// Uses a new certificate from now on. Returns `false` if it is expelled.

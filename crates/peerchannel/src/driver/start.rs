@@ -360,7 +360,12 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
             if let Some((member, roster)) = info.member().zip(parts.roster()) {
                 let requests = listeners.accept_builtin(Builtin::Renewal);
                 driver.tasks.spawn_background(serve_renewals(member.clone(), requests));
-                driver.tasks.spawn_background(renew(host.clone(), member.clone(), reloader.clone()));
+                driver.tasks.spawn_background(renew(
+                    host.clone(),
+                    member.clone(),
+                    reloader.clone(),
+                    roster.clone(),
+                ));
                 let keys = roster.keys().clone();
                 let offers = certificates.offers();
                 driver.tasks.spawn_background(accept_reinstatement(

@@ -31,9 +31,9 @@ impl MemberSource {
 
     /// Writes the credential of a newcomer to its file, which it replaces.
     pub(crate) async fn saved(credential: MemberCredential, path: PathBuf) -> Result<Self, MemberFileError> {
-        let source = Self { path: Some(path), ..Self::in_memory(credential) };
-        source.save().await?;
-        Ok(source)
+        let stored = credential.clone();
+        with_file(&path, move |path| Ok(stored.save(path)?)).await?;
+        Ok(Self { path: Some(path), ..Self::in_memory(credential) })
     }
 
     pub(crate) fn credential(&self) -> MemberCredential {
@@ -66,7 +66,7 @@ impl MemberSource {
 
     pub(crate) async fn save(&self) -> Result<(), MemberFileError> {
         let (Some(path), credential) = (&self.path, self.credential()) else { return Ok(()) };
-        with_file(path, move |path| Ok(credential.save(path)?)).await
+        with_file(path, move |path| Ok(credential.update(path)?)).await
     }
 
     /// Checks that a file can be written at `path`, before a single-use ticket is spent on it.

@@ -25,7 +25,7 @@ const SEEN_MAX: usize = 16_384;
 
 /// The bounds of the interval between two counts of the members. Standings also change with time.
 const COUNT_INTERVAL_MIN: Duration = Duration::from_secs(1);
-const COUNT_INTERVAL_MAX: Duration = Duration::from_secs(600);
+const COUNT_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// The roster of a mesh with member files.
 pub(crate) struct Roster {
@@ -203,10 +203,13 @@ impl Roster {
 
 fn count(keys: &Keys) -> RosterStats {
     let mut stats = RosterStats::default();
-    for entry in keys.with(|keyring, now| keyring.roster(now)) {
+    let entries = keys.with(|keyring, now| keyring.roster(now));
+    let active: BTreeSet<_> =
+        entries.iter().filter(|it| it.standing.is_active()).map(|it| &it.name).collect();
+    for entry in &entries {
         stats.active += u64::from(entry.standing.is_active());
         stats.expiring += u64::from(entry.standing == Standing::Expiring);
-        stats.expired += u64::from(entry.standing == Standing::Expired);
+        stats.expired += u64::from(entry.standing == Standing::Expired && !active.contains(&entry.name));
     }
     stats
 }

@@ -198,8 +198,8 @@ pub struct SealingStats {
     pub keys_evicted: u64,
 }
 
-/// The number of members in the [roster](crate::Mesh::roster), whether or not they are online. It can lag by ten
-/// minutes.
+/// The number of members in the [roster](crate::Mesh::roster), whether or not they are online. It can lag by a
+/// minute.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RosterStats {
@@ -207,7 +207,7 @@ pub struct RosterStats {
     pub active: u64,
     /// Those of them whose renewal is overdue, and whose certificate expires within 30 days.
     pub expiring: u64,
-    /// Members whose certificate has expired, and that were not expelled.
+    /// Members whose certificate has expired, and that were neither expelled nor invited again.
     pub expired: u64,
 }
 

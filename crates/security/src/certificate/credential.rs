@@ -382,6 +382,20 @@ impl MemberCredential {
         let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         AtomicFile::new(&path).replace(self.to_text().as_bytes())
     }
+
+    /// Like [`save`](Self::save), but only if the file still exists, and does not have another member's key. Blocks.
+    ///
+    /// # Errors
+    /// Also if it does not. The file is then untouched.
+    pub fn update(&self, path: &Path) -> io::Result<()> {
+        let stored = Text::read(&File::open(path)?, FILE_MAX)?.as_str().parse::<Self>();
+        match stored {
+            Ok(other) if other.file.seed != self.file.seed => {
+                Err(io::Error::other(format!("it now belongs to the member {:?}", other.name().as_str())))
+            }
+            _ => self.save(path),
+        }
+    }
 }
 
 impl FromStr for MemberCredential {

@@ -67,6 +67,42 @@ async fn certificate_that_its_inviter_cut_short_is_renewed_when_the_owner_return
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_that_could_not_store_its_renewal_takes_it_from_the_roster() {
+    let mut plant = Plant::new().await;
+    let hub = plant.member("hub", "none").await;
+    let credential = sensor_of_age(&plant, YEAR - 10 * DAY).await;
+    let first = plant.join().member(credential.clone()).await.unwrap();
+    wait(5).await;
+    first.leave().await;
+    plant.owner.leave().await;
+
+    let second = plant.join().member(credential.clone()).resolver(at(&hub)).await.unwrap();
+    wait(5).await;
+    assert!(second.credential().unwrap().expires() > credential.expires());
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewal_leaves_a_member_file_alone_that_was_deleted_or_replaced() {
+    for is_replaced in [false, true] {
+        let (mut plant, folder) = (Plant::new().await, tempfile::tempdir().unwrap());
+        let path = folder.path().join("device.member");
+        let successor = plant.credential("successor", "none").await;
+        sensor_of_age(&plant, YEAR - 10 * DAY).await.save_new(&path).unwrap();
+        let sensor = plant.world.join_mesh("m", "").member_file(&path).await.unwrap();
+        let mut events = sensor.events();
+        std::fs::remove_file(&path).unwrap();
+        if is_replaced {
+            successor.save_new(&path).unwrap();
+        }
+        let owner = plant.owner.credential().unwrap();
+        let _owner = plant.join().member(owner).resolver(at(&sensor)).await.unwrap();
+        while !matches!(within(events.next()).await.unwrap(), MeshEvent::CredentialNotSaved { .. }) {}
+        let name = MemberCredential::load(&path).ok().map(|it| it.name().to_string());
+        assert_eq!(name.as_deref(), is_replaced.then_some("successor"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_that_runs_only_briefly_warns_unless_it_is_renewed() {
     let mut plant = Plant::new().await;
     let credential = sensor_of_age(&plant, YEAR - DAY).await;
