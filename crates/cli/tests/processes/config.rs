@@ -72,6 +72,7 @@ fn every_setting_in_the_default_config_file_can_be_uncommented() {
         {
             let line = line.replace("[ADDR:]PORT", "127.0.0.1:9464").replace("ADDR:PORT", "192.0.2.7:4000");
             let line = line.replace("PATTERN[,bytes=SIZE][,age=TIME]", "sensors/#,bytes=1GB,age=30d");
+            let line = line.replace("ORIGIN", "https://a.example");
             let line = line.replace("\"ID\"", "\"5f0c9a17d2e4b683\"");
             let line =
                 line.replace("\"URL\"", "\"wss://a.example/mesh\"").replace("ADDR[/PREFIX]", "10.0.0.0/8");

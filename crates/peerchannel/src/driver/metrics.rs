@@ -287,8 +287,9 @@ mod tests {
         assert_eq!(exported, fields, "a number of MeshStats is missing in METRICS");
         let of_store = format!("{:?}", crate::types::StoreStats::default()).matches(": ").count();
         let of_sealing = format!("{:?}", crate::types::SealingStats::default()).matches(": ").count();
+        let of_roster = format!("{:?}", crate::types::RosterStats::default()).matches(": ").count();
         let of_certificate = 1;
-        assert_eq!(METRICS.len(), fields + of_store + of_sealing + of_certificate);
+        assert_eq!(METRICS.len(), fields + of_store + of_sealing + of_roster + of_certificate);
         for metric in METRICS {
             let name = metric.name;
             assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name}");
