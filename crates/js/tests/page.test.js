@@ -162,8 +162,9 @@ h.test("names and messages stay text, and nothing overflows on a phone", async (
   await native.publish("chat", [...texts, "x".repeat(60_000)]);
   await native.ask({ cmd: "publish", channel: "chat", payload_base64: "//4AAQ==" });
   await shows(page, ".note", ["Shortened from 60,000 bytes", "Binary message of 4 bytes"]);
-  await shows(page, MESSAGES, [...texts, `${"x".repeat(4000)}…`, ""]);
-  await shows(page, ".author", Array(5).fill(name));
+  const withoutOverride = (text) => text.replace("\u202e", "\ufffd");
+  await shows(page, MESSAGES, [...texts.map(withoutOverride), `${"x".repeat(4000)}…`, ""]);
+  await shows(page, ".author", Array(5).fill(withoutOverride(name)));
 
   await page.click("#rename");
   await enter(page, "#name", "M".repeat(64));
@@ -184,7 +185,7 @@ h.test("names and messages stay text, and nothing overflows on a phone", async (
     );
     assert.deepEqual(outside, [], view);
   }
-  await shows(page, PEOPLE, ["M".repeat(64), name, "web"]);
+  await shows(page, PEOPLE, ["M".repeat(64), withoutOverride(name), "web"]);
   const parsed = () => document.querySelectorAll("#app :is(img, b, script)").length;
   assert.equal(await page.evaluate(parsed), 0);
 });

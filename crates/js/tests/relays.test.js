@@ -54,7 +54,8 @@ h.test(
   "requests go both ways with a member that has no listener",
   async (t) => {
     const host = h.ADDRESS;
-    const [peer, site] = await Promise.all([h.startMember(t, { host }), h.startSite(t, { host })]);
+    const site = await h.startSite(t, { host });
+    const peer = await h.startMember(t, { host, args: ["--ws-allow-origin", site] });
     const inner = await h.startMember(t, { host, peer, name: "inner", listener: false });
     await inner.ask({ cmd: "serve", channel: "time" });
     const page = await h.joinPage(t, browser, site, {
