@@ -22,6 +22,10 @@ const REPLAYS_MAX: usize = 8;
 const WINDOW_MAX: usize = 4096;
 const WINDOW_BYTES_MAX: usize = 4 << 20;
 
+/// How long messages stay in that window while the history yields nothing. It can wait far longer for an unrelated
+/// stream than a client stays connected.
+const WINDOW_IDLE_MAX: Duration = Duration::from_secs(1);
+
 /// How long a replay waits for clients that read nothing, before it makes room for another.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -66,7 +70,16 @@ async fn read(shared: &Shared, replay: &Replay) -> Option<()> {
         return None;
     };
     let (mut window, mut bytes, mut lacks_archive) = (Vec::new(), 0, false);
-    while let Some(item) = history.next_in_history().await {
+    loop {
+        let item = match timeout(WINDOW_IDLE_MAX, history.next_in_history()).await {
+            Ok(Some(item)) => item,
+            Ok(None) => break,
+            Err(_) => {
+                bytes = 0;
+                deliver(shared, replay, restore_order(std::mem::take(&mut window))).await?;
+                continue;
+            }
+        };
         // A source that was too slow may have the messages, so the next replay decides whether they are lost.
         if is_hasty && is_loss(shared, replay, &item) {
             return None;
