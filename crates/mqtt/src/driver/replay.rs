@@ -22,8 +22,8 @@ const REPLAYS_MAX: usize = 8;
 const WINDOW_MAX: usize = 4096;
 const WINDOW_BYTES_MAX: usize = 4 << 20;
 
-/// How long messages stay in that window while the history yields nothing. It can wait far longer for an unrelated
-/// stream than a client stays connected.
+/// How long messages stay in that window while the history yields nothing. A large message of any channel can take
+/// longer to arrive than a client stays connected.
 const WINDOW_IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// How long a replay waits for clients that read nothing, before it makes room for another.

@@ -5,6 +5,7 @@ use mqtt_proto::v5::{self, Packet, Publish};
 use peerchannel::security::{Invitee, MemberRole, create_sealed_mesh};
 use peerchannel::store::{Limits, SimulatedDisk, StoreOptions};
 use peerchannel_mqtt::{Broker, BrokerOptions};
+use peerchannel_simnet::Conditions;
 
 use crate::client::{Client, clean, persistent, text};
 use crate::protocol::with_will;
@@ -208,6 +209,27 @@ async fn listener_that_may_only_publish_starts_and_keeps_its_sessions() {
     Client::resume(&listener, "device").await.retain("sensors/a", "21").await;
     assert_eq!(inbox.next().await.unwrap().message().unwrap().text(), "21");
     assert_eq!(listener.stats().lost, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_messages_do_not_wait_for_a_large_message_of_another_channel() {
+    let mut site = Site::with_conditions(Conditions { uplink: Some(400_000), ..Conditions::default() });
+    let first = site.stored().await;
+    Client::subscriber(&first, persistent("away"), "t/#", Level1).await.disconnect().await;
+    let mut publisher = Client::connect(&first, clean("publisher")).await;
+    for number in 0..3 {
+        publisher.publish(&format!("t/{number}"), number.to_string(), Level1).await;
+    }
+    wait(1).await;
+    // It takes the uplink 20 s.
+    first.mesh.channel("other").publish(vec![0; 1_000_000]).await.unwrap();
+    wait(300).await;
+
+    let second = site.listener(None).await;
+    wait(60).await;
+    let began = tokio::time::Instant::now();
+    assert_eq!(Client::resume(&second, "away").await.texts(3).await, numbers(0..3));
+    assert!(began.elapsed().as_secs() < 4, "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -54,9 +54,13 @@ pub(crate) async fn alone() -> Listener {
 
 impl Site {
     pub(crate) fn new() -> Self {
+        Self::with_conditions(Conditions::default())
+    }
+
+    pub(crate) fn with_conditions(conditions: Conditions) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
-        let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(5));
+        let network = Network::new(1, conditions, |_, _| Duration::from_millis(5));
         Self { network, limits: None, began: Instant::now(), addresses: Vec::new() }
     }
 
