@@ -1,13 +1,14 @@
 //! Answers to replay requests, produced page by page so that memory does not grow with the history.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, HashSet};
+use std::collections::{BinaryHeap, HashMap};
 
 use peerchannel_wire::{
     Channels, Listed, ReplayEnd, ReplayQuery, ReplayReply, Right, Rights, Scan, ScanEnd, Scanned, Sequence,
     StreamId, StreamRange, Window,
 };
 
+use crate::described::Described;
 use crate::error::StoreError;
 use crate::log::{Head, Log, Page, ValueKey};
 
@@ -164,14 +165,13 @@ impl Answer {
                 after.is_some()
             }
             Phase::Values { query, after, lists_damage } => {
-                let (page, mut described) = (log.values(query, after.as_ref())?, HashSet::new());
+                let (page, mut described) = (log.values(query, after.as_ref())?, Described::default());
                 let since_ms = if let Window::Since(ms) = query.window { ms } else { 0 };
                 for (value, publisher) in page.items {
                     if value.batch.published_ms() < since_ms {
                         continue;
                     }
-                    let publisher = publisher.filter(|_| described.insert(value.stream.origin));
-                    frames.extend(publisher.map(ReplayReply::Publisher));
+                    frames.extend(described.frame_before(&value.stream, || Ok(publisher))?);
                     frames.push(ReplayReply::Batch(value));
                 }
                 // Reading may have found a damaged value.
@@ -348,14 +348,12 @@ impl Merge {
                 chains.filter_map(first).collect::<Result<_, _>>()?
             }
         };
-        let (mut bytes, mut described) = (0, HashSet::new());
+        let (mut bytes, mut described) = (0, Described::default());
         for _ in 0..PAGE_ENTRIES {
             let Some(Reverse((_, index, last))) = heads.pop() else { break };
             let stream = self.ranges[index].stream();
             if let Some(found) = log.batch(stream, last)? {
-                if described.insert(stream.origin) {
-                    frames.extend(log.publisher(stream)?.map(ReplayReply::Publisher));
-                }
+                frames.extend(described.frame_before(stream, || log.publisher(stream))?);
                 bytes += found.batch.encoded().len();
                 frames.push(ReplayReply::Batch(found));
             } else {

@@ -1,12 +1,13 @@
 //! The set of changes that a store commit writes, and the result that the commit returns.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use peerchannel_wire::{
     ArchiveScope, Attributes, ChannelName, DamagedBatch, DamagedValue, Epoch, Listed, LoggedBatch, NodeId,
-    Position, PublisherRecord, Revocation, Sequence,
+    Position, PublisherRecord, Revocation, Sequence, StreamId,
 };
 
 use crate::holds::Holds;
@@ -14,6 +15,14 @@ use crate::seal::SealRow;
 
 /// Bytes charged for an outbox entry in addition to its key and payload.
 const ENTRY_OVERHEAD: u64 = 256;
+
+/// Ranks records that have different rights. A run publishes with the rights of its first record, because a change of
+/// rights starts a new epoch, and the record with the new rights precedes that by a moment.
+pub(crate) fn fit(publisher: &PublisherRecord, stream: &StreamId) -> impl Ord + use<> {
+    let facts = publisher.record.facts();
+    let in_run = (facts.epoch == stream.epoch).then_some(Reverse(facts.incarnation));
+    (in_run, publisher.record.rights().may_publish(&stream.channel))
+}
 
 /// A set of changes that is written atomically.
 #[derive(Debug, Default)]
@@ -24,7 +33,8 @@ pub struct Changes {
     pub(crate) damaged: Vec<DamagedBatch>,
     pub(crate) values: Vec<LoggedBatch>,
     pub(crate) damaged_values: Vec<DamagedValue>,
-    pub(crate) publishers: HashMap<NodeId, PublisherRecord>,
+    /// A publisher has one record for each of the rights that it has had.
+    pub(crate) publishers: HashMap<NodeId, Vec<PublisherRecord>>,
     pub(crate) revocations: Vec<Revocation>,
     /// Outbox messages by id. `None` removes the entry.
     pub(crate) outbox: BTreeMap<u64, Option<OutboxMessage>>,
@@ -85,7 +95,14 @@ impl Changes {
 
     /// Supplies a publisher's record, to be stored with that publisher's batches in this commit.
     pub fn describe(&mut self, publisher: PublisherRecord) {
-        self.publishers.insert(publisher.record.facts().node, publisher);
+        let records = self.publishers.entry(publisher.record.facts().node).or_default();
+        records.retain(|known| known.record.rights() != publisher.record.rights());
+        records.push(publisher);
+    }
+
+    /// Returns the supplied record that fits a stream best.
+    pub(crate) fn publisher_of(&self, stream: &StreamId) -> Option<&PublisherRecord> {
+        self.publishers.get(&stream.origin)?.iter().max_by_key(|publisher| fit(publisher, stream))
     }
 
     /// Adds a ticket revocation, which is retained until the ticket expires.

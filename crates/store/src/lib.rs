@@ -35,6 +35,7 @@ mod holds;
 mod rules;
 
 mod changes;
+mod described;
 mod health;
 mod seal;
 mod usage;

@@ -400,6 +400,14 @@ impl PublisherEntry {
         Ok(PublisherRecord { record, seen_ms: self.seen_ms })
     }
 
+    /// Returns the record in this entry if its rights differ from those of `other`, which `entry` encodes.
+    pub(crate) fn with_other_rights(&self, entry: &Self, other: &PublisherRecord) -> Option<PublisherRecord> {
+        if self.record == entry.record {
+            return None;
+        }
+        self.parse().ok().filter(|own| own.record.rights() != other.record.rights())
+    }
+
     /// Returns whether this publisher entry differs from `other` and is newer, and so should replace it. The
     /// newer entry may carry a renewed certificate.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {

@@ -9,7 +9,7 @@ use prost::Message as _;
 
 use super::eviction;
 use super::transaction::Transaction;
-use crate::changes::Changes;
+use crate::changes::{Changes, fit};
 use crate::engine::Storage;
 use crate::engine::clock::{LIVE_DELAY_MAX_MS, Now};
 use crate::engine::index::key;
@@ -295,17 +295,17 @@ impl<'a, 'b> Ingest<'a, 'b> {
 
     /// Stores the record of a stream's publisher, unless the stored one is current. Returns the bytes added.
     fn add_publisher(&mut self, stream: &StreamId) -> Result<u64, Fault> {
-        let Some(entry) = self.changes.publishers.get(&stream.origin).map(PublisherEntry::new) else {
-            return Ok(0);
-        };
+        let Some(publisher) = self.changes.publisher_of(stream) else { return Ok(0) };
+        let entry = PublisherEntry::new(publisher);
         let run = record::run_key(stream);
-        if self
-            .transaction
-            .view()
-            .property(Property::Publisher, &run)?
-            .is_some_and(|old| !entry.supersedes(&old))
-        {
-            return Ok(0);
+        if let Some(old) = self.transaction.view().property::<PublisherEntry>(Property::Publisher, &run)? {
+            let replaces = match old.with_other_rights(&entry, publisher) {
+                Some(old) => fit(publisher, stream) > fit(&old, stream),
+                None => entry.supersedes(&old),
+            };
+            if !replaces {
+                return Ok(0);
+            }
         }
         self.transaction.add(Property::Publisher.record(run, &entry))?;
         Ok(publisher_bytes(&entry))
@@ -317,7 +317,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
     /// If the value is its stream's first message, the whole record counts, because the publisher may never
     /// send another message. For later messages, the result is zero.
     fn publisher_share(&self, stream: &StreamId, sequence: u64) -> u64 {
-        let publisher = self.changes.publishers.get(&stream.origin).filter(|_| sequence == 1);
+        let publisher = self.changes.publisher_of(stream).filter(|_| sequence == 1);
         publisher.map_or(0, |publisher| publisher_bytes(&PublisherEntry::new(publisher)))
     }
 
