@@ -53,7 +53,9 @@ pub(crate) use mesh_choice::{admits, with_ticket};
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
 pub(crate) use mqtt::{MqttArgs, MqttOptions, MqttPlan};
 pub(crate) use operands::{Doubt, NO_MESH, Payload, Resolved, WithoutPayload, channel_hint};
-pub(crate) use permissions::{CreateArgs, EnrollArgs, ExpelArgs, ReinstateArgs, RenewArgs, RightsArgs};
+pub(crate) use permissions::{
+    CreateArgs, EnrollArgs, ExpelArgs, ReinstateArgs, RenewArgs, RightsArgs, SetRightsArgs,
+};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::{parse_due, parse_since};
 pub(crate) use store::{Archived, Keep};
@@ -161,6 +163,8 @@ pub(crate) enum Command {
     Expel(ExpelArgs),
     /// Let members back in whose inviter was expelled
     Reinstate(ReinstateArgs),
+    /// Change the rights of a member, whether or not it is online
+    SetRights(SetRightsArgs),
     /// Renew the certificates of members that are due
     Renew(RenewArgs),
     /// Run the directory service
@@ -220,6 +224,7 @@ impl Command {
             | Self::Enroll(EnrollArgs { mesh, options })
             | Self::Expel(ExpelArgs { mesh, options, .. })
             | Self::Reinstate(ReinstateArgs { mesh, options, .. })
+            | Self::SetRights(SetRightsArgs { mesh, options, .. })
             | Self::Renew(RenewArgs { mesh, options, .. })
             | Self::Doctor(DoctorArgs { mesh, options, .. }) => Some((mesh.as_deref(), options)),
             Self::Demo(_)
@@ -306,6 +311,7 @@ One JSON object per line, events on stdout, commands on stdin:
   {\"cmd\":\"ban\",\"node\":\"NODE\",\"lasts_ms\":3600000}  {\"cmd\":\"unban\",\"node\":\"NODE\"}  {\"cmd\":\"bans\"}
   {\"cmd\":\"invite\",\"name\":\"ann\",\"rights\":\"read:chat\"}  {\"cmd\":\"expel\",\"name\":\"ann\"}  {\"cmd\":\"expulsions\"}
   {\"cmd\":\"roster\"}  {\"cmd\":\"preview_expulsion\",\"name\":\"ann\"}  {\"cmd\":\"reinstate\",\"names\":[\"bo\"]}
+  {\"cmd\":\"set_rights\",\"name\":\"ann\",\"rights\":\"read:#\"}
   {\"cmd\":\"filter\",\"channel\":\"c\",\"verdict\":\"none|local|remote|local_and_remote\",\"contains\":\"text\"}
 Any payload may be given as payload_base64 instead. A command with a `ref` of any type is always answered,
 and the answer repeats the `ref`. A malformed command is answered by an `error` event.

@@ -24,6 +24,7 @@ mod reply;
 mod request;
 mod resolver;
 mod roster;
+mod set_rights;
 mod shell;
 mod status;
 mod store;
@@ -76,6 +77,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Create(args) => permissions::create(args, settings),
         Command::Enroll(args) => permissions::enroll(args, settings, stop).await,
         Command::Expel(args) => expel::run(args, settings, stop).await,
+        Command::SetRights(args) => set_rights::run(args, settings, stop).await,
         Command::Reinstate(args) => expel::reinstate(args, settings, stop).await,
         Command::Renew(args) => renew::run(args, settings, stop).await,
         Command::Invite(args) => invite::run(args, settings, stop).await,

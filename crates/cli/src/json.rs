@@ -257,6 +257,8 @@ pub(crate) enum Line {
     },
     /// This node's certificate should have been renewed.
     CertificateExpiring { expires_ms: u64, detail: String },
+    /// An administrator has changed this member's rights.
+    RightsChanged { rights: String },
     /// This node has suspended.
     Suspended {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
@@ -472,6 +474,7 @@ impl Line {
             MeshEvent::CertificatesReloaded | MeshEvent::CertificateRenewed { .. } => {
                 Self::Certificates { reloaded: true, detail: None }
             }
+            MeshEvent::RightsChanged { rights, .. } => Self::RightsChanged { rights: rights.to_string() },
             MeshEvent::CertificateExpiring { expires, advice, .. } => Self::CertificateExpiring {
                 expires_ms: millis(expires.duration_since(UNIX_EPOCH).unwrap_or_default()),
                 detail: advice,

@@ -145,6 +145,7 @@ impl Notes {
             MeshEvent::Expelled { .. }
             | MeshEvent::CertificatesUnusable { .. }
             | MeshEvent::CredentialNotSaved { .. }
+            | MeshEvent::RightsChanged { .. }
             | MeshEvent::StoreFailed { .. }
             | MeshEvent::StoreRecovered
             | MeshEvent::StoreDamaged { .. }

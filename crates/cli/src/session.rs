@@ -9,11 +9,12 @@ use std::time::Duration;
 use peerchannel::channel::PatternHint;
 use peerchannel::error::MissingRight;
 use peerchannel::options::{Cache, WebSocketOptions};
+use peerchannel::security::{MemberCredential, MemberRole, Right, Rights};
 use peerchannel::{
     ChannelName, Channels, Config, ConfigError, Join, JoinError, MemberStatus, Mesh, MeshEvent, MeshName,
     Role, StartError, StoreOptions, Ticket,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::args::{Keep, MeshOptions, NO_MESH, Preset, Settings, channel_hint, tuning, with_ticket};
 use crate::credential::{self, Credential, Secret};
@@ -26,6 +27,9 @@ use crate::{metrics, private_file};
 /// Delay before a slow join prints a progress note. The usual cause is password key derivation, which takes
 /// half a second in a release build and many times that in a debug build.
 const SLOW_JOIN_NOTICE_DELAY: Duration = Duration::from_millis(1500);
+
+/// How long a member that lacks a right waits to learn of a change of its rights.
+const NEW_RIGHTS_WAIT: Duration = Duration::from_secs(2);
 
 /// Returns the note to print if a join is slow.
 ///
@@ -94,14 +98,7 @@ pub(crate) async fn visit(
             "--outbox is for commands that publish, such as `publish`, `node` and `chat`",
         ));
     }
-    let options = MeshOptions {
-        store: None,
-        outbox: None,
-        keep: Vec::new(),
-        forget_archive: Vec::new(),
-        require_archive: Vec::new(),
-        ..settings.complete_transient(options)
-    };
+    let options = without_store(settings.complete_transient(options));
     join_with(Role::Transient, mesh, options, settings, stop, identity).await
 }
 
@@ -166,6 +163,9 @@ async fn join_with(
     let slow_note = if options.member_file.is_some() { None } else { slow_note };
     let has_outbox = options.outbox.is_some();
     let listener = std::mem::take(&mut options.listener).build()?.map(serve);
+    if role != Role::Transient && options.store.is_some() {
+        await_right_to_archive(mesh, &options, settings, stop).await?;
+    }
     let join = prepare(mesh, options, settings, stop).await?.role(role);
     let join = listener.into_iter().fold(join, Join::websocket);
     let slow = async {
@@ -192,6 +192,38 @@ async fn join_with(
         tokio::spawn(file.follow(mesh.clone()));
     }
     Ok(Some(mesh))
+}
+
+/// Connects once without the store if the member file lacks the right to have one, so that the file gets any new rights.
+async fn await_right_to_archive(
+    mesh: &str,
+    options: &MeshOptions,
+    settings: &Settings,
+    stop: &mut Stop,
+) -> Result<(), Failure> {
+    let may_archive = |rights: &Rights| rights.holds(&Right::Archive);
+    let credential = options.member_file.as_deref().and_then(|path| MemberCredential::load(path).ok());
+    if credential.is_none_or(|credential| may_archive(credential.rights())) {
+        return Ok(());
+    }
+    let options = without_store(options.clone());
+    // The join that follows reports any error.
+    if let Ok(visitor) = prepare(mesh, options, settings, stop).await?.role(Role::Transient).await {
+        await_rights(&visitor, may_archive).await;
+        visitor.leave().await;
+    }
+    Ok(())
+}
+
+fn without_store(options: MeshOptions) -> MeshOptions {
+    MeshOptions {
+        store: None,
+        outbox: None,
+        keep: Vec::new(),
+        forget_archive: Vec::new(),
+        require_archive: Vec::new(),
+        ..options
+    }
 }
 
 /// Returns the mesh name from a name or ticket operand, or else from `--mesh` or `--ticket-file`.
@@ -359,8 +391,24 @@ fn neighbors_failure(options: &MeshOptions, [min, ideal, max]: [usize; 3]) -> Fa
     ))
 }
 
-/// Leaves and fails if `permission` is a missing right.
-pub(crate) async fn require(mesh: &Mesh, permission: Result<(), MissingRight>) -> Result<(), Failure> {
+/// Waits briefly for a neighbor if an enrolled member lacks a right, which it may have been given while it was offline.
+pub(crate) async fn await_rights(mesh: &Mesh, suffice: impl Fn(&Rights) -> bool) {
+    if !suffice(mesh.rights()) && mesh.credential().is_some() {
+        let _ = timeout(NEW_RIGHTS_WAIT, mesh.wait_online()).await;
+    }
+}
+
+pub(crate) fn has_role(rights: &Rights, role: MemberRole) -> bool {
+    role.add_to(rights).is_ok_and(|needed| rights.covers(&needed))
+}
+
+/// Leaves and fails if `check` finds a missing right.
+pub(crate) async fn require(
+    mesh: &Mesh,
+    check: impl Fn(&Rights) -> Result<(), MissingRight>,
+) -> Result<(), Failure> {
+    await_rights(mesh, |rights| check(rights).is_ok()).await;
+    let permission = check(mesh.rights());
     if permission.is_err() {
         leave(mesh).await;
     }

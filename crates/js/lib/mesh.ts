@@ -47,8 +47,6 @@ export class Mesh {
   readonly name: string;
   /** This node's public key, as 64 hex digits. */
   readonly nodeId: string;
-  /** What this member may do: `all`, or a list such as `publish:chat read:#`. */
-  readonly rights: string;
   /** The patterns of the channels that only their readers can decrypt. */
   readonly sealedChannels: readonly string[];
   /** Resolves when the node is gone: with `undefined` after `leave`, or with the `WorkerError`. */
@@ -61,10 +59,9 @@ export class Mesh {
 
   /** @internal */
   constructor(bridge: Bridge, storage: NodeStorage, joined: Joined) {
-    this.rights = joined.rights;
     this.sealedChannels = joined.sealedChannels;
     ({ meshName: this.meshName, name: this.name, nodeId: this.nodeId } = joined);
-    const monitor = (this.#monitor = new Monitor(bridge, storage));
+    const monitor = (this.#monitor = new Monitor(bridge, storage, joined.rights));
     this.#firstEvents = new Events(monitor.events);
     const findMember = monitor.findMember.bind(monitor);
     this.#context = {
@@ -78,6 +75,11 @@ export class Mesh {
       await storage.release();
       return error instanceof ClosedError ? undefined : error;
     });
+  }
+
+  /** What this member may do: `all`, or a list such as `publish:chat read:#`. See the event `rights_changed`. */
+  get rights(): string {
+    return this.#monitor.rights;
   }
 
   /** Whether this node has a neighbor. */

@@ -19,18 +19,24 @@ export class Monitor {
   #bridge: Bridge;
   #storage: NodeStorage;
   #changes = new Condition();
+  #rights: string;
   #isOnline = false;
   #wasOnline = false;
   #isListing = false;
   /** The last lasting refusal since the node went offline, and the time of the first. */
   #refusal: { error: JoinError; since: number } | undefined;
 
-  constructor(bridge: Bridge, storage: NodeStorage) {
+  constructor(bridge: Bridge, storage: NodeStorage, rights: string) {
+    this.#rights = rights;
     this.#bridge = bridge;
     this.#storage = storage;
     this.#follow()
       .catch((error) => this.events.end(error))
       .finally(() => this.#note({ type: "offline", reason: null, description: "" }));
+  }
+
+  get rights(): string {
+    return this.#rights;
   }
 
   get isOnline(): boolean {
@@ -74,6 +80,7 @@ export class Monitor {
       this.#note(event);
       if (event.type === "members_known" || event.type === "member_up") this.#rememberUrls();
       if (event.type === "certificate_renewed") this.#storeCredential();
+      if (event.type === "rights_changed") this.#rights = await this.#bridge.ask<string>("rights");
       this.events.push(event);
     }
     this.events.end(new ClosedError("this node has left the mesh"));

@@ -35,6 +35,7 @@ pub(crate) enum Command {
     Status,
     Stats,
     Credential,
+    Rights,
     SetMetadata,
     Invite(Option<Millis>),
     AdmitByTicket(Millis, Option<NonZeroU32>),
@@ -67,6 +68,7 @@ impl Command {
             Self::Status => values::status(&mesh()?.status().await?),
             Self::Stats => values::stats(&mesh()?.stats().await?),
             Self::Credential => join::credential(&*mesh()?),
+            Self::Rights => json!(mesh()?.rights().to_string()),
             Self::SetMetadata => done(mesh()?.set_metadata(payload).await?),
             Self::Invite(lifetime) => json!(mesh()?.invite(lifetime.map(Into::into)).await?),
             Self::AdmitByTicket(lifetime, uses) => {

@@ -62,6 +62,7 @@ h.test("a link enrolls a browser, whose tabs keep its rights until it is expelle
   const sealed = await second.evaluate(async (ticket) => {
     const mesh = await (await import("./peerchannel.js")).join(ticket);
     await mesh.channel("chat").publish("from the page");
+    globalThis.running = mesh;
     globalThis.reading = mesh.channel("report").subscribe();
     return mesh.sealedChannels;
   }, web.ticket);
@@ -72,6 +73,11 @@ h.test("a link enrolls a browser, whose tabs keep its rights until it is expelle
     for await (const item of await globalThis.reading) return item.text;
   });
   assert.equal(received, "to the page");
+
+  const wider = ["--read", "#", "--publish", "#"];
+  await new h.Command(t, "set-rights", h.MESH, "guest", ...wider, ...network).succeeded();
+  const current = () => second.evaluate(() => globalThis.running.rights);
+  await h.eventually(async () => assert.equal(await current(), "publish:# read:#"));
 
   await new h.Command(t, "expel", h.MESH, "guest", ...network).succeeded();
   await shows(second, "#gate-title", "The mesh declined this browser");

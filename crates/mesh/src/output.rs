@@ -429,8 +429,9 @@ pub enum Event {
         /// estimate if this node stores only a sample of the members.
         of: usize,
     },
-    /// This node has left the mesh, and no custodian acknowledged this range of the messages that it
-    /// published. The messages are lost, unless a peer received them without sending an acknowledgement.
+    /// This node has left the mesh or lost its right to the channel, and no custodian acknowledged this range of the
+    /// messages that it published. The messages are lost, unless a peer received them without sending an
+    /// acknowledgement.
     Uncommitted {
         /// The channel.
         channel: ChannelName,

@@ -78,4 +78,7 @@ pub enum PublishError {
         "{0} channels were used in this join, which is the limit: reuse channels, join again, or raise streams_max at all members"
     )]
     ChannelsExhausted(usize),
+    /// The node's rights were changed while the message waited to be accepted.
+    #[error("this member has lost the right to publish in the channel")]
+    Forbidden,
 }

@@ -258,7 +258,7 @@ pub mod error {
     pub use peerchannel_nat::TrustedProxyError;
     pub use peerchannel_security::{
         CertificateError, CredentialError, ExpulsionFault, GrantError, IdentityError, IssueError,
-        PasswordError, ReinstateFault, StretchError, TextError,
+        PasswordError, ReinstateFault, SetRightsFault, StretchError, TextError,
     };
     pub use peerchannel_store::StoreError;
     pub use peerchannel_transport::BindError;
@@ -272,8 +272,8 @@ pub mod error {
         BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DiagnosticsError,
         DirectError, EnrollError, ExpelError, HistoryError, InviteError, InviteMemberError, JoinError,
         LeaveError, Left, MemberFileError, MetadataError, ParseQuantityError, ParseRoleError, PublishError,
-        ReinstateError, ReloadError, ReplyError, RequestError, RevokeError, StartError, StoredError,
-        StreamError,
+        ReinstateError, ReloadError, ReplyError, RequestError, RevokeError, SetRightsError, StartError,
+        StoredError, StreamError,
     };
 }
 

@@ -25,7 +25,7 @@ use crate::lock;
 use crate::members::{self, Recipient};
 use crate::mqtt;
 use crate::pending::{Pending, within};
-use crate::permissions::Invitation;
+use crate::permissions::{Invitation, parse_rights};
 use crate::receiver::{Receiver, Source};
 use crate::runtime::{Local, Runtime};
 use crate::turns::Turns;
@@ -49,8 +49,7 @@ pub(crate) struct Mesh {
     node_id: String,
     #[pyo3(get)]
     local_address: String,
-    #[pyo3(get)]
-    rights: String,
+    rights_at_join: String,
     #[pyo3(get)]
     sealed_channels: Vec<String>,
 }
@@ -117,7 +116,7 @@ impl Mesh {
             name: mesh.name().to_string(),
             node_id: mesh.node_id().to_string(),
             local_address: mesh.local_address().to_string(),
-            rights: mesh.rights().to_string(),
+            rights_at_join: mesh.rights().to_string(),
             sealed_channels: mesh.sealed_channels().iter().map(ToString::to_string).collect(),
             joined: Local::new(
                 runtime,
@@ -326,6 +325,18 @@ impl Mesh {
 
     fn reinstate(&self, names: Vec<String>) -> PyResult<Pending> {
         self.spawn(async move |joined| Ok(joined.mesh.reinstate(names).await?))
+    }
+
+    fn set_rights(&self, name: String, rights: &str, roles: Vec<String>) -> PyResult<Pending> {
+        let rights = parse_rights(rights, roles)?;
+        self.spawn(async move |joined| Ok(joined.mesh.set_rights(&name, &rights).await?))
+    }
+
+    #[getter]
+    fn rights(&self) -> String {
+        self.joined
+            .get()
+            .map_or_else(|_| self.rights_at_join.clone(), |joined| joined.mesh.rights().to_string())
     }
 
     fn roster(&self) -> PyResult<Pending> {

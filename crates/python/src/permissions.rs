@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use peerchannel::error::{ExpelError, InviteMemberError, ReinstateError};
-use peerchannel::security::{Invitee, MemberRole, RosterEntry, create_sealed_mesh};
+use peerchannel::error::{ExpelError, InviteMemberError, ReinstateError, SetRightsError};
+use peerchannel::security::{Invitee, MemberRole, Rights, RosterEntry, create_sealed_mesh};
 use peerchannel::{ChannelPattern, MemberName};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -37,6 +37,16 @@ pub(crate) fn create(
     })?)
 }
 
+/// Returns the rights in a text, with those of some roles.
+pub(crate) fn parse_rights(text: &str, roles: Vec<String>) -> Result<Rights, Failure> {
+    let mut rights = text.parse().map_err(Failure::invalid)?;
+    for role in roles {
+        let role: MemberRole = role.parse().map_err(Failure::invalid)?;
+        rights = role.add_to(&rights).map_err(Failure::invalid)?;
+    }
+    Ok(rights)
+}
+
 /// The result of an invitation, once it has one.
 type Outcome = watch::Receiver<Option<Result<(), Arc<InviteMemberError>>>>;
 
@@ -56,11 +66,7 @@ impl Invitation {
         lifetime: Option<Seconds>,
     ) -> Result<Self, Failure> {
         let name = MemberName::new(&name).map_err(Failure::invalid)?;
-        let mut invitee = Invitee::new(name, rights.parse().map_err(Failure::invalid)?);
-        for role in roles {
-            let role: MemberRole = role.parse().map_err(Failure::invalid)?;
-            invitee.rights = role.add_to(&invitee.rights).map_err(Failure::invalid)?;
-        }
+        let mut invitee = Invitee::new(name, parse_rights(&rights, roles)?);
         invitee.lifetime = lifetime.map_or(invitee.lifetime, |Seconds(lifetime)| lifetime);
         let invitation = joined.mesh.invite_member(invitee).await.map_err(|error| failure(&error))?;
         let ticket = invitation.ticket().to_owned();
@@ -113,6 +119,16 @@ impl From<ReinstateError> for Failure {
         match error {
             ReinstateError::Left(_) => Self::Left,
             ReinstateError::Name(_) => Self::invalid(error),
+            error => Self::coded("ExpelError", error.code(), error),
+        }
+    }
+}
+
+impl From<SetRightsError> for Failure {
+    fn from(error: SetRightsError) -> Self {
+        match error {
+            SetRightsError::Left(_) => Self::Left,
+            SetRightsError::Name(_) => Self::invalid(error),
             error => Self::coded("ExpelError", error.code(), error),
         }
     }

@@ -91,6 +91,20 @@ def test_the_roster_lists_the_invitees_of_an_administrator_which_can_be_kept(mem
     assert [entry.standing for entry in owner.roster()] == ["expelled", "valid", "valid"]
 
 
+def test_a_running_member_gets_new_rights(member, owner):
+    sensor = member("sensor", owner.invite_member("sensor", "publish:old").ticket)
+    events = sensor.events()
+    inbox = owner.channel("new").subscribe()
+    assert owner.set_rights("sensor", "publish:new")
+    next_event(events, "rights_changed")
+    assert sensor.rights == "publish:new"
+    sensor.channel("new").publish("allowed")
+    assert texts(inbox, 1) == ["allowed"]
+    assert not owner.set_rights("sensor", "publish:new")
+    with pytest.raises(ExpelError, match="no member"):
+        owner.set_rights("senosr", "all")
+
+
 def test_bad_arguments_and_a_cancelled_invitation_are_errors(owner, tmp_path):
     with pytest.raises(FileError, match="exists"):
         peerchannel.create("plant", tmp_path / "owner")

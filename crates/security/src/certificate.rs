@@ -48,6 +48,7 @@ pub use file::X509File;
 pub(crate) use file::is_der;
 pub use history::HistoryTrust;
 pub use holder::CertificateHolder;
+pub(crate) use inviter::RightsChange;
 pub use inviter::{Invitee, IssueError};
 pub use shared::Certification;
 pub(crate) use shared::DATED_AHEAD_MAX;

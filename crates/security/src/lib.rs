@@ -147,8 +147,8 @@ pub use password::{
     StretchedPassword,
 };
 pub use sealing::{
-    Candidates, KeyEntries, KeyFolder, Keyring, KeyringFault, MessageKey, ReinstateFault, RosterEntry,
-    Sealer, Standing,
+    Candidates, KeyEntries, KeyFolder, Keyring, KeyringFault, MessageKey, ReinstateFault, RightsPlan,
+    RosterEntry, Sealer, SetRightsFault, Standing,
 };
 pub use text::{Text, TextEncoding, TextError};
 pub use tls::{PresentedNode, Tls, TlsError, node_id_from_spki};

@@ -1,4 +1,4 @@
-//! The options of `create`, `enroll`, `expel`, `reinstate` and `renew`, and those that grant rights.
+//! The options of `create`, `enroll`, `expel`, `reinstate`, `set-rights` and `renew`, and those that grant rights.
 
 use std::time::Duration;
 
@@ -97,6 +97,33 @@ pub(crate) struct ReinstateArgs {
     /// A member whose inviter was expelled (repeatable)
     #[arg(long, value_name = "NAME", required = true)]
     pub(crate) member: Vec<String>,
+    /// How long to wait for the first neighbor
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// Arguments of `set-rights`.
+#[derive(Debug, Args)]
+#[command(
+    allow_missing_positional = true,
+    after_help = "\
+Replaces all rights of NAME, so also list those that it keeps; `members --all` shows them. It gets its new certificate
+from any other member, at once or when it next connects, and keeps running. Needs the rights `invite` and `expel`, and
+all that you grant.
+
+Example:
+  peerchannel set-rights plant sensor-7 --publish 'sensors/7/#' --read 'cmd/#'"
+)]
+pub(crate) struct SetRightsArgs {
+    /// Mesh name or ticket; default: the configured mesh
+    pub(crate) mesh: Option<String>,
+    /// The member's name
+    #[arg(value_name = "NAME")]
+    pub(crate) member: String,
+    #[command(flatten)]
+    pub(crate) rights: RightsArgs,
     /// How long to wait for the first neighbor
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,

@@ -36,7 +36,7 @@ pub(super) async fn run(args: ChatArgs, settings: &Settings, mut stop: Stop) -> 
     let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
         return Ok(());
     };
-    session::require(&mesh, mesh.rights().check_read(&Channels::One(channel.normalized()))).await?;
+    session::require(&mesh, |rights| rights.check_read(&Channels::One(channel.normalized()))).await?;
     let channel = mesh.channel(channel.as_str());
     if full_screen {
         screen::run(&mesh, &channel, stop).await

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel::security::MemberRole;
 use peerchannel::{ChannelName, Channels, Mesh};
 use peerchannel_work::{Consumer, ConsumerEvent, GroupError};
 use tokio::task::JoinSet;
@@ -64,6 +65,10 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     };
     // Only the first subscription to events has those since the join, and the group subscribes too.
     let mut watching = std::pin::pin!(watch(&mesh, mesh.events(), member_timeout(&mesh, &group)));
+    session::await_rights(&mesh, |rights| {
+        session::has_role(rights, MemberRole::Worker) && rights.check_read(&group.channels).is_ok()
+    })
+    .await;
     let mark = ArchiveMark::of(&mesh, &complete, &group);
     let ready = tokio::select! {
         ready = prepare(&mesh, &group, &mark) => ready,

@@ -27,7 +27,7 @@ pub(super) async fn run(args: DashboardArgs, settings: &Settings, mut stop: Stop
     let Some(mesh) = session::visit(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());
     };
-    session::require(&mesh, mesh.rights().check(Right::Diagnostics)).await?;
+    session::require(&mesh, |rights| rights.check(Right::Diagnostics)).await?;
     let events = mesh.events();
     let result = tokio::select! {
         () = stop.requested() => Ok(()),

@@ -170,7 +170,7 @@ fn describe(name: &str, affected: &[RosterEntry], staying: &[RosterEntry]) -> Re
 }
 
 /// Waits for a neighbor that enforces and spreads expulsions.
-async fn find_enforcing_neighbor(mesh: &Mesh, time_limit: Duration) -> Result<(), Failure> {
+pub(super) async fn find_enforcing_neighbor(mesh: &Mesh, time_limit: Duration) -> Result<(), Failure> {
     let mut events = mesh.events();
     status::found(mesh, time_limit).await?;
     let deadline = Instant::now() + time_limit;

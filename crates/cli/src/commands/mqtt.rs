@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use peerchannel::Mesh;
+use peerchannel::security::MemberRole;
 use peerchannel_mqtt::{Broker, BrokerOptions, BrokerStats, StartError};
 use tokio::time::sleep;
 
@@ -39,6 +40,7 @@ pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> 
         return Ok(());
     };
     let events = mesh.events();
+    session::await_rights(&mesh, |rights| session::has_role(rights, MemberRole::Mqtt)).await;
     let Some(broker) = start(&mesh, plan.options, &mut stop).await? else { return Ok(()) };
     let mut result = tokio::select! {
         () = stop.requested() => Ok(()),

@@ -93,6 +93,7 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
     if doubt == Some(Doubt::MayBeMesh) {
         unread::warn_if_piped();
     }
+    session::await_rights(&mesh, |rights| rights.may_publish(&channel.normalized())).await;
     let channel = mesh.channel(channel.as_str());
     if args.background {
         channel.set_priority(Priority::Background).await?;

@@ -16,6 +16,9 @@ use crate::signals::Stop;
 /// How long a member that is online may take to ask. Release 0.3.0 looks for an inviter once a minute.
 const ONLINE_TIMEOUT: Duration = Duration::from_secs(70);
 
+/// How long an inviter that lacks its certificate for inviting takes to connect and to ask for it.
+const INVITER_WAIT: Duration = Duration::from_secs(3);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(args: RenewArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
@@ -51,6 +54,7 @@ async fn renew(mesh: &Mesh, time_limit: Duration, wait: Duration) -> Result<(), 
         }
         sleep(POLL_INTERVAL).await;
     };
+    serve_inviters(mesh).await;
     if due.is_empty() {
         return say("no renewal is due any more");
     }
@@ -65,6 +69,16 @@ async fn renew(mesh: &Mesh, time_limit: Duration, wait: Duration) -> Result<(), 
     }
     tell(&format!("note: {advice}"));
     Ok(())
+}
+
+/// Stays for a moment if another inviter is online. One that was reinstated or has new rights asks for a renewal at once,
+/// and the roster does not show that.
+pub(super) async fn serve_inviters(mesh: &Mesh) {
+    let roster = mesh.roster().await;
+    let mut others = roster.iter().filter(|entry| !entry.is_owner && entry.name != *mesh.name());
+    if others.any(|entry| entry.is_online && entry.rights.holds(&Right::Invite)) {
+        sleep(INVITER_WAIT).await;
+    }
 }
 
 fn is_due(entry: &RosterEntry) -> bool {

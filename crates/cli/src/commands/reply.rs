@@ -26,7 +26,7 @@ pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) ->
     else {
         return interrupted(0);
     };
-    session::require(&mesh, mesh.rights().check_exchange(&channel.normalized())).await?;
+    session::require(&mesh, |rights| rights.check_exchange(&channel.normalized())).await?;
     let command =
         ShellCommand::new(args.command, Some(args.timeout), mesh.mesh_name(), settings, &args.options);
     let command = Arc::new(command);

@@ -120,7 +120,7 @@ pub(super) async fn join_briefly(
     let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, stop).await? else {
         return Ok(None);
     };
-    session::require(&mesh, needed.map_or(Ok(()), |right| mesh.rights().check(right))).await?;
+    session::require(&mesh, |rights| needed.clone().map_or(Ok(()), |right| rights.check(right))).await?;
     let found = tokio::select! {
         found = found(&mesh, args.timeout) => found,
         () = stop.requested() => {

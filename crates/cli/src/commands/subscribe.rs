@@ -7,6 +7,7 @@ mod selection;
 
 use std::time::Duration;
 
+use peerchannel::security::Rights;
 use peerchannel::{Incoming, IncompleteReason, Mesh};
 
 use self::checkpoint::SavedCursors;
@@ -67,9 +68,8 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return goal.check(0, Cutoff::Signal);
     };
-    let permission =
-        selections.iter().try_for_each(|selection| mesh.rights().check_read(&selection.channels()));
-    session::require(&mesh, permission).await?;
+    let may_read = |rights: &Rights| selections.iter().try_for_each(|it| rights.check_read(&it.channels()));
+    session::require(&mesh, may_read).await?;
     let subscription = begin(&mesh, &selections, start, checkpoint.as_ref(), goal).await?;
     let (lines, written) = Lines::stdout();
     let mut printer = Printer {

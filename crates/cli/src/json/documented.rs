@@ -128,6 +128,7 @@ fn lines() -> Vec<Line> {
         Line::Online,
         Line::Offline,
         Line::CertificateExpiring { expires_ms: 1, detail: text() },
+        Line::RightsChanged { rights: text() },
         Line::NeighborUp { node: text(), addr },
         Line::NeighborDown { node: text(), reason: "x", cause: Some("x"), detail: text() },
         Line::Refused { node: Some(text()), addr: Some(addr), reason: "x", detail: text(), inbound: true },
@@ -255,9 +256,10 @@ fn kinds() -> usize {
         Line::Stored { .. } => 44,
         Line::Warning { .. } => 45,
         Line::CertificateExpiring { .. } => 46,
+        Line::RightsChanged { .. } => 47,
     };
     let numbers: BTreeSet<i32> = lines().iter().map(number).collect();
-    assert!(numbers.iter().copied().eq(0..47), "a kind of line is missing in `lines`: {numbers:?}");
+    assert!(numbers.iter().copied().eq(0..48), "a kind of line is missing in `lines`: {numbers:?}");
     numbers.len()
 }
 

@@ -34,6 +34,8 @@ pub(crate) enum PermissionReply {
     ExpulsionPreview { name: String, members: Vec<RosterLine> },
     /// These members have new certificates.
     Reinstated { names: Vec<String> },
+    /// A member has these rights; `changed` is false if it had them before.
+    RightsSet { name: String, rights: String, changed: bool },
 }
 
 /// One enrolled member.
@@ -83,7 +85,7 @@ impl PermissionLine {
 
     /// Returns one line of each kind, with every field.
     #[cfg(test)]
-    pub(super) fn samples() -> [Self; 7] {
+    pub(super) fn samples() -> [Self; 8] {
         let text = String::new;
         [
             PermissionReply::Invitation { name: text(), ticket: text() },
@@ -93,6 +95,7 @@ impl PermissionLine {
             PermissionReply::Roster { members: vec![RosterLine::sample()] },
             PermissionReply::ExpulsionPreview { name: text(), members: Vec::new() },
             PermissionReply::Reinstated { names: Vec::new() },
+            PermissionReply::RightsSet { name: text(), rights: text(), changed: true },
         ]
         .map(|reply| Self { reply, reference: Some(1.into()) })
     }

@@ -52,6 +52,8 @@ pub(crate) struct StatsLine {
     roster_expiring: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     roster_expired: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    roster_rights_changes: Option<u64>,
     #[serde(flatten)]
     store: Option<StoreFields>,
     #[serde(flatten)]
@@ -131,6 +133,7 @@ impl Line {
             roster_members: stats.roster.map(|roster| roster.active),
             roster_expiring: stats.roster.map(|roster| roster.expiring),
             roster_expired: stats.roster.map(|roster| roster.expired),
+            roster_rights_changes: stats.roster.map(|roster| roster.rights_changes),
             certificate_expiry_ms: stats
                 .certificate_expiry
                 .and_then(|expiry| expiry.duration_since(UNIX_EPOCH).ok())

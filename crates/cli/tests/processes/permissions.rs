@@ -250,6 +250,32 @@ fn invitees_of_an_expelled_administrator_are_listed_kept_and_reinstated() {
 }
 
 #[test]
+fn running_and_stopped_members_get_new_rights() {
+    let plant = Plant::create();
+    plant.enroll("hub", "--read #");
+    plant.enroll("running", "--publish old");
+    plant.enroll("stopped", "--publish old");
+    let hub = plant.node("hub", "none");
+    let mut running = plant.node("running", &hub.addr());
+    running.wait("online", ONLINE);
+    let run = |member, args: &str| plant.run(member, &format!("{args} -r {}", hub.addr()));
+    run("owner", "set-rights plant runing --publish c").expect(1, &["spelling"]);
+    run("owner", "set-rights plant running").expect(2, &["--publish"]);
+    run("hub", "set-rights plant running --read c").expect(1, &["unchanged", "expel"]);
+
+    run("owner", "set-rights plant running --publish c")
+        .expect(0, &["had: publish:old", "now has: publish:c"]);
+    assert_eq!(running.wait("rights_changed", ONLINE).event["rights"], "publish:c");
+    running.send(&json!({ "cmd": "publish", "channel": "c", "payload": "from running" }));
+    assert_eq!(hub.wait("message", ONLINE).event["payload"], "from running");
+
+    run("owner", "set-rights plant stopped --publish c").expect(0, &[]);
+    run("stopped", "publish plant -c c x").expect(0, &[]);
+    run("stopped", "publish plant -c old x").expect(1, &["publish:old"]);
+    run("owner", "set-rights plant stopped --publish c").expect(0, &["already"]);
+}
+
+#[test]
 fn invitation_of_a_name_in_use_warns() {
     let plant = Plant::create();
     plant.enroll("ann", "--read #");
@@ -366,6 +392,8 @@ fn node_invites_and_expels_by_json() {
     let preview = |name| json!({ "cmd": "preview_expulsion", "name": name });
     assert_eq!(ask(&mut owner, &preview("ann"), "expulsion_preview")["members"][0]["rights"], "read:news");
     assert_eq!(ask(&mut owner, &preview("an"), "error")["code"], "unknown_member");
+    let set_rights = json!({ "cmd": "set_rights", "name": "ann", "rights": "read:news" });
+    assert_eq!(ask(&mut owner, &set_rights, "rights_set")["changed"], false);
     assert_eq!(ask(&mut owner, &json!({ "cmd": "reinstate", "names": ["ann"] }), "error")["code"], "invalid");
     assert_eq!(
         ask(&mut owner, &json!({ "cmd": "expel", "name": "ann" }), "expulsion")["nodes"],

@@ -53,6 +53,9 @@ const DRAIN_POLL: Duration = Duration::from_millis(10);
 /// of peer discovery to find one.
 const DRAIN_MAX_TRANSIENT: Duration = Duration::from_secs(5);
 
+/// The same limit after a change of this node's rights, which has cut its links. It leaves time to reconnect.
+const DRAIN_MAX_RECONNECTING: Duration = Duration::from_secs(10);
+
 /// Maximum time for which publishing is paused while the driver stores a new epoch on disk (a guess: two slow
 /// fsyncs).
 const STORE_MAX: Duration = Duration::from_secs(10);
@@ -75,7 +78,7 @@ const CONFLICT_INTERVAL: Duration = Duration::from_secs(60);
 enum Phase {
     Current,
     Displaced,
-    Draining { known: Epoch, until: Time },
+    Draining { known: Epoch, until: Time, awaits_links: bool },
     Storing,
 }
 
@@ -219,10 +222,19 @@ impl Epochs {
         }
     }
 
+    /// Starts the move to a new epoch after a change of this node's rights, unless one is under way.
+    pub(crate) fn renew_after_reconnecting(&mut self, env: &Env<'_>, now: Time) {
+        if self.recovery.phase == Phase::Current && !env.cx.is_closing() {
+            let until = now + DRAIN_MAX_RECONNECTING;
+            self.recovery.phase = Phase::Draining { known: env.cx.me.epoch, until, awaits_links: true };
+            self.events.push_back(EpochsEvent::Overtaking);
+        }
+    }
+
     fn overtake(&mut self, env: &Env<'_>, now: Time, known: Epoch) {
         let has_custodian = env.links.flooding().any(|link| link.status.is_custodian());
         let until = now + if has_custodian { DRAIN_MAX } else { DRAIN_MAX_TRANSIENT };
-        self.recovery.phase = Phase::Draining { known, until };
+        self.recovery.phase = Phase::Draining { known, until, awaits_links: false };
         self.events.push_back(EpochsEvent::Overtaking);
     }
 
@@ -244,9 +256,9 @@ impl Epochs {
     /// another process that held this node's identity has gone silent, or the driver has not stored the new
     /// epoch in time.
     pub(crate) fn drain_epoch(&mut self, env: &mut Env<'_>, now: Time, in_flight: bool) -> bool {
-        let Phase::Draining { known, until } = self.recovery.phase else { return false };
+        let Phase::Draining { known, until, awaits_links } = self.recovery.phase else { return false };
         // A message that a neighbor has accepted would be delivered again in the new epoch.
-        if in_flight && now < until && env.links.flooding().next().is_some() {
+        if in_flight && now < until && (awaits_links || env.links.flooding().next().is_some()) {
             env.cx.timers.set(Timer::Rejoin, now + DRAIN_POLL);
         } else {
             self.hold_for_epoch();

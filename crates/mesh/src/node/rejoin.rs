@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use peerchannel_wire::{DisconnectReason, Epoch, MemberCertificate, NodeId};
+use peerchannel_wire::{DisconnectReason, Epoch, MemberCertificate, NodeId, Rights};
 
 use super::Node;
 use crate::epochs::epochs_env;
@@ -46,8 +46,20 @@ impl Node {
         self.dispatch(now);
     }
 
+    /// Applies the rights of a new certificate, and asks for a higher epoch like [`renew_epoch`](Self::renew_epoch), so
+    /// that the messages of each epoch are judged by one certificate.
+    ///
+    /// Uncommitted messages in channels that `rights` forbid are dropped at the rejoin, and reported with
+    /// [`Event::Uncommitted`](crate::Event::Uncommitted).
+    pub fn change_rights(&mut self, now: Time, rights: Rights) {
+        self.policy.set_rights(rights);
+        self.epochs.renew_after_reconnecting(&epochs_env!(self), now);
+        self.dispatch(now);
+    }
+
     pub(super) fn on_rejoin_deadline(&mut self, now: Time) {
-        if !self.epochs.drain_epoch(&mut epochs_env!(self), now, self.publish.has_uncommitted_sent()) {
+        let in_flight = self.publish.uncommitted_sent().any(|channel| self.policy.may_publish(channel));
+        if !self.epochs.drain_epoch(&mut epochs_env!(self), now, in_flight) {
             self.release_messages(now);
         }
     }

@@ -172,6 +172,11 @@ impl Policy {
         (self.filters.rights, self.filters.last) = (rights.is_restricted().then_some(rights), None);
     }
 
+    /// Returns whether this node's rights allow it to publish in a channel.
+    pub(crate) fn may_publish(&self, channel: &ChannelName) -> bool {
+        self.filters.rights.as_ref().is_none_or(|rights| rights.may_publish(channel))
+    }
+
     /// Returns the combined verdict of the filters and bans for a message.
     pub(crate) fn judge(&mut self, message: &FilterView<'_>) -> Verdict {
         self.filters.judge(message, &self.bans)

@@ -320,6 +320,14 @@ impl Outgoing {
         }
     }
 
+    /// Makes the [`restart`](Self::restart) that follows drop the uncommitted messages. Returns their first and last
+    /// sequence, if there are any.
+    pub(super) fn abandon(&mut self) -> Option<(Sequence, Sequence)> {
+        self.gathering.clear();
+        let committed = std::mem::replace(&mut self.committed, self.accepted);
+        (committed < self.accepted).then(|| (committed.next(), self.accepted))
+    }
+
     /// Takes the batch that was being signed.
     pub(super) fn take_signing(&mut self) -> Option<UnsignedBatch> {
         self.signing.take()

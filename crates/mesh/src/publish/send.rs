@@ -17,7 +17,7 @@ use super::outgoing::{Unsent, window_cost};
 use super::{Env, Publisher};
 use crate::broadcast::broadcast_env;
 use crate::context::{Context, Job, Leaving, Timer};
-use crate::output::{Delivery, DeliveryLane, Output};
+use crate::output::{Delivery, DeliveryLane, Event, Output};
 use crate::policy::{FilterView, Origination, Verdict};
 use crate::publish_error::{PublishError, Published};
 use crate::time::Time;
@@ -323,7 +323,7 @@ impl Publisher {
     }
 
     /// Moves this node's uncommitted messages to the streams of its new epoch, where they get new sequence
-    /// numbers starting at 1.
+    /// numbers starting at 1. It drops and reports those that it has lost the right to publish.
     pub(crate) fn renumber(&mut self, env: &mut Env<'_>, now: Time) {
         env.cx.jobs.cancel_batch_signatures();
         self.signed.iter_mut().for_each(Vec::clear);
@@ -336,7 +336,13 @@ impl Publisher {
             let restarted = self.publishing.update(&channel, |outgoing| {
                 let costs: Vec<_> =
                     outgoing.held.iter().map(|held| held.cost).chain([outgoing.signing_cost]).collect();
-                outgoing.restart(env.store.take(&stream, outgoing.committed.next(), outgoing.flooded));
+                let signed = env.store.take(&stream, outgoing.committed.next(), outgoing.flooded);
+                if !env.policy.may_publish(&channel)
+                    && let Some((first, last)) = outgoing.abandon()
+                {
+                    env.cx.emit(Event::Uncommitted { channel: channel.clone(), first, last });
+                }
+                outgoing.restart(signed);
                 (costs, outgoing.flooded)
             });
             let Some((costs, flooded)) = restarted else { continue };
@@ -367,9 +373,12 @@ impl Publisher {
         self.publishing.all_committed()
     }
 
-    /// Returns whether any sent message still awaits a custodian's acknowledgement.
-    pub(crate) fn has_uncommitted_sent(&self) -> bool {
-        self.publishing.uncommitted().any(|(_, own)| own.committed < own.flooded)
+    /// Returns the channels in which a sent message still awaits a custodian's acknowledgement.
+    pub(crate) fn uncommitted_sent(&self) -> impl Iterator<Item = &ChannelName> {
+        self.publishing
+            .uncommitted()
+            .filter(|(_, own)| own.committed < own.flooded)
+            .map(|(channel, _)| channel)
     }
 
     /// Returns the number of open channels. Idle channels whose send state was freed are not counted.

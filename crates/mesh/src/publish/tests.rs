@@ -43,7 +43,7 @@ fn acknowledgement_cannot_commit_messages_that_were_not_sent() {
     let (mut publisher, env) = (Publisher::default(), &mut publish_env!(lower));
     let channel = ChannelName::new("c").unwrap();
     let sent = publisher.publish(env, Time::ZERO, &channel, "x".into()).unwrap();
-    assert!(publisher.has_uncommitted_sent());
+    assert!(publisher.uncommitted_sent().next().is_some());
     publisher.on_ack(
         env,
         Time::ZERO,

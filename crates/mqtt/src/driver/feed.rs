@@ -7,6 +7,7 @@ use bytes::Bytes;
 use peerchannel::channel::{Channels, IncompleteReason};
 use peerchannel::error::{HistoryError, Left};
 use peerchannel::membership::Epoch;
+use peerchannel::security::Rights;
 use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -56,9 +57,12 @@ pub(super) async fn subscribe(mesh: &Mesh, history: History) -> Result<Subscript
 
 /// Subscribes to the topics that this listener may read. One that may only publish gets a subscription without messages.
 pub(super) fn topics(mesh: &Mesh) -> Option<Subscription> {
-    let may_read = mesh.rights().check_read(&Channels::Matching("#".parse().ok()?)).is_ok();
-    let pattern = if may_read { "#" } else { EMPTY_CHANNEL };
+    let pattern = if reads_topics(mesh.rights()) { "#" } else { EMPTY_CHANNEL };
     Some(mesh.subscribe_matching(pattern).ok()?.lossless())
+}
+
+fn reads_topics(rights: &Rights) -> bool {
+    "#".parse().is_ok_and(|all| rights.check_read(&Channels::Matching(all)).is_ok())
 }
 
 /// Returns whether the mesh has an archive of any topic, or expects one to return.
@@ -121,6 +125,7 @@ impl Feed {
         // The time at which the whole of `WAIT_MAX` is available again.
         let mut refilled_at = Instant::now();
         let mut rebases = shared.start_time.requests();
+        let mut rights = shared.mesh().rights();
         loop {
             if Instant::now() >= checkpoint_at {
                 checkpoint_at = Instant::now() + self.checkpoint(&shared);
@@ -148,7 +153,15 @@ impl Feed {
                 Some(item) = self.values.next() => self.read_values(&shared, Some(item)),
                 () = sleep_until(checkpoint_at) => {}
             }
-            if relisting.is_due() {
+            let before = std::mem::replace(&mut rights, shared.mesh().rights());
+            let have_rights_changed = !std::ptr::eq(before, rights);
+            if have_rights_changed && !reads_topics(before) && reads_topics(rights) {
+                // Clients may have subscribed since the change, which this loop notices by the next checkpoint.
+                let history = History::Since(CHECKPOINT_INTERVAL);
+                let Ok(messages) = subscribe(shared.mesh(), history).await else { break };
+                self.messages = messages;
+            }
+            if relisting.is_due() || have_rights_changed {
                 let Ok(values) = subscribe(shared.mesh(), History::Latest).await else { break };
                 self.read_values(&shared, None);
                 self.values = values;

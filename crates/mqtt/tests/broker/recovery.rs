@@ -193,7 +193,7 @@ async fn will_of_a_failed_listener_is_published_only_if_that_listener_had_the_ri
 }
 
 #[tokio::test(start_paused = true)]
-async fn listener_that_may_only_publish_starts_and_keeps_its_sessions() {
+async fn listener_that_may_only_publish_keeps_its_sessions_and_can_be_allowed_to_read() {
     let mut site = Site::new();
     let credential = create_sealed_mesh("mqtt", "owner", []).unwrap();
     let owner = site.join_without_credential().member(credential).await.unwrap();
@@ -208,6 +208,13 @@ async fn listener_that_may_only_publish_starts_and_keeps_its_sessions() {
     wait(2).await;
     Client::resume(&listener, "device").await.retain("sensors/a", "21").await;
     assert_eq!(inbox.next().await.unwrap().message().unwrap().text(), "21");
+
+    let rights = MemberRole::Mqtt.add_to(&"publish:sensors/# read:cmd/#".parse().unwrap()).unwrap();
+    owner.set_rights("site", &rights).await.unwrap();
+    wait(5).await;
+    let mut client = Client::subscriber(&listener, persistent("reader"), "cmd/b", Level1).await;
+    owner.channel("cmd/b").publish("later").await.unwrap();
+    assert_eq!(client.rest().await, ["later"]);
     assert_eq!(listener.stats().lost, 0);
 }
 

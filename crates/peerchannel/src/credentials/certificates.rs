@@ -177,7 +177,8 @@ impl Certificates {
             if !env.core.with(|core, _| core.record_of(node) == Some(&record)) {
                 continue;
             }
-            if env.core.with(|core, _| core.is_there(node)) {
+            let is_replaced = fault == CertificateFault::Expelled && has_successor(env, &record);
+            if env.core.with(|core, _| core.is_there(node)) && !is_replaced {
                 tracing::info!(node = %node.short(), %fault, "a member is expelled");
                 let reason = CertificateRefusal::from(&fault);
                 env.host.registry().event(MeshEvent::Expelled { node, name, reason });
@@ -219,8 +220,9 @@ impl Certificates {
         &mut self,
         env: &Env<'_>,
         name: &MemberName,
+        through: Option<u64>,
     ) -> Result<(Vec<NodeId>, Arc<ExpulsionStore>), ExpelError> {
-        let nodes = self.expulsions.expel(env, name)?;
+        let nodes = self.expulsions.expel(env, name, through)?;
         self.budget = RECHECKS_PER_WAKE;
         self.queue_expelled(env, std::slice::from_ref(name));
         Ok((nodes, self.expulsion_store().clone()))
@@ -309,6 +311,12 @@ impl Certificates {
         }
         Ok(())
     }
+}
+
+/// Returns whether the roster has a new certificate for an expelled member, which will therefore be back in a moment.
+fn has_successor(env: &Env<'_>, record: &MemberRecord) -> bool {
+    let (Some(roster), Some(shown)) = (env.roster, &record.facts().certificate) else { return false };
+    roster.keys().reinstatement(shown).is_some()
 }
 
 #[cfg(test)]

@@ -116,8 +116,13 @@ impl Expulsions {
         }
     }
 
-    /// Expels a name, and returns the nodes that have it.
-    pub(crate) fn expel(&mut self, env: &Env<'_>, name: &MemberName) -> Result<Vec<NodeId>, ExpelError> {
+    /// Expels the certificates of a name that begin by `through`, or else all, and returns the nodes that have it.
+    pub(crate) fn expel(
+        &mut self,
+        env: &Env<'_>,
+        name: &MemberName,
+        through: Option<u64>,
+    ) -> Result<Vec<NodeId>, ExpelError> {
         let is_named = |record: &&MemberRecord| record.facts().name.matches(name.as_str());
         let records: Vec<_> = env.core.with(|core, _| core.records().filter(is_named).cloned().collect());
         let (owners, named): (Vec<_>, Vec<_>) = records.into_iter().partition(Certification::is_owner);
@@ -141,9 +146,12 @@ impl Expulsions {
         };
         // A name that was invited again has a certificate from just after its earlier expulsion.
         let reinvited = self.certification.expelled_through(name).map_or(0, |through| through + 1);
-        expel_through(self, reinvited.clamp(now.as_secs(), (now + THROUGH_AHEAD_MAX).as_secs()))?;
+        let all = reinvited.clamp(now.as_secs(), (now + THROUGH_AHEAD_MAX).as_secs());
+        expel_through(self, through.unwrap_or(all))?;
         // A certificate from a CA with a fast clock is accepted before its validity begins.
-        if named.iter().any(|record| self.certification.check_record(mesh, record, now).is_ok()) {
+        if through.is_none()
+            && named.iter().any(|record| self.certification.check_record(mesh, record, now).is_ok())
+        {
             expel_through(self, (now + CLOCK_SKEW).as_secs())?;
         }
         self.repeat_some(env);

@@ -13,7 +13,7 @@ use crate::types::{CertificateRefusal, MeshEvent, Printable, log_target};
 /// departure instead of the expulsion.
 const DEPARTURE_DELAY: Duration = Duration::from_secs(1);
 
-/// How long a member whose inviter is expelled waits to be reinstated. The roster spreads more slowly than an expulsion.
+/// How long an expelled member waits for a reinstatement or new rights. The roster spreads more slowly than an expulsion.
 const REINSTATEMENT_WAIT: Duration = Duration::from_secs(8);
 
 /// Delay of the first warning after a join, in which an overdue renewal usually succeeds.
@@ -61,7 +61,7 @@ impl OwnStanding {
             return self.departure.take().is_some();
         }
         let now = Instant::now();
-        if self.is_enrolled && self.certification.is_expelled_by_inviter() {
+        if self.is_enrolled && self.certification.awaits_replacement() {
             self.departure.get_or_insert(Departure::UnlessReinstated(now + REINSTATEMENT_WAIT));
         } else if !matches!(self.departure, Some(Departure::Certain(_))) {
             self.departure = Some(Departure::Certain(now + DEPARTURE_DELAY));

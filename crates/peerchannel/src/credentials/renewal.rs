@@ -60,8 +60,9 @@ pub(crate) async fn renew(
                 renewed = find_in_roster(&roster, &reloader, &credential).await;
             }
             if let Some(renewed) = renewed
-                && adopt(&host, &source, &reloader, renewed)
+                && reloader.present_renewed(renewed.holder()).is_ok()
             {
+                announce(&host, &source, renewed);
                 // An inviter's own expiry can make the certificate shorter than its lifetime.
                 let validity = source.credential().expires().saturating_sub(now);
                 urgent_within = (lifetime / 4).min(validity / 2);
@@ -87,20 +88,11 @@ async fn find_in_roster(
     credential.reinstated(&entry, unix_time()).filter(|listed| listed.expires() > credential.expires())
 }
 
-/// Uses a new certificate from now on. Returns `false` if it is expelled.
-pub(super) fn adopt(
-    host: &Host,
-    source: &MemberSource,
-    reloader: &Reloader,
-    credential: MemberCredential,
-) -> bool {
-    if reloader.present_renewed(credential.holder()).is_err() {
-        return false;
-    }
+/// Tells the application of the new certificate that this node presents.
+pub(super) fn announce(host: &Host, source: &MemberSource, credential: MemberCredential) {
     let expires = UNIX_EPOCH + credential.expires();
     source.replace(credential);
     host.registry().event(MeshEvent::CertificateRenewed { expires });
-    true
 }
 
 pub(super) async fn save(host: &Host, source: &MemberSource, reports: bool) -> bool {

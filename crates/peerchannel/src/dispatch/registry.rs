@@ -12,7 +12,7 @@ use std::time::Duration;
 use peerchannel_mesh::Interest;
 use peerchannel_runtime::time::Instant;
 use peerchannel_wire::{
-    ChannelName, ChannelPattern, Channels, NodeId, Position, Sequence, StreamId, StreamRange,
+    ChannelName, ChannelPattern, Channels, NodeId, Position, Rights, Sequence, StreamId, StreamRange,
 };
 use tokio::sync::Notify;
 
@@ -269,6 +269,23 @@ impl Registry {
                 for feed in self.lock().feeds() {
                     feed.send(items.clone());
                 }
+            }
+        }
+    }
+
+    /// Reports to each subscription that `rights` leave it no channel, unless `before` did not either.
+    pub(crate) fn report_forbidden(&self, before: &Rights, rights: &Rights) {
+        let Subscribers { channels, patterns, all, .. } = &mut *self.lock();
+        let named = channels.iter_mut().map(|(name, feeds)| (Channels::One(name.clone()), feeds));
+        let matching =
+            patterns.iter_mut().map(|(pattern, feeds)| (Channels::Matching(pattern.clone()), feeds));
+        for (selected, feeds) in named.chain(matching).chain([(Channels::All, all)]) {
+            let (Ok(()), Err(missing)) = (before.check_read(&selected), rights.check_read(&selected)) else {
+                continue;
+            };
+            let report = Incoming::Incomplete(Incomplete::forbidden(selected.name().cloned(), missing));
+            for feed in feeds {
+                feed.send(vec![report.clone()]);
             }
         }
     }

@@ -89,8 +89,9 @@ pub(crate) enum Command {
     Revoke { revocation: Revocation, reply: oneshot::Sender<()> },
     /// Returns the reloader of the certificate files, if the mesh uses certificates.
     Reloader(oneshot::Sender<Option<Arc<Reloader>>>),
-    /// Expels a name. Replies with its nodes, and with the store that the caller must flush.
-    Expel { name: MemberName, reply: oneshot::Sender<Expelled> },
+    /// Expels a name. Replies with its nodes, and with the store that the caller must flush. With `through`, later
+    /// certificates stay valid.
+    Expel { name: MemberName, through: Option<u64>, reply: oneshot::Sender<Expelled> },
     /// Lists the expelled names.
     Expelled(oneshot::Sender<Vec<MemberName>>),
     /// Returns the node that the mesh is joined on.

@@ -84,9 +84,10 @@ impl Driver {
             Command::Reloader(reply) => {
                 let _ = reply.send(self.credentials.certificates().map(Certificates::reloader));
             }
-            Command::Expel { name, reply } => {
+            Command::Expel { name, through, reply } => {
                 let certificates = self.credentials.certificates_mut().ok_or(ExpelError::NoCertificates);
-                let result = certificates.and_then(|certificates| certificates.expel(&cx.env(), &name));
+                let result =
+                    certificates.and_then(|certificates| certificates.expel(&cx.env(), &name, through));
                 self.expel_rejected();
                 let _ = reply.send(result);
             }

@@ -159,6 +159,7 @@ const METRICS: &[Metric] = &[
     optional_gauge("peerchannel_roster_members", Unit::Count, |s| Some(s.roster?.active), "Enrolled members that may connect"),
     optional_gauge("peerchannel_roster_expiring", Unit::Count, |s| Some(s.roster?.expiring), "Enrolled members whose certificate expires soon"),
     optional_gauge("peerchannel_roster_expired", Unit::Count, |s| Some(s.roster?.expired), "Enrolled members whose certificate has expired"),
+    optional_gauge("peerchannel_roster_rights_changes", Unit::Count, |s| Some(s.roster?.rights_changes), "Certificates that a change of rights has replaced"),
     optional_counter("peerchannel_sealed_total", Unit::Count, |s| Some(s.sealing?.sealed), "Messages that this node encrypted"),
     optional_counter("peerchannel_undecryptable_total", Unit::Count, |s| Some(s.sealing?.undecryptable), "Sealed messages that subscriptions skipped as invalid or without a key"),
     optional_counter("peerchannel_key_requests_total", Unit::Count, |s| Some(s.sealing?.key_requests), "Requests to other members for the key of a message"),

@@ -398,7 +398,7 @@ fn check_standing(
     name: &MemberName,
     member: Option<&MemberSource>,
 ) -> Result<(), JoinError> {
-    let may_be_reinstated = member.is_some() && certification.is_expelled_by_inviter();
+    let may_be_reinstated = member.is_some() && certification.awaits_replacement();
     if certification.is_expelled(&certification.own()) && !may_be_reinstated {
         return Err(JoinError::Expelled { name: name.to_string() });
     }

@@ -10,9 +10,10 @@ use peerchannel_wire::{
 use tokio::sync::watch;
 
 use super::member::MemberSource;
+use super::rights::OwnRights;
 use crate::platform::KeyCache;
 
-/// The properties of a joined mesh. All but the epoch are constant.
+/// The properties of a joined mesh. All but the epoch and the rights are constant.
 #[derive(Debug)]
 pub(crate) struct MeshInfo {
     mesh_name: MeshName,
@@ -25,7 +26,7 @@ pub(crate) struct MeshInfo {
     max_message: usize,
     weak_password: bool,
     key_cache: Option<KeyCache>,
-    rights: Rights,
+    rights: OwnRights,
     checks_own_rights: bool,
     member: Option<MemberSource>,
     sealed: SealedChannels,
@@ -50,7 +51,7 @@ impl MeshInfo {
             max_message,
             weak_password: false,
             key_cache: None,
-            rights: Rights::ALL,
+            rights: OwnRights::new(Rights::ALL),
             checks_own_rights: true,
             member: None,
             sealed: SealedChannels::default(),
@@ -62,7 +63,7 @@ impl MeshInfo {
     }
 
     pub(crate) fn with_rights(self, rights: Rights, checks_own_rights: bool) -> Self {
-        Self { rights, checks_own_rights, ..self }
+        Self { rights: OwnRights::new(rights), checks_own_rights, ..self }
     }
 
     pub(crate) fn with_member(self, member: Option<MemberSource>, sealed: SealedChannels) -> Self {
@@ -122,8 +123,17 @@ impl MeshInfo {
     }
 
     /// Returns the rights to which this node holds itself.
-    pub(crate) const fn rights(&self) -> &Rights {
-        &self.rights
+    pub(crate) fn rights(&self) -> &Rights {
+        self.rights.current()
+    }
+
+    /// Returns whether the rights have changed since the join.
+    pub(crate) fn have_rights_changed(&self) -> bool {
+        self.rights.have_changed()
+    }
+
+    pub(crate) fn change_rights(&self, rights: Rights) {
+        self.rights.change(rights);
     }
 
     /// Returns `false` only in tests of what other members enforce.
@@ -147,7 +157,7 @@ impl MeshInfo {
         channels: &Channels,
     ) -> impl Iterator<Item = (StreamId, Sequence)> {
         let readable =
-            core.positions(channels).filter(|position| self.rights.may_read(&position.stream.channel));
+            core.positions(channels).filter(|position| self.rights().may_read(&position.stream.channel));
         readable.map(|position| (position.stream, position.contiguous))
     }
 }

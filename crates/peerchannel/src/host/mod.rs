@@ -16,6 +16,7 @@ mod offers;
 mod publish;
 mod receipt;
 mod records;
+mod rights;
 mod sender;
 mod shared;
 mod trust;

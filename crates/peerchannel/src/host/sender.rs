@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use peerchannel_mesh::{PublishError as Rejection, Published, Unsent};
 use peerchannel_store::OutboxMessage;
-use peerchannel_wire::{ChannelName, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Rights, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
 use super::cooperate::cooperate;
@@ -99,6 +99,11 @@ impl Sender {
     /// Sends a batch that the core has held back until its signature was stored.
     pub(crate) fn send_signed(&self, stream: &StreamId, first: Sequence) -> Result<(), Left> {
         self.core().map(|core| core.send_signed(stream, first))
+    }
+
+    /// Makes the core act on this node's new rights.
+    pub(crate) fn change_rights(&self, rights: Rights) -> Result<(), Left> {
+        self.core().map(|core| core.change_rights(rights))
     }
 
     /// Returns the timestamp that a value of `key` would get now.

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use peerchannel_mesh::{Config, Input, Node, Priority, PublishError as Rejection, Published, Time, Unsent};
 use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{
-    ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, Position, Sequence, StreamId,
+    ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, Position, Rights, Sequence,
+    StreamId,
 };
 use tokio::sync::{Notify, watch};
 
@@ -69,6 +70,8 @@ struct State {
     // Whether new messages bypass the outbox, which then only sends what earlier runs left.
     is_standalone: bool,
     offers: Offers,
+    // This node's rights, if they have changed since the join. Handles check them before they wait.
+    changed_rights: Option<Rights>,
 }
 
 struct OwnChannel {
@@ -97,6 +100,7 @@ impl SharedCore {
             outbox,
             is_standalone: config.standalone,
             offers: Offers::default(),
+            changed_rights: None,
         };
         Self { state: CheckedMutex::new(state), clock, published: Notify::new() }
     }
@@ -198,6 +202,14 @@ impl SharedCore {
         self.published.notify_one();
     }
 
+    /// See [`Node::change_rights`].
+    pub(super) fn change_rights(&self, rights: Rights) {
+        let state = &mut *self.lock_now();
+        state.changed_rights = Some(rights.clone());
+        state.core.change_rights(state.now, rights);
+        self.published.notify_one();
+    }
+
     /// Calls a function with the core and the batches that the outbox offers to archives.
     pub(super) fn with_offers<T>(&self, call: impl FnOnce(&mut Node, &mut Offers) -> T) -> T {
         let state = &mut *self.lock();
@@ -234,6 +246,7 @@ impl SharedCore {
     /// Moves this node to a higher epoch, in which the core renumbers the uncommitted messages.
     pub(crate) fn rejoin(&self, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {
         let state = &mut *self.lock();
+        let abandoned = state.forbidden_positions();
         let rejoined = state.core.rejoin(state.now, epoch, certificate);
         if rejoined {
             if state.is_standalone {
@@ -248,6 +261,9 @@ impl SharedCore {
             }
             if let Some(outbox) = &state.outbox {
                 outbox.note_rejoined();
+            }
+            for (channel, through) in abandoned {
+                state.abandon(channel, through);
             }
         }
         rejoined
@@ -322,6 +338,9 @@ impl State {
     }
 
     fn accept(&mut self, channel: &ChannelName, message: Unsent) -> Result<Accepted, Rejection> {
+        if self.is_forbidden(channel) {
+            return Err(Rejection::Forbidden);
+        }
         let published = self.core.enqueue_message(self.now, channel, message)?;
         if published.sequence.get() == 1
             && let Some(tail) = self.outbox.as_ref().and_then(|outbox| outbox.take_tail(channel))
@@ -330,11 +349,7 @@ impl State {
         }
         let own = match self.channels.get(channel) {
             Some(own) => own,
-            None => {
-                let (commitment, receiver) = watch::channel(Commitment { through: Sequence::ZERO });
-                let own = OwnChannel { commitment, receiver: Arc::new(receiver), offset: 0 };
-                self.channels.entry(channel.clone()).or_insert(own)
-            }
+            None => self.channels.entry(channel.clone()).or_insert(OwnChannel::after(Sequence::ZERO)),
         };
         Ok(Accepted {
             position: own.position(published.sequence),
@@ -342,9 +357,35 @@ impl State {
             ..Accepted::untracked(published)
         })
     }
+
+    fn is_forbidden(&self, channel: &ChannelName) -> bool {
+        self.changed_rights.as_ref().is_some_and(|rights| !rights.may_publish(channel))
+    }
+
+    /// Returns the position of this epoch's last message in each channel to which this node has lost its right.
+    fn forbidden_positions(&self) -> Vec<(ChannelName, Sequence)> {
+        let forbidden = self.channels.iter().filter(|(channel, _)| self.is_forbidden(channel));
+        let positions =
+            forbidden.map(|(channel, own)| (channel.clone(), own.position(self.core.last_accepted(channel))));
+        positions.filter(|(_, last)| *last > Sequence::ZERO).collect()
+    }
+
+    /// Fails the receipts of the messages that the core has dropped in a rejoin. The outbox keeps them for a later run.
+    fn abandon(&mut self, channel: ChannelName, through: Sequence) {
+        if let Some(outbox) = &self.outbox {
+            outbox.note_committed(&channel, through);
+        }
+        self.channels.insert(channel, OwnChannel::after(through));
+    }
 }
 
 impl OwnChannel {
+    /// Creates a channel whose next message follows the position `through`.
+    fn after(through: Sequence) -> Self {
+        let (commitment, receiver) = watch::channel(Commitment { through });
+        Self { commitment, receiver: Arc::new(receiver), offset: through.get() }
+    }
+
     /// Returns a message's number counted across all epochs.
     fn position(&self, sequence: Sequence) -> Sequence {
         if sequence == Sequence::ZERO { sequence } else { sequence.plus(self.offset) }

@@ -65,8 +65,8 @@ impl Trust {
         self.certification.as_ref()?.expelled_through(name)
     }
 
-    pub(crate) fn is_own_inviter_expelled(&self) -> bool {
-        self.certification.as_ref().is_some_and(Certification::is_expelled_by_inviter)
+    pub(crate) fn awaits_replacement(&self) -> bool {
+        self.certification.as_ref().is_some_and(Certification::awaits_replacement)
     }
 
     pub(crate) const fn requires_certificates(&self) -> bool {

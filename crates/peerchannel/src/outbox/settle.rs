@@ -159,13 +159,18 @@ impl Settler {
     }
 
     /// Returns whether an archive would accept a batch. The publisher's certificate may have been revoked
-    /// since the batch was signed.
+    /// or replaced since the batch was signed.
     fn is_admitted(&self, signed: &SealedBatch) -> bool {
+        let info = self.host.info();
+        let stream = &signed.logged.stream;
+        if !info.rights().may_publish(&stream.channel) {
+            return false;
+        }
+        // With a batch of this node, an archive gets the current record. With another, it gets the stored one.
+        let source = Source::memory((stream.origin != info.node()).then_some(info.node()));
         let mut verifier = Verifier::default();
         signed.publisher.clone().is_none_or(|publisher| verifier.learn(&self.host, publisher).is_ok())
-            && verifier
-                .check(&self.host, Source::memory(None), &signed.logged)
-                .is_ok_and(|checked| checked.propagates())
+            && verifier.check(&self.host, source, &signed.logged).is_ok_and(|checked| checked.propagates())
     }
 
     async fn resend(&self, sent: &Sent) -> Result<(), Left> {

@@ -76,9 +76,16 @@ impl Verifier {
         }
         let supplied = self.current_trust(host, stream.origin);
         let is_expelled = supplied.is_some_and(|(_, trust)| trust == Trustworthiness::Expelled);
-        let needs_archive = is_expelled && source.is_neighbor();
-        let replayed = supplied.filter(|(_, trust)| *trust != Trustworthiness::Untrusted && !needs_archive);
+        // A neighbor has only the publisher's current record, which may be from after a change of its rights.
+        let has_lost_right = |PublisherRecord { record, .. }: &PublisherRecord| {
+            !record.rights().may_publish(&stream.channel)
+                && host.trust().expelled_through(&record.facts().name).is_some()
+        };
         let known = if supplied.is_none() { host.members().record_of(stream.origin) } else { None };
+        let shown = supplied.map(|(publisher, _)| publisher).or(known.as_ref());
+        let needs_archive = source.is_neighbor() && (is_expelled || shown.is_some_and(has_lost_right));
+        let replayed = supplied.filter(|(_, trust)| *trust != Trustworthiness::Untrusted && !needs_archive);
+        let known = if needs_archive { None } else { known };
         let publisher = replayed.map(|(publisher, _)| publisher.clone()).or(known);
         let is_forbidden =
             publisher.as_ref().is_some_and(|it| !it.record.rights().may_publish(&stream.channel));

@@ -122,7 +122,12 @@ impl Keys {
         self.expulsions.subscribe()
     }
 
-    /// Returns the entry that reinstates the holder of an expelled certificate.
+    /// Adds this member's new certificate.
+    pub(crate) fn renew(&self, credential: &MemberCredential) {
+        self.with(|keyring, now| keyring.renew(credential, now));
+    }
+
+    /// Returns the entry that reinstates the holder of an expelled certificate, or changes its rights.
     pub(crate) fn reinstatement(&self, shown: &MemberCertificate) -> Option<Bytes> {
         self.with(|keyring, now| keyring.reinstatement(shown, now))
     }

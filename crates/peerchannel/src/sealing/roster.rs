@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_runtime::time::{sleep, timeout};
-use peerchannel_security::{MemberCredential, ReinstateFault, RosterEntry, Standing};
-use peerchannel_wire::{IssuedCertificates, MemberCertificate, MemberName, SignedKeyEntry};
+use peerchannel_security::{
+    Keyring, MemberCredential, ReinstateFault, RightsPlan, RosterEntry, SetRightsFault, Standing,
+};
+use peerchannel_wire::{IssuedCertificates, MemberCertificate, MemberName, Rights, SignedKeyEntry};
 use tokio::sync::mpsc;
 
 use super::keys::{Keys, lock};
@@ -138,6 +140,25 @@ impl Roster {
         self.keys.with(|keyring, now| keyring.reinstate(credential, names, now))
     }
 
+    /// Issues the certificates for a change of rights, unless the member has them.
+    pub(crate) fn plan_rights(
+        &self,
+        credential: &MemberCredential,
+        name: &MemberName,
+        rights: &Rights,
+    ) -> Result<Option<RightsPlan>, SetRightsFault> {
+        self.keys.with(|keyring, now| keyring.plan_rights(credential, name, rights, now))
+    }
+
+    pub(crate) fn add_planned(&self, plan: &RightsPlan) {
+        self.keys.with(|keyring, now| keyring.add_planned(plan, now));
+    }
+
+    /// Waits until a neighbor has this member's entries, and this member that neighbor's. Cancel safe.
+    pub(crate) async fn exchanged(&self) {
+        self.replicas.reached(self.keys.with(|keyring, _| keyring.own_version())).await;
+    }
+
     pub(crate) async fn save(&self) -> Result<(), (PathBuf, io::Error)> {
         self.keys.save().await
     }
@@ -149,8 +170,7 @@ impl Roster {
 
     /// Passes this member's entries to a neighbor before it leaves. Cancel safe.
     pub(crate) async fn hand_over(&self) {
-        let version = self.keys.with(|keyring, _| keyring.own_version());
-        if timeout(EXCHANGE_WAIT, self.replicas.reached(version)).await.is_err() {
+        if timeout(EXCHANGE_WAIT, self.exchanged()).await.is_err() {
             tracing::warn!(
                 target: log_target::CERTIFICATES,
                 "no neighbor has taken this member's changes of the roster, which release 0.3.0 cannot: they spread \
@@ -182,7 +202,7 @@ impl Roster {
         let Some(mut renewals) = self.host.info().member().map(|member| member.changes()) else { return };
         while renewals.changed().await.is_ok() {
             let credential = renewals.borrow_and_update().clone();
-            self.keys.with(|keyring, now| keyring.renew(&credential, now));
+            self.keys.renew(&credential);
         }
     }
 
@@ -202,7 +222,8 @@ impl Roster {
 }
 
 fn count(keys: &Keys) -> RosterStats {
-    let mut stats = RosterStats::default();
+    let rights_changes = keys.with(Keyring::rights_changes) as u64;
+    let mut stats = RosterStats { rights_changes, ..RosterStats::default() };
     let entries = keys.with(|keyring, now| keyring.roster(now));
     let active: BTreeSet<_> =
         entries.iter().filter(|it| it.standing.is_active()).map(|it| &it.name).collect();

@@ -1,13 +1,13 @@
 //! The stable codes of errors. The command's JSON, Python and JavaScript all use these, and docs/json.md lists them.
 
 use peerchannel_mesh::{DirectError as DirectFailure, PublishError as Rejection};
-use peerchannel_security::ReinstateFault;
+use peerchannel_security::{IssueError, ReinstateFault, SetRightsFault};
 
 use super::error::{
     CommitError, DeliveryError, DirectError, HistoryError, InviteError, JoinError, MetadataError,
     PublishError, RevokeError,
 };
-use super::permission_error::{ExpelError, InviteMemberError, ReinstateError};
+use super::permission_error::{ExpelError, InviteMemberError, ReinstateError, SetRightsError};
 use super::request_error::{ReplyError, RequestError};
 use super::store::StoredError;
 
@@ -66,7 +66,7 @@ impl PublishError {
             Self::Rejected(Rejection::Leaving) => "leaving",
             Self::OutboxFull { .. } => "outbox_full",
             Self::Store(_) => "store",
-            Self::Forbidden(_) => "forbidden",
+            Self::Forbidden(_) | Self::Rejected(Rejection::Forbidden) => "forbidden",
             Self::NoKey => "no_key",
             Self::Header(_) => "invalid_id",
             Self::Left(_) => "left",
@@ -254,6 +254,25 @@ impl ReinstateError {
             Self::Refused { fault: ReinstateFault::Unknown, .. } => "unknown_member",
             Self::Refused { fault: ReinstateFault::Issue(_), .. } => "certificate",
             Self::Refused { .. } => "invalid",
+            Self::NotStored { .. } => "store",
+            Self::Left(_) => "left",
+        }
+    }
+}
+
+impl SetRightsError {
+    /// Returns the stable code of this error, which the command, Python and JavaScript also use.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::NoCredential => "credential",
+            Self::Name(_) => "name",
+            Self::Refused(SetRightsFault::Unknown) => "unknown_member",
+            Self::Refused(SetRightsFault::Issue(IssueError::Forbidden(_))) => "forbidden",
+            Self::Refused(SetRightsFault::Issue(_) | SetRightsFault::Invitee { .. }) => "certificate",
+            Self::Refused(_) => "invalid",
+            Self::NoNeighbor => "timed_out",
+            Self::Expel(error) => error.code(),
             Self::NotStored { .. } => "store",
             Self::Left(_) => "left",
         }

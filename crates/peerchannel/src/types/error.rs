@@ -267,7 +267,7 @@ pub enum PublishError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CommitError {
-    /// This node left the mesh before a custodian acknowledged the message.
+    /// This node left the mesh, or lost its right to the channel, before a custodian acknowledged the message.
     #[error("left the mesh before a custodian acknowledged the message: it may be lost")]
     Left,
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_mesh::{DialFailure, LinkLoss, MemberLoss, NeighborLoss};
 use peerchannel_security::RefusedBy;
-use peerchannel_wire::{ChannelName, DisconnectReason, Epoch, MemberName, NodeId, Sequence};
+use peerchannel_wire::{ChannelName, DisconnectReason, Epoch, MemberName, NodeId, Rights, Sequence};
 
 use super::message::{Author, Printable};
 use super::refusal::{CertificateRefusal, Refusal};
@@ -85,7 +85,7 @@ pub enum MeshEvent {
     },
     /// This node left the mesh before a custodian acknowledged a range of its own messages. The messages are
     /// lost, unless a member received them without acknowledging them. Reported once per channel, when
-    /// leaving completes.
+    /// leaving completes, or after [`RightsChanged`](Self::RightsChanged) has taken the right to the channel.
     Uncommitted {
         /// The channel.
         channel: ChannelName,
@@ -197,11 +197,17 @@ pub enum MeshEvent {
         /// Which file, and what is wrong with it.
         error: String,
     },
-    /// An inviter has renewed or reinstated this member, and [`Mesh::credential`](crate::Mesh::credential) has the new
-    /// certificate.
+    /// An inviter has renewed or reinstated this member or changed its rights, and
+    /// [`Mesh::credential`](crate::Mesh::credential) has the new certificate.
     CertificateRenewed {
         /// When the new certificate expires.
         expires: std::time::SystemTime,
+    },
+    /// An administrator has changed this member's rights. The node reconnects, and [rejoins](Self::Rejoined).
+    #[non_exhaustive]
+    RightsChanged {
+        /// The rights from now on.
+        rights: Rights,
     },
     /// A renewed certificate or an expulsion is in effect, but cannot be written to disk. The node keeps trying.
     CredentialNotSaved {
@@ -240,8 +246,8 @@ pub enum MeshEvent {
     },
     /// Other members knew a higher epoch for this node's identity, so this node moved to an epoch above that
     /// one. This can happen after a restore from a backup, a corrected clock, or the end of an identity
-    /// conflict. An MQTT listener also does it when it has used up its channels. Subscriptions continue, and
-    /// uncommitted messages are sent in the new epoch.
+    /// conflict. A member also does it when its rights change, and an MQTT listener when it has used up its
+    /// channels. Subscriptions continue, and uncommitted messages are sent in the new epoch.
     Rejoined {
         /// The epoch until now.
         previous: Epoch,
@@ -402,8 +408,8 @@ impl fmt::Display for MeshEvent {
             }
             Self::Rejoined { previous, epoch } => write!(
                 f,
-                "rejoined in epoch {}: the mesh remembers another run of this identity at or above {}, or an MQTT \
-                 listener has used up its channels",
+                "rejoined in epoch {}: the mesh remembers another run of this identity at or above {}, its rights \
+                 have changed, or an MQTT listener has used up its channels",
                 epoch.get(),
                 previous.get()
             ),
@@ -460,6 +466,9 @@ impl fmt::Display for MeshEvent {
             Self::CertificatesReloaded => f.write_str("the certificate files were reloaded"),
             Self::CertificatesUnusable { error } => {
                 write!(f, "{error}; the previous certificates stay in effect")
+            }
+            Self::RightsChanged { rights } => {
+                write!(f, "this member's rights are now: {}", Printable(&rights.to_string()))
             }
             Self::CertificateRenewed { .. } => f.write_str("this member's certificate was renewed"),
             Self::CredentialNotSaved { error } => f.write_str(error),

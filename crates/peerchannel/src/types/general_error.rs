@@ -14,7 +14,7 @@ use super::error::{
     JoinError, Left, MetadataError, PublishError, ReloadError, RevokeError, StartError,
 };
 use super::leave::LeaveError;
-use super::permission_error::{ExpelError, InviteMemberError, ReinstateError};
+use super::permission_error::{ExpelError, InviteMemberError, ReinstateError, SetRightsError};
 use super::request_error::RequestError;
 use super::store::StoredError;
 
@@ -99,6 +99,9 @@ pub enum Error {
     /// Members were not reinstated.
     #[error(transparent)]
     Reinstate(#[from] ReinstateError),
+    /// A member's rights were not changed.
+    #[error(transparent)]
+    SetRights(#[from] SetRightsError),
     /// See [`create_mesh`](crate::security::create_mesh).
     #[error(transparent)]
     Issue(#[from] IssueError),

@@ -45,6 +45,7 @@ impl MeshEvent {
             Self::CertificatesReloaded => "certificates_reloaded",
             Self::CertificatesUnusable { .. } => "certificates_unusable",
             Self::CertificateRenewed { .. } => "certificate_renewed",
+            Self::RightsChanged { .. } => "rights_changed",
             Self::CertificateExpiring { .. } => "certificate_expiring",
             Self::CredentialNotSaved { .. } => "credential_not_saved",
             Self::ForeignRevocations { .. } => "foreign_revocations",

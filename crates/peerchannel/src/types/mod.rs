@@ -41,7 +41,7 @@ pub use self::member_role::{MemberRole, ParseRoleError};
 pub use self::message::{Direct, Gap, IncomingDirect, Lane, Message, Printable};
 pub use self::network::{NetworkReport, PathReport, RelayInfo};
 pub use self::pattern_hint::PatternHint;
-pub use self::permission_error::{ExpelError, InviteMemberError, ReinstateError};
+pub use self::permission_error::{ExpelError, InviteMemberError, ReinstateError, SetRightsError};
 pub use self::quantity::{ParseQuantityError, parse_duration, parse_size};
 pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
 pub use self::request_error::{ReplyError, RequestError};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use peerchannel_mesh::TooManyExpulsions;
-use peerchannel_security::{ExpulsionFault, IssueError, ReinstateFault};
+use peerchannel_security::{ExpulsionFault, IssueError, ReinstateFault, SetRightsFault};
 use peerchannel_wire::NameError;
 use thiserror::Error;
 
@@ -98,6 +98,41 @@ pub enum ReinstateError {
     },
     /// The members are reinstated and other members are told, but this node could not store that. It keeps trying.
     #[error("the members are reinstated, but that cannot be stored in {}: {error}", path.display())]
+    #[non_exhaustive]
+    NotStored {
+        /// The folder.
+        path: PathBuf,
+        /// The cause.
+        error: std::io::Error,
+    },
+    /// The node has left the mesh.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why [`Mesh::set_rights`](crate::Mesh::set_rights) failed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum SetRightsError {
+    /// This node did not join with a member file or credential.
+    #[error("only a mesh made with `peerchannel create` changes rights: join it with a member file")]
+    NoCredential,
+    /// The name is invalid.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// The change is not possible, so nothing has changed.
+    #[error(transparent)]
+    Refused(#[from] SetRightsFault),
+    /// No other member could have passed the new certificate on, so nothing has changed.
+    #[error(
+        "no neighbor has exchanged the roster within 10 s: start another member, or upgrade those of release 0.3.0"
+    )]
+    NoNeighbor,
+    /// The new certificate is issued, but the old one is still valid. Repeat the call.
+    #[error("the new certificate is issued, but the old one cannot be expelled: {0}")]
+    Expel(ExpelError),
+    /// The rights are changed and other members are told, but this node could not store that. It keeps trying.
+    #[error("the rights are changed, but that cannot be stored in {}: {error}", path.display())]
     #[non_exhaustive]
     NotStored {
         /// The folder.

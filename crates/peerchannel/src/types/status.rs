@@ -209,6 +209,8 @@ pub struct RosterStats {
     pub expiring: u64,
     /// Members whose certificate has expired, and that were neither expelled nor invited again.
     pub expired: u64,
+    /// Certificates that a change of rights has replaced.
+    pub rights_changes: u64,
 }
 
 /// A node that this one has banned: see [`Mesh::ban`](crate::Mesh::ban).

@@ -60,7 +60,7 @@ class Forbidden(Error):
 
 
 class ExpelError(Error):
-    """A member was not expelled or reinstated, or that could not be stored."""
+    """A member was not expelled, reinstated or given other rights, or that could not be stored."""
 
 
 class StoreError(Error):

@@ -20,7 +20,7 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 use super::facts::sealed_channels;
-use super::inviter::{self, Invitee, Inviter, IssueError};
+use super::inviter::{self, Invitee, Inviter, IssueError, RightsChange};
 use super::subject::{self, Subject};
 use super::terms::{Terms, is_owner};
 use super::{Authorities, CertificateError, CertificateHolder, X509File};
@@ -140,18 +140,30 @@ impl MemberCredential {
         self.with_same_terms(chain, Bytes::new(), now)
     }
 
+    /// Like [`reinstated`](Self::reinstated), for the later certificates that a change of its rights has issued. Any
+    /// inviter can issue such certificates, so the caller must also check that the current ones are expelled by name.
+    #[must_use]
+    pub fn with_changed_rights(&self, entry: &[u8], now: Duration) -> Option<Self> {
+        let KeyEntry::Member(chain) = SignedKeyEntry::decode(entry).ok()?.entry else { return None };
+        self.with_chain(chain, Bytes::new(), now).filter(|other| other.terms.since > self.terms.since)
+    }
+
     fn with_same_terms(&self, chain: Vec<Bytes>, issuer: Bytes, now: Duration) -> Option<Self> {
+        self.with_chain(chain, issuer, now)
+            .filter(|other| other.rights() == self.rights() && other.terms.since == self.terms.since)
+    }
+
+    /// Returns this credential with other valid certificates for its key, name and lifetime.
+    fn with_chain(&self, chain: Vec<Bytes>, issuer: Bytes, now: Duration) -> Option<Self> {
         self.authorities().ok()?.check_chain(&chain).ok()?;
         let mut file = self.file.clone();
         file.certificates.chain = chain;
         file.certificates.issuer = issuer;
         let other = Self::verified(file, now).ok()?;
-        let is_same = (other.name(), other.rights(), other.lifetime(), other.terms.since)
-            == (self.name(), self.rights(), self.lifetime(), self.terms.since);
-        is_same.then_some(other)
+        (other.name() == self.name() && other.lifetime() == self.lifetime()).then_some(other)
     }
 
-    /// Returns whether this is a [reinstated](Self::reinstated) inviter, which cannot invite until it is renewed.
+    /// Returns whether this is an inviter with a certificate from the keyring, which cannot invite until it is renewed.
     #[must_use]
     pub fn awaits_renewal(&self) -> bool {
         self.lifetime().is_some()
@@ -240,10 +252,17 @@ impl MemberCredential {
 
     /// Issues a chain that replaces a verified certificate, and does not depend on its inviters.
     pub(crate) fn reinstate(&self, certificate: &[u8], now: Duration) -> Result<Vec<Bytes>, IssueError> {
-        let chain = self.as_inviter(|inviter| inviter.reinstate(certificate, now))?.chain;
-        SignedKeyEntry::decode(&SignedKeyEntry::member(chain.clone()).encoded)
-            .map_err(|_| IssueError::TooLong)?;
-        Ok(chain)
+        listable(self.as_inviter(|inviter| inviter.reinstate(certificate, now))?.chain)
+    }
+
+    /// Issues the chain that replaces a verified one, which `change` expels.
+    pub(crate) fn apply_change(
+        &self,
+        chain: &[Bytes],
+        change: &RightsChange,
+        now: Duration,
+    ) -> Result<Vec<Bytes>, IssueError> {
+        listable(self.as_inviter(|inviter| inviter.apply_change(chain, change, now))?.chain)
     }
 
     fn as_inviter<T>(
@@ -425,6 +444,13 @@ impl fmt::Debug for MemberCredential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "MemberCredential({:?} in {}, redacted)", self.name().as_str(), self.mesh())
     }
+}
+
+/// Checks that a chain fits into an entry of the keyring.
+fn listable(chain: Vec<Bytes>) -> Result<Vec<Bytes>, IssueError> {
+    SignedKeyEntry::decode(&SignedKeyEntry::member(chain.clone()).encoded)
+        .map_err(|_| IssueError::TooLong)?;
+    Ok(chain)
 }
 
 /// Copies a secret into a buffer that is wiped with its last slice.

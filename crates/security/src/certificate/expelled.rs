@@ -32,6 +32,10 @@ pub enum ExpulsionFault {
     Oneself,
 }
 
+/// A change of rights expels a name through the start of its certificate's validity, and the new certificate starts a
+/// second later. This many changes are told from a final expulsion, which is usually dated at least an hour later.
+const RIGHTS_CHANGES_MAX: u64 = 1000;
+
 /// For each name, the latest start of validity that is expelled by signers with and without limits.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Expelled(BTreeMap<MemberName, Through>);
@@ -77,6 +81,14 @@ impl Expelled {
 
     pub(crate) fn applies_only_to_inviters(&self, lineage: &Lineage) -> bool {
         self.applies_to(lineage) && !lineage.iter().next().is_some_and(|own| self.names(own))
+    }
+
+    /// Returns whether a certificate is expelled in a way after which its key may get another one: only through an
+    /// inviter, or by what looks like a change of its rights.
+    pub(crate) fn may_be_replaced(&self, lineage: &Lineage) -> bool {
+        let Some(own) = lineage.iter().next() else { return false };
+        let is_final = self.names(own) && self.through(&own.name) >= Some(own.since + RIGHTS_CHANGES_MAX);
+        self.applies_to(lineage) && !is_final
     }
 
     fn names(&self, holder: &Sponsor) -> bool {

@@ -87,10 +87,11 @@ pub enum IssueError {
     /// This is a browser, or a build without the feature `aws-lc-rs`.
     #[error("this build cannot issue certificates: use the `peerchannel` command")]
     Unsupported,
-    /// The inviter was reinstated, and gets the certificate with which it invites from its next renewal.
+    /// The inviter was reinstated or has new rights, and gets the certificate with which it invites from its next
+    /// renewal.
     #[error(
-        "this member was reinstated, and can invite again once it is renewed: run `peerchannel renew` as the owner \
-         while this member is online"
+        "this member was reinstated or has new rights, and can invite once it is renewed: run `peerchannel renew` as \
+         the owner while this member is online"
     )]
     AwaitsRenewal,
 }
@@ -141,6 +142,45 @@ pub(super) fn found(
     Ok(issued)
 }
 
+/// New rights for the member of a name, whose certificates through a start of validity are expelled.
+pub(crate) struct RightsChange {
+    pub(crate) name: MemberName,
+    pub(crate) rights: Rights,
+    pub(crate) through: u64,
+}
+
+impl RightsChange {
+    /// Makes a sponsor that is this member refer to its new certificate.
+    fn update(&self, sponsor: &mut Sponsor) {
+        if sponsor.name == self.name && sponsor.since <= self.through {
+            sponsor.since = self.through + 1;
+            sponsor.is_restricted &= self.rights.is_restricted();
+        }
+    }
+}
+
+/// Returns the terms of a certificate, with all its inviters as sponsors, each of which `update` may change.
+fn inherit(own: &[u8], issuers: &[Bytes], update: impl Fn(&mut Sponsor)) -> Result<Terms, IssueError> {
+    let mut terms = Terms::read(own)?;
+    let sponsors = &mut terms.renewal.as_mut().ok_or(IssueError::NotRenewable)?.sponsors;
+    for issuer in issuers {
+        let earlier = Terms::read(issuer)?;
+        sponsors.push(Sponsor::new(
+            &Subject::read(issuer)?.name,
+            earlier.since,
+            earlier.rights.is_restricted(),
+        ));
+        sponsors.extend(earlier.renewal.into_iter().flat_map(|renewal| renewal.sponsors));
+    }
+    sponsors.iter_mut().for_each(update);
+    sponsors.sort();
+    sponsors.dedup();
+    if sponsors.len() > SPONSORS_MAX {
+        return Err(IssueError::TooLong);
+    }
+    Ok(terms)
+}
+
 /// A member that issues certificates.
 pub(super) struct Inviter<'a> {
     pub(super) own: &'a IssuedCertificates,
@@ -178,23 +218,24 @@ impl Inviter<'_> {
         shown: &MemberCertificate,
         now: Duration,
     ) -> Result<IssuedCertificates, IssueError> {
-        let mut terms = Terms::read(shown.own())?;
-        let renewal = terms.renewal.as_mut().ok_or(IssueError::NotRenewable)?;
-        for issuer in shown.intermediates() {
-            let earlier = Terms::read(issuer)?;
-            renewal.sponsors.push(Sponsor::new(
-                &Subject::read(issuer)?.name,
-                earlier.since,
-                earlier.rights.is_restricted(),
-            ));
-            renewal.sponsors.extend(earlier.renewal.into_iter().flat_map(|renewal| renewal.sponsors));
+        self.succeed(shown.own(), &inherit(shown.own(), shown.intermediates(), |_| {})?, now)
+    }
+
+    /// Issues the successor of a verified chain after `change`, which is of its holder or of one of its inviters. Like a
+    /// renewal, it stays subject to the expulsions of its inviters.
+    pub(super) fn apply_change(
+        &self,
+        chain: &[Bytes],
+        change: &RightsChange,
+        now: Duration,
+    ) -> Result<IssuedCertificates, IssueError> {
+        let (own, issuers) = chain.split_first().ok_or(IssueError::NotRenewable)?;
+        let mut terms = inherit(own, issuers, |sponsor| change.update(sponsor))?;
+        if Subject::read(own)?.name.matches(change.name.as_str()) {
+            terms.rights = change.rights.clone();
+            terms.since = change.through + 1;
         }
-        renewal.sponsors.sort();
-        renewal.sponsors.dedup();
-        if renewal.sponsors.len() > SPONSORS_MAX {
-            return Err(IssueError::TooLong);
-        }
-        self.succeed(shown.own(), &terms, now)
+        self.succeed(own, &terms, now)
     }
 
     /// Issues a certificate with the same terms as a verified one, but without its inviters.

@@ -202,6 +202,13 @@ impl Certification {
         Lineage::of(&self.own()).is_ok_and(|lineage| self.expelled().applies_only_to_inviters(&lineage))
     }
 
+    /// Returns whether this node is expelled, but another member may have a new certificate for it, because it was
+    /// reinstated or its rights were changed.
+    #[must_use]
+    pub fn awaits_replacement(&self) -> bool {
+        Lineage::of(&self.own()).is_ok_and(|lineage| self.expelled().may_be_replaced(&lineage))
+    }
+
     /// Returns when this node's certificate expires, or `None` if it is unreadable.
     #[must_use]
     pub fn own_expiry(&self) -> Option<Expiry> {

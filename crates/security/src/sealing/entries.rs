@@ -82,10 +82,10 @@ impl KeyEntries {
         self.entries.contains_key(id)
     }
 
-    /// Returns the first certificate in a member's entry.
-    pub(super) fn certificate(&self, id: &KeyId) -> Option<Bytes> {
+    /// Returns the certificates in a member's entry.
+    pub(super) fn chain(&self, id: &KeyId) -> Option<Vec<Bytes>> {
         match SignedKeyEntry::decode(&self.entries.get(id)?.encoded).ok()?.entry {
-            KeyEntry::Member(chain) => chain.into_iter().next(),
+            KeyEntry::Member(chain) => Some(chain),
             _ => None,
         }
     }

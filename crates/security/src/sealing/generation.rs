@@ -10,7 +10,8 @@ use super::crypto::{PrivateKey, Secret, descend, encapsulate};
 use super::roster::Member;
 use crate::certificate::Expelled;
 
-/// Maximum number of grants of each [`Source`] that this member keeps per generation. One honest grant suffices.
+/// Maximum number of grants of each [`Source`] that this member keeps per generation, for each of its entries in the
+/// roster. One honest grant suffices.
 const GRANTS_MAX: usize = 4;
 
 /// How far the signer of a parcel is trusted.
@@ -46,6 +47,8 @@ struct Parcels {
 }
 
 struct Grant {
+    /// The entry of this member that it is for.
+    member: KeyId,
     signer: KeyId,
     source: Source,
     secrets: Vec<(Audience, Secret)>,
@@ -81,29 +84,42 @@ impl Generation {
         self.root_secret.is_some()
     }
 
-    /// Adds a verified parcel. `me` is this member's id and key.
-    pub(super) fn add(&mut self, parcel: KeyParcel, source: Source, me: (&KeyId, &PrivateKey)) {
+    /// Adds a verified parcel, and opens with `key` the grants for the members that `is_own` selects.
+    pub(super) fn add(
+        &mut self,
+        parcel: KeyParcel,
+        source: Source,
+        is_own: impl Fn(&KeyId) -> bool,
+        key: &PrivateKey,
+    ) {
         for (audience, key) in parcel.public_keys {
             self.parcels.public_keys.entry(audience).or_default().insert(parcel.signer, key);
         }
-        for (member, _) in &parcel.grants {
-            let known = self.parcels.granted.entry(*member).or_insert(source);
+        for (member, sealed) in parcel.grants {
+            let known = self.parcels.granted.entry(member).or_insert(source);
             *known = source.max(*known);
+            if is_own(&member)
+                && self.wants_grant(&member, &parcel.signer, source)
+                && let Some(secrets) = self.open_grant(&sealed, key)
+            {
+                self.keep(Grant { member, signer: parcel.signer, source, secrets });
+            }
         }
-        let grants = &self.parcels.grants;
-        if self.root_secret.is_some()
-            || grants.iter().any(|grant| grant.signer == parcel.signer)
-            || grants.iter().filter(|grant| grant.source == source).count() >= GRANTS_MAX
-        {
-            return;
-        }
-        let own = parcel.grants.iter().find(|(member, _)| member == me.0);
-        let Some(mut secrets) = own.and_then(|(_, sealed)| self.open_grant(sealed, me.1)) else { return };
-        if let Some((_, root)) = secrets.pop_if(|(audience, _)| *audience == Audience::ROOT) {
+    }
+
+    fn wants_grant(&self, member: &KeyId, signer: &KeyId, source: Source) -> bool {
+        let grants = || self.parcels.grants.iter().filter(|grant| grant.member == *member);
+        self.root_secret.is_none()
+            && grants().all(|grant| grant.signer != *signer)
+            && grants().filter(|grant| grant.source == source).count() < GRANTS_MAX
+    }
+
+    fn keep(&mut self, mut grant: Grant) {
+        if let Some((_, root)) = grant.secrets.pop_if(|(audience, _)| *audience == Audience::ROOT) {
             self.root_secret = Some(root).filter(|root| PrivateKey::derive(root).1 == self.root_key);
             return;
         }
-        self.parcels.grants.push(Grant { signer: parcel.signer, source, secrets });
+        self.parcels.grants.push(grant);
         self.parcels.grants.sort_by_key(|grant| std::cmp::Reverse(grant.source));
     }
 

@@ -19,7 +19,10 @@ use super::entries::{BUDGET, Charge, KeyEntries};
 use super::generation::{Generation, Source};
 use super::message::{Sealer, recover};
 use super::readers::{Readers, addresses};
-use super::roster::{MEMBERS_MAX, Member, ReinstateFault, Roster, RosterEntry, displaced, reinstatable};
+use super::rights_change::{RightsPlan, SetRightsFault};
+use super::roster::{
+    MEMBERS_MAX, Member, ReinstateFault, Roster, RosterEntry, displaced, reinstatable, replaced, successor,
+};
 use crate::certificate::{DATED_AHEAD_MAX, Expelled, Lineage};
 use crate::{CLOCK_SKEW, CertificateFault, Certification, Identity, MemberCredential, verify};
 
@@ -148,9 +151,51 @@ impl Keyring {
         entries.iter().for_each(|entry| _ = self.insert(entry, now));
     }
 
-    /// Adds this member's renewed certificates.
+    /// Adds this member's renewed certificates, which may have other rights.
     pub fn renew(&mut self, credential: &MemberCredential, now: Duration) {
+        let Ok(own) = Member::read([0; 16], credential.chain()) else { return };
+        let has_changed = std::mem::replace(&mut self.me, own.id) != own.id;
         self.add_own(KeyEntry::Member(credential.chain().to_vec()), now);
+        if has_changed {
+            // Its grants may have arrived before its entry.
+            for generation in self.newest_first(|_| true) {
+                self.reapply_parcels(&generation);
+            }
+            self.revision += 1;
+        }
+    }
+
+    /// Returns how many entries a change of rights has replaced. The [roster](Self::roster) omits them.
+    pub fn rights_changes(&mut self, now: Duration) -> usize {
+        let expelled = self.expelled(now);
+        replaced(&self.roster, &expelled).len()
+    }
+
+    /// Issues the certificates with which the member of a name gets other rights, and its invitees stay. Returns `None`
+    /// if it has these rights. `credential` is this member's.
+    ///
+    /// # Errors
+    /// [`SetRightsFault`].
+    pub fn plan_rights(
+        &mut self,
+        credential: &MemberCredential,
+        name: &MemberName,
+        rights: &Rights,
+        now: Duration,
+    ) -> Result<Option<RightsPlan>, SetRightsFault> {
+        let expelled = self.expelled(now);
+        RightsPlan::new((&self.roster, &self.entries, &expelled), credential, &name.normalized(), rights, now)
+    }
+
+    /// Adds the certificates of a plan, and the member's grants. Call it before the plan's expulsion, so that they spread
+    /// first, and again after it, which makes room for those that expire earlier than the ones they replace.
+    pub fn add_planned(&mut self, plan: &RightsPlan, now: Duration) {
+        let Some((own, invitees)) = plan.chains().split_first() else { return };
+        // This member has issued the chain, so it is usable.
+        let _ = self.welcome(own, 0, now);
+        for chain in invitees {
+            self.add_own(KeyEntry::Member(chain.clone()), now);
+        }
     }
 
     /// Lists the members in the order of their names.
@@ -178,7 +223,8 @@ impl Keyring {
 
     fn describe(&mut self, now: Duration, select: impl Fn(&Member) -> bool) -> Vec<RosterEntry> {
         let expelled = self.expelled(now);
-        let selected = self.roster.values().filter(|member| select(member));
+        let replaced = replaced(&self.roster, &expelled);
+        let selected = self.roster.values().filter(|member| select(member) && !replaced.contains(&member.id));
         let mut entries: Vec<_> = selected.map(|member| member.describe(&expelled, now)).collect();
         entries.sort_by(|a, b| (&a.name, a.expires).cmp(&(&b.name, b.expires)));
         entries
@@ -198,8 +244,8 @@ impl Keyring {
         let expelled = self.expelled(now);
         let issue = |name: &MemberName| {
             let member = reinstatable(&self.roster, &name.normalized(), &expelled, now)?;
-            let certificate = self.entries.certificate(&member.entry).ok_or(ReinstateFault::Unknown)?;
-            Ok(credential.reinstate(&certificate, now)?)
+            let chain = self.entries.chain(&member.entry).unwrap_or_default();
+            Ok(credential.reinstate(chain.first().ok_or(ReinstateFault::Unknown)?, now)?)
         };
         let chains = names.iter().map(|name| issue(name).map_err(|fault| (name.clone(), fault)));
         for chain in chains.collect::<Result<Vec<_>, _>>()? {
@@ -208,11 +254,12 @@ impl Keyring {
         Ok(())
     }
 
-    /// Returns the entry that [reinstates](MemberCredential::reinstated) the holder of an expelled certificate.
+    /// Returns the entry that [reinstates](MemberCredential::reinstated) the holder of an expelled certificate, or
+    /// [changes its rights](MemberCredential::with_changed_rights).
     pub fn reinstatement(&mut self, shown: &MemberCertificate, now: Duration) -> Option<Bytes> {
         let expelled = self.expelled(now);
-        let id = Member::read([0; 16], std::slice::from_ref(shown.own())).ok()?.id;
-        let member = self.roster.get(&id).filter(|member| member.is_active(&expelled, now))?;
+        let holder = Member::read([0; 16], std::slice::from_ref(shown.own())).ok()?;
+        let member = successor(&self.roster, &holder, &expelled, now)?;
         self.entries.select([member.entry]).pop()
     }
 
@@ -525,9 +572,12 @@ impl Keyring {
     }
 
     fn apply(&mut self, id: KeyId, entry: KeyEntry) -> Result<(), KeyringFault> {
+        // This member has one entry for each change of its rights.
+        let own_key = self.signing_key.node_id();
+        let is_own = |member: &KeyId| self.roster.get(member).is_some_and(|it| it.signing_key == own_key);
         match entry {
             KeyEntry::Generation(header) => {
-                let root_secret = (header.signer == self.me).then(|| self.root_secret(&header));
+                let root_secret = is_own(&header.signer).then(|| self.root_secret(&header));
                 self.generations.insert(id, Generation::new(id, header, root_secret));
             }
             KeyEntry::Parcel(mut parcel) => {
@@ -544,7 +594,7 @@ impl Keyring {
                 parcel.grants.retain(|(to, _)| is_authority || self.roster.get(to).is_some_and(is_covered));
                 parcel.public_keys.retain(|_| !signer.rights.is_restricted());
                 let source = if is_authority { Source::Authority } else { Source::Inviter };
-                generation.add(parcel, source, (&self.me, &self.private_key));
+                generation.add(parcel, source, is_own, &self.private_key);
             }
             _ => {}
         }
@@ -589,15 +639,25 @@ impl Keyring {
     fn evict(&mut self, id: &KeyId, Charge { generation, .. }: &Charge) {
         self.entries.remove(id);
         self.evicted += 1;
+        if id != generation {
+            return self.reapply_parcels(generation);
+        }
+        self.generations.remove(generation);
+        for parcel in self.parcels_of(generation) {
+            self.entries.remove(&parcel);
+        }
+    }
+
+    fn parcels_of(&self, generation: &KeyId) -> Vec<KeyId> {
         let parcels =
             self.entries.charges().filter(|(id, it)| it.generation == *generation && *id != generation);
-        let parcels: Vec<_> = parcels.map(|(id, _)| *id).collect();
-        if id == generation {
-            self.generations.remove(generation);
-            return parcels.iter().for_each(|parcel| self.entries.remove(parcel));
-        }
+        parcels.map(|(id, _)| *id).collect()
+    }
+
+    fn reapply_parcels(&mut self, generation: &KeyId) {
         self.generations.entry(*generation).and_modify(Generation::clear_parcels);
-        for parcel in self.entries.select(parcels).iter().filter_map(|it| SignedKeyEntry::decode(it).ok()) {
+        let parcels = self.entries.select(self.parcels_of(generation));
+        for parcel in parcels.iter().filter_map(|it| SignedKeyEntry::decode(it).ok()) {
             // It was accepted before.
             let _ = self.apply(parcel.id, parcel.entry);
         }

@@ -19,6 +19,7 @@ mod generation;
 mod keyring;
 mod message;
 mod readers;
+mod rights_change;
 mod roster;
 #[cfg(test)]
 #[cfg(feature = "aws-lc-rs")]
@@ -28,4 +29,5 @@ pub use self::entries::KeyEntries;
 pub use self::folder::KeyFolder;
 pub use self::keyring::{Candidates, Keyring, KeyringFault};
 pub use self::message::{MessageKey, Sealer};
+pub use self::rights_change::{RightsPlan, SetRightsFault};
 pub use self::roster::{ReinstateFault, RosterEntry, Standing};

@@ -1,6 +1,6 @@
 //! The members in a keyring: everybody that was ever enrolled, whether or not it is online.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -103,6 +103,8 @@ pub(super) struct Member {
     pub(super) signing_key: NodeId,
     pub(super) public_key: [u8; 32],
     pub(super) rights: Rights,
+    /// The start of its validity, which a change of its rights advances.
+    pub(super) since: u64,
     pub(super) lineage: Lineage,
     pub(super) expires: Duration,
     expiry: Expiry,
@@ -129,6 +131,7 @@ impl Member {
             signing_key,
             public_key,
             rights,
+            since,
             lineage,
             expires,
             expiry,
@@ -170,6 +173,11 @@ impl Member {
         now <= self.expires.saturating_add(CLOCK_SKEW) && !expelled.applies_to(&self.lineage)
     }
 
+    /// Returns what stays the same when its rights are changed.
+    pub(super) const fn holder(&self) -> (&MemberName, NodeId) {
+        (&self.name, self.signing_key)
+    }
+
     /// Returns whether these certificates replace those of `known`. Nodes with the same expulsions agree on that.
     ///
     /// An inviter can certify another member's key with a later expiry, which must not outlast its own expulsion.
@@ -197,6 +205,32 @@ pub(super) fn displaced(
     let others = roster.values().filter(|member| member.id != *me);
     let victim = others.max_by_key(|member| (is_obsolete(member), size(member)))?;
     (is_obsolete(victim) || size(victim) > size(newcomer) + 1).then_some(victim.id)
+}
+
+/// Returns the entries that a change of rights has replaced: the expelled ones whose holder has a later certificate.
+pub(super) fn replaced(roster: &Roster, expelled: &Expelled) -> BTreeSet<KeyId> {
+    let mut latest = BTreeMap::new();
+    for member in roster.values() {
+        let since = latest.entry(member.holder()).or_insert(member.since);
+        *since = member.since.max(*since);
+    }
+    let is_replaced =
+        |it: &&Member| latest.get(&it.holder()) > Some(&it.since) && expelled.applies_to(&it.lineage);
+    roster.values().filter(is_replaced).map(|member| member.id).collect()
+}
+
+/// Returns the valid entry for the holder of an expelled certificate: a reinstatement, or else its latest rights.
+pub(super) fn successor<'a>(
+    roster: &'a Roster,
+    of: &Member,
+    expelled: &Expelled,
+    now: Duration,
+) -> Option<&'a Member> {
+    if let Some(same) = roster.get(&of.id).filter(|member| member.is_active(expelled, now)) {
+        return Some(same);
+    }
+    let later = roster.values().filter(|member| member.holder() == of.holder() && member.since > of.since);
+    later.filter(|member| member.is_active(expelled, now)).max_by_key(|member| member.since)
 }
 
 /// Returns the one member of a name that only the expulsion of an inviter keeps out.

@@ -39,7 +39,7 @@ pub(crate) async fn receive(
     options.accept_folders = true;
     options.replace = args.replace;
     let mut tally = Tally { size_max: options.size_max, ..Tally::default() };
-    session::require(&mesh, mesh.rights().check_exchange(&channel.normalized())).await?;
+    session::require(&mesh, |rights| rights.check_exchange(&channel.normalized())).await?;
     let contents = Contents::new(mesh.channel(channel.as_str()), options);
     let (lines, written) = Lines::stdout();
     let ended = tokio::select! {

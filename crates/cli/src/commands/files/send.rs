@@ -54,7 +54,7 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
     let Some(mesh) = session::visit(name.as_deref(), args.options, settings, &mut stop).await? else {
         return Err(Failure::runtime(format!("interrupted: 0 of {} members have {it}", args.count)));
     };
-    session::require(&mesh, mesh.rights().check_exchange(&channel.normalized())).await?;
+    session::require(&mesh, |rights| rights.check_exchange(&channel.normalized())).await?;
     let contents = Contents::new(mesh.channel(channel.as_str()), ContentOptions::default());
     // The receivers' notices are meant for this process.
     mesh.channel(channel.as_str()).take_custody().await?;

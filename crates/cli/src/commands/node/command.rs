@@ -141,7 +141,7 @@ impl Request {
             Err("no \"cmd\": use one of publish, subscribe, unsubscribe, direct, request, serve, \
                  stop_serving, reply, fail, consume, stop_consuming, ack, release, groups, group, members, stats, \
                  filter, metadata, suspend, resume, ban, unban, bans, invite, expel, expulsions, roster, \
-                 preview_expulsion, reinstate, refresh, leave"
+                 preview_expulsion, reinstate, set_rights, refresh, leave"
                 .to_owned())
         };
         match parsed {

@@ -1,7 +1,7 @@
-//! The commands of `node --json` that enroll, list, expel and reinstate members.
+//! The commands of `node --json` that enroll, list, expel and reinstate members, and change their rights.
 
 use peerchannel::Mesh;
-use peerchannel::security::Invitee;
+use peerchannel::security::{Invitee, Rights};
 use serde_json::Value;
 
 use crate::json::{Line, PermissionLine, PermissionReply, RosterLine};
@@ -15,6 +15,7 @@ pub(super) enum PermissionCommand {
     Roster,
     PreviewExpulsion(String),
     Reinstate(Vec<String>),
+    SetRights(String, Rights),
 }
 
 impl PermissionCommand {
@@ -56,6 +57,10 @@ impl PermissionCommand {
             },
             Self::Reinstate(names) => match mesh.reinstate(&names).await {
                 Ok(()) => line(PermissionReply::Reinstated { names }),
+                Err(why) => error("invite", why.code(), &why),
+            },
+            Self::SetRights(name, rights) => match mesh.set_rights(&name, &rights).await {
+                Ok(changed) => line(PermissionReply::RightsSet { name, rights: rights.to_string(), changed }),
                 Err(why) => error("invite", why.code(), &why),
             },
             Self::Expulsions => match mesh.expelled().await {

@@ -360,7 +360,7 @@ impl Channel {
     /// caller is not a filter that could deadlock.
     fn check_publish(&self, payload: &Bytes) -> Result<&ChannelName, PublishError> {
         let channel = self.name.as_ref().map_err(Clone::clone)?;
-        if !self.may_publish {
+        if !self.may_publish || self.driver.info().have_rights_changed() {
             self.driver.info().rights().check_publish(channel)?;
         }
         // In a mesh with sealed channels, the core's limit leaves room for the overhead.

@@ -32,7 +32,7 @@ pub struct Channel {
     name: Result<ChannelName, NameError>,
     // Maximum size in bytes of a message that this handle publishes or receives.
     largest: usize,
-    // Whether this member's rights allow it, so that a publish need not match patterns.
+    // Whether this member's rights allowed it when the handle was made, so that a publish need not match patterns.
     may_publish: bool,
     is_sealed: bool,
 }

@@ -75,11 +75,11 @@ pub(super) async fn start(mut join: Join) -> Result<Mesh, JoinError> {
     Ok(mesh)
 }
 
-/// Fails if an inviter of this member is expelled, unless another member has a new certificate for it.
+/// Fails if this member's certificate is expelled, unless another member has a new certificate for it.
 async fn await_reinstatement(mesh: &Mesh) -> Result<(), JoinError> {
     let Some(member) = mesh.driver().info().member() else { return Ok(()) };
     let mut renewals = member.changes();
-    if !mesh.driver().host().trust().is_own_inviter_expelled() {
+    if !mesh.driver().host().trust().awaits_replacement() {
         return Ok(());
     }
     tokio::select! {

@@ -1,16 +1,25 @@
 //! The methods of [`Mesh`] for rights, enrollment and expulsion.
 
+use std::time::Duration;
+
+use peerchannel_runtime::time::timeout;
 use peerchannel_security::{ExpulsionFault, MemberCredential, RosterEntry, Standing};
 use peerchannel_wire::{ChannelPattern, MemberName, NodeId, Right, Rights};
 
 use super::Mesh;
 use crate::driver::Command;
 use crate::host::MemberSource;
-use crate::types::{ExpelError, Left, ReinstateError, log_target};
+use crate::types::{ExpelError, Left, ReinstateError, SetRightsError, log_target};
+
+/// How long a change of rights waits for a neighbor's roster.
+const NEIGHBOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Permissions, in a mesh with certificates.
 impl Mesh {
-    /// Returns this member's rights. They do not change while it is joined. Without certificates it has all.
+    /// Returns this member's current rights. Without certificates it has all.
+    ///
+    /// If they were [changed](Self::set_rights) while it was offline, it learns that as it connects. A program that
+    /// lacks a right should therefore [wait until it is online](Self::wait_online) before it gives up.
     #[must_use]
     pub fn rights(&self) -> &Rights {
         self.driver.info().rights()
@@ -62,7 +71,7 @@ impl Mesh {
             Err(error) if self.driver.info().checks_own_rights() => return Err(error),
             Err(_) => {}
         }
-        let (nodes, store) = self.driver.ask(|reply| Command::Expel { name, reply }).await??;
+        let (nodes, store) = self.driver.ask(|reply| Command::Expel { name, through: None, reply }).await??;
         if let Some(sealing) = self.driver.parts().sealing() {
             sealing.update_keys().await;
         }
@@ -143,6 +152,42 @@ impl Mesh {
         roster.save().await.map_err(|(path, error)| ReinstateError::NotStored { path, error })
     }
 
+    /// Replaces the rights of a member, whether or not it is online. Returns `false` if it has these rights already.
+    ///
+    /// Its certificate is expelled, and a new one for the same key reaches it through any other member. It keeps
+    /// running, and so do its invitees. This member must be able to expel it, and to invite it with `rights`.
+    ///
+    /// If the future is dropped, both certificates may be valid until the call is repeated.
+    ///
+    /// # Errors
+    /// [`SetRightsError`], for example if no other member comes online within 10 s.
+    pub async fn set_rights(&self, name: &str, rights: &Rights) -> Result<bool, SetRightsError> {
+        let name = MemberName::new(name)?.normalized();
+        let (Some(member), Some(roster)) = (self.driver.info().member(), self.driver.parts().roster()) else {
+            return Err(SetRightsError::NoCredential);
+        };
+        let connect = async {
+            self.wait_online().await?;
+            roster.exchanged().await;
+            Ok::<_, Left>(())
+        };
+        timeout(NEIGHBOR_TIMEOUT, connect).await.map_err(|_| SetRightsError::NoNeighbor)??;
+        let Some(plan) = roster.plan_rights(&member.credential(), &name, rights)? else { return Ok(false) };
+
+        // The certificates go first, so that whoever refuses the old ones can offer them.
+        roster.add_planned(&plan);
+        let _ = timeout(NEIGHBOR_TIMEOUT, roster.exchanged()).await;
+        let through = Some(plan.through());
+        let expelled = self.driver.ask(|reply| Command::Expel { name, through, reply }).await?;
+        let (_, store) = expelled.map_err(SetRightsError::Expel)?;
+        roster.add_planned(&plan);
+        if let Some(sealing) = self.driver.parts().sealing() {
+            sealing.update_keys().await;
+        }
+        let stored = roster.save().await.and(store.flush().await);
+        stored.map(|()| true).map_err(|(path, error)| SetRightsError::NotStored { path, error })
+    }
+
     /// Lists everybody that was enrolled, whether online or not, in the order of their names. It is empty unless this
     /// node has joined with a member file or credential.
     ///
@@ -154,7 +199,8 @@ impl Mesh {
         }
     }
 
-    /// Lists the names that this node knows to have been expelled, including those that were invited again. Cancel safe.
+    /// Lists the names that this node knows to have been expelled, including those that were invited again or have
+    /// had their rights changed. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].

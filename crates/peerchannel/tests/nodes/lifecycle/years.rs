@@ -1,12 +1,13 @@
 //! A randomized scenario of three years in a mesh with rights, whose owner is online on one day in ninety.
 //!
 //! The clock jumps by 15 days at a time, and the members run for half a minute on each such day. MQTT clients publish
-//! jobs, which a consumer group runs. Members restart and are partitioned, and an administrator is expelled.
+//! jobs, which a consumer group runs. Members restart and are partitioned, their rights change, and an administrator is
+//! expelled.
 //!
 //! The oracle requires that:
 //! * no member expires or stops, unless it is expelled, or never meets an inviter;
 //! * each of those leaves by itself, and the one that expires is warned first;
-//! * every member has exactly the rights of its invitation, also in the archive's roster;
+//! * every member has rights that it was granted, and in the end the latest, also in the archive's roster;
 //! * every acknowledged job runs, and none from a member without the right to publish it.
 
 use std::cell::RefCell;
@@ -16,6 +17,7 @@ use std::time::SystemTime;
 
 use chacha20::ChaCha8Rng;
 use mqtt_proto::QoS;
+use peerchannel::error::SetRightsError;
 use peerchannel::security::{CertificateRefusal, MemberRole, Rights, create_mesh, create_sealed_mesh};
 use peerchannel::{Events, Join, Mesh, MeshEvent, SimulatedDisk, StoreOptions};
 use peerchannel_mqtt::{Broker, BrokerOptions};
@@ -61,8 +63,8 @@ struct Site {
     processes: u16,
     disks: BTreeMap<&'static str, SimulatedDisk>,
     running: BTreeMap<&'static str, Process>,
-    /// The rights of each member's latest invitation.
-    granted: BTreeMap<&'static str, Rights>,
+    /// The rights that each member was granted, in order. It drops earlier ones once it has later ones.
+    granted: BTreeMap<&'static str, Vec<Rights>>,
     warned: BTreeSet<&'static str>,
     /// The members that have left by themselves.
     departed: BTreeMap<&'static str, CertificateRefusal>,
@@ -106,7 +108,7 @@ impl Site {
         for role in roles {
             invitee.rights = role.add_to(&invitee.rights).unwrap();
         }
-        self.granted.insert(name, invitee.rights.clone());
+        self.granted.insert(name, vec![invitee.rights.clone()]);
         let invitation = self.mesh(inviter).invite_member(invitee).await.unwrap();
         self.join(name).ticket(invitation.ticket()).await.unwrap().leave().await;
         self.start(name).await;
@@ -196,8 +198,13 @@ impl Site {
                 }
             }
             let credential = process.mesh.credential().unwrap();
-            if self.granted.get(name).is_some_and(|granted| granted != credential.rights()) {
-                self.violations.push(format!("day {day}: {name} has the rights {}", credential.rights()));
+            if let Some(granted) = self.granted.get_mut(name) {
+                match granted.iter().position(|rights| rights == credential.rights()) {
+                    Some(current) => _ = granted.drain(..current),
+                    None => self
+                        .violations
+                        .push(format!("day {day}: {name} has the rights {}", credential.rights())),
+                }
             }
             if *name != "hermit" && SystemTime::UNIX_EPOCH + credential.expires() < SystemTime::now() {
                 self.violations.push(format!("day {day}: {name} has expired"));
@@ -206,15 +213,34 @@ impl Site {
         self.running.retain(|name, _| !self.departed.contains_key(name));
     }
 
-    /// The owner keeps two of the administrator's invitees, and replaces the rogue's rights.
+    /// The owner gives a member its first rights and one more, in place of the last such right. The member may be cut off.
+    async fn change_rights(&mut self) {
+        let name = MEMBERS[self.rng.random_range(1..6)];
+        if !self.running.contains_key(name) {
+            return;
+        }
+        let latest = self.granted[name].last().unwrap().to_string();
+        let mut rights: Vec<_> = latest.split(' ').filter(|right| !right.contains("day/")).collect();
+        let extra = format!("read:day/{}", self.calendar.day());
+        if name == "admin" {
+            rights =
+                vec!["publish:# read:# publish:$groups/# read:$groups/# publish:$dead/# publish:$mqtt/#"];
+            rights.push("read:$mqtt/# archive invite expel");
+        }
+        rights.push(&extra);
+        let rights: Rights = rights.join(" ").parse().unwrap();
+        match self.mesh("owner").set_rights(name, &rights).await {
+            Ok(_) => self.granted.get_mut(name).unwrap().push(rights),
+            Err(SetRightsError::NoNeighbor) => {}
+            Err(error) => self.violations.push(format!("the rights of {name} are unchanged: {error}")),
+        }
+    }
+
+    /// The owner keeps two of the administrator's invitees.
     async fn expel_the_administrator(&mut self) {
         let owner = self.mesh("owner");
         owner.expel("admin").await.unwrap();
         owner.reinstate(["listener", "worker"]).await.unwrap();
-        owner.expel("rogue").await.unwrap();
-        self.stop("rogue").await;
-        std::fs::remove_file(self.folder.path().join("rogue")).unwrap();
-        self.enroll("owner", "rogue", &[], "read:jobs/# publish:elsewhere").await;
     }
 
     async fn run_day(&mut self, expulsion_day: u32) {
@@ -235,6 +261,8 @@ impl Site {
         sleep(ms(if has_owner { 90_000 } else { 10_000 })).await;
         if day == expulsion_day {
             self.expel_the_administrator().await;
+        } else if has_owner {
+            self.change_rights().await;
         }
         self.publish_jobs().await;
         sleep(ms(15_000)).await;
@@ -257,9 +285,12 @@ impl Site {
         let active = roster.into_iter().filter(|entry| entry.standing.is_active() && !entry.is_owner);
         let listed: Vec<_> = active.map(|entry| (entry.name.to_string(), entry.rights)).collect();
         self.granted.retain(|name, _| !self.departed.contains_key(name));
-        let granted: Vec<_> = self.granted.into_iter().map(|(name, it)| (name.to_owned(), it)).collect();
+        // A member that lacks its latest rights has several.
+        let granted =
+            self.granted.iter().flat_map(|(name, all)| all.iter().map(|it| (name.to_string(), it.clone())));
+        let granted: Vec<_> = granted.collect();
         if listed != granted {
-            self.violations.push(format!("the roster lists {listed:?}"));
+            self.violations.push(format!("the roster lists {listed:?}, not {granted:?}"));
         }
         let jobs = self.jobs.take();
         let missing = self.acknowledged.difference(&jobs.run);

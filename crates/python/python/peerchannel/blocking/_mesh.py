@@ -498,6 +498,17 @@ class Mesh:
         """
         finish(self._native.reinstate([names] if isinstance(names, str) else list(names)))
 
+    def set_rights(self, name: str, rights: str, *, roles: str | Sequence[str] = ()) -> bool:
+        """Replaces the rights of a member, online or not. Returns False if it has them already.
+
+        `rights` and `roles` are as for `invite_member`. The member and its invitees keep running.
+
+        Raises:
+            ExpelError: This member may not expel or invite it, or no other member is online.
+        """
+        listed = [roles] if isinstance(roles, str) else list(roles)
+        return finish(self._native.set_rights(name, rights, listed))
+
     def roster(self) -> list[RosterEntry]:
         """Lists everybody that was enrolled, whether online or not; empty without a member file."""
         return finish(self._native.roster())

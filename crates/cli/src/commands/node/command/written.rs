@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use data_encoding::BASE64;
 use peerchannel::channel::{DUE_HEADER, Headers};
-use peerchannel::security::{Invitee, MemberRole};
+use peerchannel::security::{Invitee, MemberRole, Rights};
 use peerchannel::{ChannelName, ChannelPattern, Channels, MemberName, NodeId, Verdict};
 use serde::Deserialize;
 use serde_json::Value;
@@ -62,6 +62,7 @@ enum Written {
     Roster {},
     PreviewExpulsion { name: String },
     Reinstate { names: Vec<String> },
+    SetRights { name: String, rights: String, roles: Option<Vec<String>> },
     Refresh {},
     Leave {},
 }
@@ -209,11 +210,7 @@ fn check(written: Written) -> Result<Command, String> {
         Written::Bans {} => Command::Bans,
         Written::Invite { name, rights, roles, lifetime_ms } => {
             let name = MemberName::new(&name).map_err(|error| format!("name {name:?}: {error}"))?;
-            let mut invitee = Invitee::new(name, rights.parse().map_err(|error| format!("rights: {error}"))?);
-            for role in roles.unwrap_or_default() {
-                let role: MemberRole = role.parse().map_err(|error| format!("roles: {error}"))?;
-                invitee.rights = role.add_to(&invitee.rights).map_err(|error| format!("rights: {error}"))?;
-            }
+            let mut invitee = Invitee::new(name, parse_rights(&rights, roles)?);
             invitee.lifetime = lifetime_ms.map_or(invitee.lifetime, Duration::from_millis);
             Command::Permission(PermissionCommand::Invite(invitee))
         }
@@ -222,9 +219,21 @@ fn check(written: Written) -> Result<Command, String> {
         Written::Roster {} => Command::Permission(PermissionCommand::Roster),
         Written::PreviewExpulsion { name } => Command::Permission(PermissionCommand::PreviewExpulsion(name)),
         Written::Reinstate { names } => Command::Permission(PermissionCommand::Reinstate(names)),
+        Written::SetRights { name, rights, roles } => {
+            Command::Permission(PermissionCommand::SetRights(name, parse_rights(&rights, roles)?))
+        }
         Written::Refresh {} => Command::Refresh,
         Written::Leave {} => Command::Leave,
     })
+}
+
+fn parse_rights(text: &str, roles: Option<Vec<String>>) -> Result<Rights, String> {
+    let mut rights = text.parse().map_err(|error| format!("rights: {error}"))?;
+    for role in roles.unwrap_or_default() {
+        let role: MemberRole = role.parse().map_err(|error| format!("roles: {error}"))?;
+        rights = role.add_to(&rights).map_err(|error| format!("rights: {error}"))?;
+    }
+    Ok(rights)
 }
 
 impl WrittenPublish {

@@ -1,0 +1,75 @@
+//! `set-rights`: change what a member may do.
+
+use std::time::Duration;
+
+use peerchannel::Mesh;
+use peerchannel::error::{SetRightsError, SetRightsFault};
+use peerchannel::security::{Right, Rights};
+
+use super::{expel, renew, status};
+use crate::args::{SetRightsArgs, Settings};
+use crate::failure::Failure;
+use crate::output::tell;
+use crate::printable::printable;
+use crate::session::{self, hint};
+use crate::signals::Stop;
+
+pub(super) async fn run(args: SetRightsArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let Some(rights) = args.rights.rights()? else {
+        return Err(Failure::usage(
+            "give all rights that the member is to have, such as --publish PATTERN and --read PATTERN, or a --role",
+        ));
+    };
+    let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
+        return Err(Failure::Interrupted);
+    };
+    let result = tokio::select! {
+        result = set_rights(&mesh, &args.member, &rights, args.timeout) => result,
+        () = stop.requested() => Err(Failure::Interrupted),
+    };
+    session::leave(&mesh).await;
+    result
+}
+
+async fn set_rights(mesh: &Mesh, name: &str, rights: &Rights, time_limit: Duration) -> Result<(), Failure> {
+    if mesh.credential().is_none() {
+        return Err(Failure::usage(SetRightsError::NoCredential.to_string()));
+    }
+    status::found(mesh, time_limit).await?;
+    let roster = mesh.roster().await;
+    let before = roster.iter().find(|entry| entry.name.matches(name) && entry.standing.is_active());
+    let has_changed = mesh.set_rights(name, rights).await.map_err(|error| explain(mesh, name, &error))?;
+    if !has_changed {
+        tell(&format!("{name:?} has these rights already"));
+        return Ok(());
+    }
+
+    // The member may have been the only neighbor.
+    expel::find_enforcing_neighbor(mesh, time_limit).await.map_err(|failure| {
+        Failure::runtime(format!(
+            "the old certificate of {name:?} may be expelled only on this machine so far; any command of this member \
+             passes that on when another member is online: {failure}"
+        ))
+    })?;
+    renew::serve_inviters(mesh).await;
+    if let Some(before) = before {
+        tell(&format!("{name:?} had: {}", printable(&before.rights.to_string())));
+    }
+    tell(&format!("{name:?} now has: {}", printable(&rights.to_string())));
+    if rights.holds(&Right::Invite) && !before.is_some_and(|entry| entry.is_online) {
+        let command = hint::for_others("renew", mesh.mesh_name(), "");
+        tell(&format!("note: it can invite after its next renewal; run `{command}` while it is online"));
+    }
+    Ok(())
+}
+
+fn explain(mesh: &Mesh, name: &str, error: &SetRightsError) -> Failure {
+    Failure::runtime(match error {
+        SetRightsError::Refused(SetRightsFault::Unknown) => {
+            let command = hint::for_others("members", mesh.mesh_name(), " --all");
+            format!("the roster has no member {name:?}: check the spelling with `{command}`")
+        }
+        SetRightsError::Refused(fault) => format!("the rights of {name:?} are unchanged: {fault}"),
+        error => error.to_string(),
+    })
+}

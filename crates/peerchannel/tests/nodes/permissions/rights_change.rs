@@ -1,0 +1,283 @@
+//! Tests of changing a member's rights.
+
+use std::time::Duration;
+
+use peerchannel::error::{IssueError, SetRightsError, SetRightsFault};
+use peerchannel::security::{Rights, Standing, create_sealed_mesh};
+use peerchannel::{History, JoinError, Mesh, MeshEvent, SimulatedDisk, StoreOptions};
+use tokio::time::sleep;
+
+use super::{Plant, invitee, items, names, wait, with_standing};
+use crate::common::at;
+use crate::world::{World, within};
+
+fn rights(text: &str) -> Rights {
+    text.parse().unwrap()
+}
+
+/// Returns a mesh without sealed channels, or one that seals all.
+async fn plant(is_sealed: bool) -> Plant {
+    let mut world = World::new();
+    let credential = create_sealed_mesh("m", "owner", is_sealed.then(|| "#".parse().unwrap())).unwrap();
+    let owner = world.join_mesh("m", "").member(credential).await.unwrap();
+    Plant { world, owner }
+}
+
+async fn start_archive(plant: &mut Plant) -> Mesh {
+    let credential = plant.credential("archive", "archive").await;
+    let store = StoreOptions::on_disk(SimulatedDisk::default());
+    let archive = plant.join().member(credential).store_with(store).await.unwrap();
+    wait(2).await;
+    archive
+}
+
+async fn fault_of(mesh: &Mesh, name: &str, text: &str) -> SetRightsFault {
+    match mesh.set_rights(name, &rights(text)).await {
+        Err(SetRightsError::Refused(fault)) => fault,
+        other => panic!("{name}: {other:?}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn publisher_and_reader_get_every_message_through_once_while_their_rights_change() {
+    for is_sealed in [false, true] {
+        let mut plant = plant(is_sealed).await;
+        let sensor = plant.member("sensor", "publish:a").await;
+        let display = plant.member("display", "read:a").await;
+        let mut inbox = display.channel("a").subscribe().lossless();
+        let mut events = plant.owner.events();
+        wait(2).await;
+
+        let publish = async {
+            for number in 0..1000 {
+                sensor.channel("a").publish(number.to_string()).await.unwrap();
+                sleep(Duration::from_millis(7)).await;
+            }
+        };
+        let change = async {
+            for (name, text) in
+                [("sensor", "publish:#"), ("display", "read:#"), ("sensor", "publish:a read:b")]
+            {
+                wait(2).await;
+                assert!(plant.owner.set_rights(name, &rights(text)).await.unwrap());
+            }
+        };
+        tokio::join!(publish, change);
+        wait(20).await;
+        assert_eq!(items(&mut inbox).await, (0..1000).map(|number| number.to_string()).collect::<Vec<_>>());
+        assert_eq!((sensor.rights(), display.rights()), (&rights("publish:a read:b"), &rights("read:#")));
+        assert_eq!(with_standing(&display, Standing::Valid).await, ["display", "owner", "sensor"]);
+        assert_eq!(display.roster().await.len(), 3);
+        assert_eq!(display.stats().await.unwrap().roster.unwrap().rights_changes, 3);
+        assert!(!std::iter::from_fn(|| events.try_next()).any(|it| matches!(it, MeshEvent::Expelled { .. })));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn existing_handles_follow_the_new_rights_and_a_subscription_reports_a_lost_one() {
+    for is_sealed in [false, true] {
+        let mut plant = plant(is_sealed).await;
+        let member = plant.member("member", "publish:old read:in/old").await;
+        let (old, new) = (member.channel("old"), member.channel("new"));
+        let mut all = member.subscribe_matching("in/#").unwrap();
+        let mut lost = member.channel("in/old").subscribe();
+        let mut inbox = plant.owner.channel("new").subscribe();
+
+        plant.owner.set_rights("member", &rights("publish:new read:in/new")).await.unwrap();
+        wait(5).await;
+        assert_eq!(old.publish("x").await.unwrap_err().code(), "forbidden");
+        new.publish("allowed").await.unwrap();
+        for channel in ["in/old", "in/new"] {
+            plant.owner.channel(channel).publish(channel).await.unwrap();
+        }
+        assert_eq!(items(&mut inbox).await, ["allowed"]);
+        assert_eq!(items(&mut all).await, ["in/new"]);
+        let reports = items(&mut lost).await;
+        assert!(reports.len() == 1 && reports[0].contains("read:in/old"), "{reports:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_keeps_the_messages_from_before_and_after_a_change() {
+    for is_sealed in [false, true] {
+        let mut plant = plant(is_sealed).await;
+        let first = start_archive(&mut plant).await;
+        let sensor = plant.member("sensor", "publish:s/old publish:s/kept").await;
+        let store = async |channel: &str, text: &'static str| {
+            sensor.channel(channel).publish_keyed(text, text).await.unwrap().stored(1).await.unwrap();
+            wait(1).await;
+        };
+        store("s/kept", "1").await;
+        store("s/old", "2").await;
+        plant.owner.set_rights("sensor", &rights("publish:s/new publish:s/kept")).await.unwrap();
+        wait(5).await;
+        store("s/new", "3").await;
+        store("s/kept", "4").await;
+
+        // The second archive has only what it has copied.
+        let credential = plant.credential("second", "archive").await;
+        let disk = StoreOptions::on_disk(SimulatedDisk::default());
+        let _second = plant.join().member(credential).store_with(disk).await.unwrap();
+        wait(30).await;
+        first.leave().await;
+        let reader = plant.member("reader", "all").await;
+        for history in [History::Last(10), History::Latest] {
+            let mut read = reader.subscribe_matching("s/#").unwrap().history(history).await.unwrap();
+            let mut texts = items(&mut read).await;
+            texts.sort();
+            assert_eq!(texts, ["1", "2", "3", "4"]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_from_memory_loses_only_the_channel_that_was_taken_away() {
+    let mut plant = Plant::new().await;
+    let sensor = plant.member("sensor", "publish:s/#").await;
+    for channel in ["s/old", "s/kept"] {
+        sensor.channel(channel).publish(channel).await.unwrap().committed().await.unwrap();
+    }
+    plant.owner.set_rights("sensor", &rights("publish:s/kept")).await.unwrap();
+    wait(5).await;
+    let reader = plant.member("reader", "read:#").await;
+    let mut history = reader.subscribe_matching("s/#").unwrap().history(History::Last(10)).await.unwrap();
+    let read = items(&mut history).await;
+    assert!(read.len() == 2 && read.contains(&"s/kept".to_owned()), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_member_gets_its_latest_rights_from_any_member_and_reports_what_it_may_not_send() {
+    let (mut plant, folder) = (Plant::new().await, tempfile::tempdir().unwrap());
+    let path = folder.path().join("sensor.member");
+    let hub = plant.member("hub", "read:#").await;
+    plant.credential("sensor", "publish:old publish:kept").await.save_new(&path).unwrap();
+    for text in ["none", "publish:kept"] {
+        plant.owner.set_rights("sensor", &rights(text)).await.unwrap();
+    }
+    plant.owner.leave().await;
+
+    let mut inbox = hub.subscribe_matching("#").unwrap();
+    let sensor = plant.join().member_file(&path).resolver(at(&hub)).await.unwrap();
+    let mut events = sensor.events();
+    let forbidden = sensor.channel("old").publish("forbidden").await.unwrap();
+    let allowed = sensor.channel("kept").publish("allowed").await.unwrap();
+    within(allowed.committed()).await.unwrap();
+    assert!(within(forbidden.committed()).await.is_err());
+    assert_eq!(items(&mut inbox).await, ["allowed"]);
+    let mut events = std::iter::from_fn(|| events.try_next());
+    assert!(
+        events.any(|it| matches!(it, MeshEvent::Uncommitted { channel, .. } if channel.as_str() == "old"))
+    );
+    sensor.leave().await;
+    assert_eq!(plant.join().member_file(&path).await.unwrap().rights(), &rights("publish:kept"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn outbox_delivers_what_was_signed_with_the_old_certificate() {
+    let (mut plant, disk) = (Plant::new().await, SimulatedDisk::default());
+    let archive = start_archive(&mut plant).await;
+    let credential = plant.credential("sensor", "publish:a").await;
+    let outbox = || StoreOptions::on_disk(disk.clone()).outbox_only();
+    let sensor = plant.join().member(credential.clone()).store_with(outbox()).await.unwrap();
+    sensor.channel("a").publish("stored").await.unwrap().stored(1).await.unwrap();
+    sensor.suspend().await.unwrap();
+    sensor.channel("a").publish("waiting").await.unwrap();
+    wait(2).await;
+    let _ = sensor.leave_within(Duration::ZERO).await;
+
+    plant.owner.set_rights("sensor", &rights("publish:#")).await.unwrap();
+    let sensor = plant.join().member(credential).resolver(at(&archive)).store_with(outbox()).await.unwrap();
+    wait(60).await;
+    assert_eq!(sensor.store_usage().await.unwrap().unwrap().outbox_messages, 0);
+    let mut history = plant.owner.channel("a").subscribe().history(History::Last(10)).await.unwrap();
+    assert_eq!(items(&mut history).await, ["stored", "waiting"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_certificate_is_refused() {
+    let mut plant = Plant::new().await;
+    let rogue = plant.rogue("rogue", "publish:a").await;
+    let mut inbox = plant.owner.channel("a").subscribe();
+    plant.owner.set_rights("rogue", &rights("publish:b")).await.unwrap();
+    wait(5).await;
+    rogue.channel("a").publish("forbidden").await.unwrap();
+    assert!(items(&mut inbox).await.is_empty());
+    assert_eq!(plant.owner.rights_of(rogue.node_id()), Some(rights("publish:b")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn invitees_keep_running_and_are_still_expelled_with_their_inviter() {
+    let mut plant = Plant::new().await;
+    let admin = plant.member("admin", "read:# invite").await;
+    let deputy = plant.enroll_by(&admin, invitee("deputy", "read:a invite")).await;
+    let _sensor = plant.enroll_by(&deputy, invitee("sensor", "read:a")).await;
+    wait(2).await;
+    for text in ["read:b", "read:b invite"] {
+        plant.owner.set_rights("admin", &rights(text)).await.unwrap();
+        wait(70).await;
+        assert_eq!(names(&plant.owner).await, ["admin", "deputy", "owner", "sensor"]);
+    }
+    let _late = plant.enroll_by(&admin, invitee("late", "read:b")).await;
+    wait(2).await;
+    plant.owner.expel("admin").await.unwrap();
+    wait(20).await;
+    assert_eq!(names(&plant.owner).await, ["owner"]);
+    assert_eq!(with_standing(&plant.owner, Standing::InviterExpelled).await, ["deputy", "late", "sensor"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_does_not_undo_an_expulsion_that_it_has_not_heard_of() {
+    let (mut plant, folder) = (Plant::new().await, tempfile::tempdir().unwrap());
+    let path = folder.path().join("thief.member");
+    let hub = plant.member("hub", "none").await;
+    let admin = plant.credential("admin", "all").await;
+    plant.credential("thief", "read:a").await.save_new(&path).unwrap();
+    plant.owner.set_rights("thief", &rights("read:#")).await.unwrap();
+    let admin = plant.world.join_mesh("m", "").member(admin).await.unwrap();
+    admin.expel("thief").await.unwrap();
+    let _bridge = plant.join().member(hub.credential().unwrap()).resolver(at(&admin)).await.unwrap();
+    wait(30).await;
+
+    assert_eq!(with_standing(&plant.owner, Standing::Expelled).await, ["thief"]);
+    let thief = plant.join().member_file(&path).await.unwrap();
+    wait(3).await;
+    assert!(thief.members().await.is_err());
+    assert!(matches!(plant.join().member_file(&path).await, Err(JoinError::Expelled { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_needs_what_an_expulsion_and_an_invitation_need() {
+    let mut plant = Plant::new().await;
+    let alone = plant.owner.set_rights("ann", &Rights::ALL).await;
+    assert!(matches!(alone, Err(SetRightsError::NoNeighbor)), "{alone:?}");
+    let admin = plant.member("admin", "read:a invite expel").await;
+    let deputy = plant.enroll_by(&admin, invitee("deputy", "read:a invite expel")).await;
+    let inviter = plant.member("inviter", "read:# invite").await;
+    plant.enroll_by(&inviter, invitee("wide", "read:#")).await.leave().await;
+    for (name, text) in
+        [("ann", "none"), ("root", "all"), ("twin", "none"), ("twin", "none"), ("gone", "none")]
+    {
+        plant.credential(name, text).await;
+    }
+    plant.owner.expel("gone").await.unwrap();
+    wait(2).await;
+
+    for (mesh, text) in [(&admin, "read:#"), (&inviter, "read:a")] {
+        assert!(matches!(fault_of(mesh, "ann", text).await, SetRightsFault::Issue(IssueError::Forbidden(_))));
+    }
+    assert!(matches!(fault_of(&admin, "inviter", "none").await, SetRightsFault::Invitee { .. }));
+    for (name, fault) in [
+        ("nobody", SetRightsFault::Unknown),
+        ("gone", SetRightsFault::Inactive),
+        ("twin", SetRightsFault::Ambiguous),
+        ("owner", SetRightsFault::Owner),
+        ("root", SetRightsFault::Unrestricted),
+        ("deputy", SetRightsFault::Oneself),
+        ("admin", SetRightsFault::Oneself),
+    ] {
+        assert_eq!(fault_of(&deputy, name, "none").await, fault);
+    }
+    assert!(!admin.set_rights("ann", &rights("none")).await.unwrap());
+    assert_eq!(plant.owner.expelled().await.unwrap().len(), 1);
+    assert!(admin.set_rights("ann", &rights("read:a")).await.unwrap());
+}
