@@ -40,7 +40,10 @@ impl From<Left> for Failure {
 
 impl From<CommitError> for Failure {
     fn from(error: CommitError) -> Self {
-        Self::new("ClosedError", error)
+        match error {
+            CommitError::Forbidden => PublishError::Rejected(PublishRejectReason::Forbidden).into(),
+            _ => Self::new("ClosedError", error),
+        }
     }
 }
 

@@ -179,7 +179,11 @@ impl From<StoredError> for Failure {
 
 impl From<CommitError> for Failure {
     fn from(error: CommitError) -> Self {
-        if is_exiting_elsewhere() { Self::Left } else { Self::new("Closed", error) }
+        match error {
+            CommitError::Forbidden => Self::coded("PublishError", error.code(), error),
+            _ if is_exiting_elsewhere() => Self::Left,
+            _ => Self::new("Closed", error),
+        }
     }
 }
 

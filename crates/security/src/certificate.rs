@@ -53,7 +53,7 @@ pub use inviter::{Invitee, IssueError};
 pub use shared::Certification;
 pub(crate) use shared::DATED_AHEAD_MAX;
 pub use store::{TrustStore, TrustUpdate};
-pub(crate) use terms::Lineage;
+pub(crate) use terms::{Lineage, is_from_expeller};
 pub use terms::{RESTRICTED_USAGE_OID, RIGHTS_OID, rights_extension};
 
 /// Tolerated clock skew between members. A certificate is accepted for this long before and after its

@@ -65,7 +65,7 @@ impl Published {
     /// republishes the new value.
     ///
     /// # Errors
-    /// [`CommitError::Left`] if this node left the mesh first.
+    /// [`CommitError`] if this node left the mesh first, or lost its right to the channel.
     ///
     /// # Examples
     /// ```
@@ -81,7 +81,7 @@ impl Published {
     /// ```
     pub async fn committed(&self) -> Result<(), CommitError> {
         self.write.as_ref().inspect(|write| write.note_awaited());
-        committed(&self.accepted).await.map_err(|Left| CommitError::Left)?;
+        commitment(&self.accepted).await?;
         let Some(write) = &self.write else { return Ok(()) };
         let checked = async { committed(&self.checked(write, 0).await?).await };
         if checked.await.is_ok() || write.unopposed().is_some() { Ok(()) } else { Err(CommitError::Left) }
@@ -210,9 +210,17 @@ impl Published {
 }
 
 async fn committed(accepted: &Accepted) -> Result<(), Left> {
-    let sent = accepted.sent().await?;
+    commitment(accepted).await.map_err(|_| Left)
+}
+
+async fn commitment(accepted: &Accepted) -> Result<(), CommitError> {
+    let sent = accepted.sent().await.map_err(|Left| CommitError::Left)?;
     let Some(mut commitment) = sent.commitment.as_deref().cloned() else { return Ok(()) };
-    commitment.wait_for(|commitment| commitment.through >= sent.position).await.map(drop).map_err(|_| Left)
+    if commitment.wait_for(|commitment| commitment.through >= sent.position).await.is_ok() {
+        return Ok(());
+    }
+    let is_forbidden = commitment.borrow().is_forbidden;
+    Err(if is_forbidden { CommitError::Forbidden } else { CommitError::Left })
 }
 
 impl fmt::Debug for Published {

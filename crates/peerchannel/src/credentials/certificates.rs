@@ -141,6 +141,9 @@ impl Certificates {
             if self.standing.update() {
                 env.core.with(Node::refresh);
             }
+            if env.roster.is_some() {
+                self.expulsions.note_new_certificate();
+            }
         }
         self.queue_all(env);
     }

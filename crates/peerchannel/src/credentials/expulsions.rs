@@ -71,6 +71,11 @@ impl Expulsions {
         }
     }
 
+    /// Searches for repetitions again, because those that this node signed with its former certificate may be refused.
+    pub(crate) const fn note_new_certificate(&mut self) {
+        self.has_new = true;
+    }
+
     pub(crate) fn has_pending(&self) -> bool {
         !self.pending.is_empty() || !self.unvisited.is_empty()
     }

@@ -43,6 +43,7 @@ pub(crate) async fn renew(
     let interval = (lifetime / 20).clamp(RETRY_MIN, RETRY_MAX);
     let mut peers = host.watches().peers();
     let is_due = |credential: &MemberCredential| {
+        let lifetime = credential.lifetime().unwrap_or(lifetime);
         credential.expires().saturating_sub(unix_time()) <= lifetime / 2 || credential.awaits_renewal()
     };
     let mut urgent_within = lifetime / 4;

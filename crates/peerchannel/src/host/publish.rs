@@ -83,4 +83,6 @@ impl Accepted {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Commitment {
     pub(crate) through: Sequence,
+    /// Whether the later messages were dropped, because this node has lost its right to the channel.
+    pub(crate) is_forbidden: bool,
 }

@@ -239,7 +239,7 @@ impl SharedCore {
         drop(state);
         // Notify outside the lock, because a woken task may publish at once.
         if let Some((commitment, through)) = own {
-            commitment.send_replace(Commitment { through });
+            commitment.send_replace(Commitment { through, is_forbidden: false });
         }
     }
 
@@ -375,14 +375,16 @@ impl State {
         if let Some(outbox) = &self.outbox {
             outbox.note_committed(&channel, through);
         }
-        self.channels.insert(channel, OwnChannel::after(through));
+        if let Some(former) = self.channels.insert(channel, OwnChannel::after(through)) {
+            former.commitment.send_modify(|commitment| commitment.is_forbidden = true);
+        }
     }
 }
 
 impl OwnChannel {
     /// Creates a channel whose next message follows the position `through`.
     fn after(through: Sequence) -> Self {
-        let (commitment, receiver) = watch::channel(Commitment { through });
+        let (commitment, receiver) = watch::channel(Commitment { through, is_forbidden: false });
         Self { commitment, receiver: Arc::new(receiver), offset: through.get() }
     }
 

@@ -153,6 +153,7 @@ impl CommitError {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Left => "left",
+            Self::Forbidden => "forbidden",
         }
     }
 }

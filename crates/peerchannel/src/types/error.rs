@@ -267,9 +267,12 @@ pub enum PublishError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CommitError {
-    /// This node left the mesh, or lost its right to the channel, before a custodian acknowledged the message.
+    /// This node left the mesh before a custodian acknowledged the message.
     #[error("left the mesh before a custodian acknowledged the message: it may be lost")]
     Left,
+    /// This member lost its right to the channel before a custodian acknowledged the message.
+    #[error("this member has lost the right to publish in the channel: the message may be lost")]
+    Forbidden,
 }
 
 /// Why a subscription cannot begin with history.

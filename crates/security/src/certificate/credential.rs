@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 use super::facts::sealed_channels;
 use super::inviter::{self, Invitee, Inviter, IssueError, RightsChange};
 use super::subject::{self, Subject};
-use super::terms::{Terms, is_owner};
+use super::terms::{Terms, is_from_expeller, is_owner};
 use super::{Authorities, CertificateError, CertificateHolder, X509File};
 use crate::durable::{self, AtomicFile};
 use crate::{Identity, Text, exposed_mode};
@@ -140,27 +140,31 @@ impl MemberCredential {
         self.with_same_terms(chain, Bytes::new(), now)
     }
 
-    /// Like [`reinstated`](Self::reinstated), for the later certificates that a change of its rights has issued. Any
-    /// inviter can issue such certificates, so the caller must also check that the current ones are expelled by name.
+    /// Like [`reinstated`](Self::reinstated), for the later certificates that a change of its rights has issued. The
+    /// caller must also check that the current ones are expelled by name.
     #[must_use]
     pub fn with_changed_rights(&self, entry: &[u8], now: Duration) -> Option<Self> {
         let KeyEntry::Member(chain) = SignedKeyEntry::decode(entry).ok()?.entry else { return None };
-        self.with_chain(chain, Bytes::new(), now).filter(|other| other.terms.since > self.terms.since)
+        let other = self.with_chain(chain, Bytes::new(), now)?;
+        (other.terms.since > self.terms.since && is_from_expeller(other.chain(), self.rights()))
+            .then_some(other)
     }
 
     fn with_same_terms(&self, chain: Vec<Bytes>, issuer: Bytes, now: Duration) -> Option<Self> {
-        self.with_chain(chain, issuer, now)
-            .filter(|other| other.rights() == self.rights() && other.terms.since == self.terms.since)
+        let other = self.with_chain(chain, issuer, now)?;
+        let is_same = (other.rights(), other.lifetime(), other.terms.since)
+            == (self.rights(), self.lifetime(), self.terms.since);
+        is_same.then_some(other)
     }
 
-    /// Returns this credential with other valid certificates for its key, name and lifetime.
+    /// Returns this credential with other valid certificates for its key and name.
     fn with_chain(&self, chain: Vec<Bytes>, issuer: Bytes, now: Duration) -> Option<Self> {
         self.authorities().ok()?.check_chain(&chain).ok()?;
         let mut file = self.file.clone();
         file.certificates.chain = chain;
         file.certificates.issuer = issuer;
         let other = Self::verified(file, now).ok()?;
-        (other.name() == self.name() && other.lifetime() == self.lifetime()).then_some(other)
+        (other.name() == self.name()).then_some(other)
     }
 
     /// Returns whether this is an inviter with a certificate from the keyring, which cannot invite until it is renewed.

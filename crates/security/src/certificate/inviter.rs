@@ -208,7 +208,7 @@ impl Inviter<'_> {
             since,
             is_owner: false,
         };
-        self.issue(&name.normalized(), public_key, &terms, now)
+        self.issue(&name.normalized(), public_key, &terms, None, now)
     }
 
     /// Issues a successor of a verified certificate. It keeps the start of its validity and its inviters' names, so
@@ -223,6 +223,8 @@ impl Inviter<'_> {
 
     /// Issues the successor of a verified chain after `change`, which is of its holder or of one of its inviters. Like a
     /// renewal, it stays subject to the expulsions of its inviters.
+    ///
+    /// It does not extend the validity, because a holder that is offline still expires with its old certificate.
     pub(super) fn apply_change(
         &self,
         chain: &[Bytes],
@@ -231,11 +233,13 @@ impl Inviter<'_> {
     ) -> Result<IssuedCertificates, IssueError> {
         let (own, issuers) = chain.split_first().ok_or(IssueError::NotRenewable)?;
         let mut terms = inherit(own, issuers, |sponsor| change.update(sponsor))?;
-        if Subject::read(own)?.name.matches(change.name.as_str()) {
+        let name = Subject::read(own)?.name;
+        if name.matches(change.name.as_str()) {
             terms.rights = change.rights.clone();
             terms.since = change.through + 1;
         }
-        self.succeed(own, &terms, now)
+        let key = public_key(own).map_err(|_| IssueError::NotRenewable)?;
+        self.issue(&name, key, &terms, Some(subject::expires(own)?), now)
     }
 
     /// Issues a certificate with the same terms as a verified one, but without its inviters.
@@ -257,7 +261,7 @@ impl Inviter<'_> {
         now: Duration,
     ) -> Result<IssuedCertificates, IssueError> {
         let key = public_key(certificate).map_err(|_| IssueError::NotRenewable)?;
-        self.issue(&Subject::read(certificate)?.name, key, terms, now)
+        self.issue(&Subject::read(certificate)?.name, key, terms, None, now)
     }
 
     fn issue(
@@ -265,6 +269,7 @@ impl Inviter<'_> {
         name: &MemberName,
         public_key: [u8; 32],
         terms: &Terms,
+        expires: Option<Duration>,
         now: Duration,
     ) -> Result<IssuedCertificates, IssueError> {
         self.rights.check(Right::Invite)?;
@@ -279,8 +284,8 @@ impl Inviter<'_> {
         if issuer.is_empty() {
             return Err(IssueError::AwaitsRenewal);
         }
-        let expires = (now + lifetime.ok_or(IssueError::Lifetime)?).min(subject::expires(issuer)?).as_secs();
-
+        let expires = expires.unwrap_or(now + lifetime.ok_or(IssueError::Lifetime)?);
+        let expires = expires.min(subject::expires(issuer)?).as_secs();
         if expires <= now.as_secs() {
             return Err(IssueError::Expired);
         }

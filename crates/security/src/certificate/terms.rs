@@ -3,7 +3,8 @@
 //! A certificate with rights has this project's extended key usage in place of `clientAuth`. Verifiers that do not
 //! enforce rights, such as earlier releases and TLS servers, therefore refuse it.
 
-use peerchannel_wire::{MemberCertificate, RenewalTerms, Rights, Sponsor};
+use bytes::Bytes;
+use peerchannel_wire::{MemberCertificate, RenewalTerms, Right, Rights, Sponsor};
 use webpki::{ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter};
 use x509_parser::asn1_rs::{Any, FromDer as _, Oid, Tag};
 use x509_parser::prelude::X509Certificate;
@@ -133,6 +134,14 @@ impl ExtendedKeyUsageValidator for MemberUsage {
         // This error is reported as a wrong usage.
         if is_accepted == Some(false) { Err(webpki::Error::EndEntityUsedAsCa) } else { Ok(()) }
     }
+}
+
+/// Returns whether the issuer of a verified chain could have expelled a member with `rights`, and so changed them.
+pub(crate) fn is_from_expeller(chain: &[Bytes], rights: &Rights) -> bool {
+    let Some(issuer) = chain.get(1) else { return true };
+    Terms::read(issuer).is_ok_and(|Terms { rights: own, .. }| {
+        own.holds(&Right::Expel) && (rights.is_restricted() || !own.is_restricted())
+    })
 }
 
 /// Returns whether a verified certificate is that of a mesh's owner. Only the root can confer that.

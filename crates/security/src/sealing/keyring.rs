@@ -259,7 +259,7 @@ impl Keyring {
     pub fn reinstatement(&mut self, shown: &MemberCertificate, now: Duration) -> Option<Bytes> {
         let expelled = self.expelled(now);
         let holder = Member::read([0; 16], std::slice::from_ref(shown.own())).ok()?;
-        let member = successor(&self.roster, &holder, &expelled, now)?;
+        let member = successor((&self.roster, &self.entries), &holder, &expelled, now)?;
         self.entries.select([member.entry]).pop()
     }
 

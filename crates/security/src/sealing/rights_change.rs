@@ -10,7 +10,10 @@ use thiserror::Error;
 use super::entries::KeyEntries;
 use super::roster::{Member, Roster};
 use crate::certificate::{Expelled, RightsChange};
-use crate::{IssueError, MemberCredential};
+use crate::{CLOCK_SKEW, IssueError, MemberCredential};
+
+/// Maximum number of interrupted changes of one member that a later change completes.
+const UNFINISHED_MAX: u64 = 10;
 
 /// Why a member's rights cannot be changed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -22,7 +25,7 @@ pub enum SetRightsFault {
     /// No member of that name may connect.
     #[error("that member is expelled or has expired: reinstate it, or invite it again")]
     Inactive,
-    /// Several keys have the name.
+    /// Several keys have the name, or one key was certified under it twice.
     #[error("several members have that name: expel it, and invite each under a name of its own")]
     Ambiguous,
     /// The member created the mesh.
@@ -78,7 +81,9 @@ impl RightsPlan {
         credential.rights().check(Right::Expel).map_err(IssueError::from)?;
         let is_unrestricted = !credential.rights().is_restricted();
         let named = select(roster, expelled, name, now)?;
-        let latest = named.iter().max_by_key(|member| member.since).ok_or(SetRightsFault::Inactive)?;
+        let (Some(first), Some(last)) = (named.first(), named.last()) else {
+            return Err(SetRightsFault::Inactive);
+        };
         if !is_unrestricted && named.iter().any(|member| !member.rights.is_restricted()) {
             return Err(SetRightsFault::Unrestricted);
         }
@@ -86,7 +91,7 @@ impl RightsPlan {
             return Ok(None);
         }
 
-        let through = latest.since;
+        let through = last.since;
         let mut expulsion = Expelled::default();
         expulsion.extend([Exclusion::new(name.clone(), through, is_unrestricted)]);
         let own = Member::read([0; 16], credential.chain()).map_err(IssueError::from)?;
@@ -99,7 +104,7 @@ impl RightsPlan {
             let chain = entries.chain(&member.entry).ok_or(IssueError::NotRenewable)?;
             credential.apply_change(&chain, &change, now)
         };
-        let mut chains = vec![issue(latest)?];
+        let mut chains = vec![issue(first)?];
         for member in roster.values() {
             let is_invitee = member.name != *name && expulsion.applies_to(&member.lineage);
             if is_invitee && member.is_active(expelled, now) {
@@ -111,7 +116,10 @@ impl RightsPlan {
     }
 }
 
-/// Returns the valid entries of a name. One key has several after concurrent or interrupted changes.
+/// Returns the valid entries of a name, the earliest first. One key has several after concurrent or interrupted changes.
+///
+/// Any inviter can add an entry for any name and key. Its start of validity must not date the new certificates beyond
+/// the reach of an expulsion.
 fn select<'a>(
     roster: &'a Roster,
     expelled: &Expelled,
@@ -126,8 +134,13 @@ fn select<'a>(
         return Err(SetRightsFault::Owner);
     }
     named.retain(|member| member.is_active(expelled, now));
-    if named.iter().any(|member| member.holder() != named[0].holder()) {
+    named.sort_by_key(|member| member.since);
+    let is_same = |member: &&Member| {
+        member.holder() == named[0].holder() && member.since <= named[0].since + UNFINISHED_MAX
+    };
+    if !named.iter().all(is_same) {
         return Err(SetRightsFault::Ambiguous);
     }
+    named.retain(|member| member.since <= (now + CLOCK_SKEW).as_secs());
     Ok(named)
 }

@@ -8,7 +8,8 @@ use peerchannel_wire::{KeyId, MemberName, NodeId, Rights};
 use thiserror::Error;
 
 use super::crypto::public_key_of_member;
-use crate::certificate::{Chain, Expelled, Lineage};
+use super::entries::KeyEntries;
+use crate::certificate::{Chain, Expelled, Lineage, is_from_expeller};
 use crate::{CLOCK_SKEW, CertificateFault, Expiry, IssueError};
 
 /// Maximum number of members, which take about 2 KiB each. It is above the size of a complete member table.
@@ -219,9 +220,10 @@ pub(super) fn replaced(roster: &Roster, expelled: &Expelled) -> BTreeSet<KeyId> 
     roster.values().filter(is_replaced).map(|member| member.id).collect()
 }
 
-/// Returns the valid entry for the holder of an expelled certificate: a reinstatement, or else its latest rights.
+/// Returns the valid entry for the holder of an expelled certificate: a reinstatement, or else the earliest change of
+/// its rights by a member that may make one.
 pub(super) fn successor<'a>(
-    roster: &'a Roster,
+    (roster, entries): (&'a Roster, &KeyEntries),
     of: &Member,
     expelled: &Expelled,
     now: Duration,
@@ -230,7 +232,11 @@ pub(super) fn successor<'a>(
         return Some(same);
     }
     let later = roster.values().filter(|member| member.holder() == of.holder() && member.since > of.since);
-    later.filter(|member| member.is_active(expelled, now)).max_by_key(|member| member.since)
+    let is_change = |member: &&Member| {
+        member.is_active(expelled, now)
+            && entries.chain(&member.entry).is_some_and(|chain| is_from_expeller(&chain, &of.rights))
+    };
+    later.filter(is_change).min_by_key(|member| member.since)
 }
 
 /// Returns the one member of a name that only the expulsion of an inviter keeps out.

@@ -11,7 +11,7 @@ use peerchannel_wire::{
 
 use super::entries::BUDGET;
 use super::roster::Member;
-use super::{KeyFolder, Keyring, KeyringFault, MessageKey};
+use super::{KeyFolder, Keyring, KeyringFault, MessageKey, SetRightsFault};
 use crate::{Certification, Identity, Invitee, MemberCredential};
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);
@@ -352,6 +352,67 @@ fn member_regains_its_entry_from_an_expelled_inviter_that_certified_its_key() {
     owner.rotate();
     victim.learn(&owner);
     assert!(victim.opens(&owner.seal("a")));
+}
+
+/// Has an inviter certify another member's name and key, with a start of validity at `since`.
+fn plant(inviter: &Node, of: &Node, since: Duration) -> Bytes {
+    let invitee = Invitee::new(of.credential.name().clone(), "none".parse().unwrap());
+    let key = *of.credential.key().unwrap().node_id().as_bytes();
+    let issued = inviter.credential.enroll(&invitee, key, Some(since.as_secs() - 1), NOW).unwrap();
+    SignedKeyEntry::member(issued.chain).encoded
+}
+
+#[test]
+fn later_certificate_from_an_inviter_cannot_date_a_change_of_rights() {
+    for since in [NOW, NOW + Duration::from_hours(20)] {
+        let mut owner = Node::owner();
+        let inviter = owner.invite("inviter", "invite");
+        let ann = owner.invite("ann", "read:a");
+        owner.keyring.insert(&plant(&inviter, &ann, since), NOW).unwrap();
+        let plan =
+            owner.keyring.plan_rights(&owner.credential, &name("ann"), &"read:b".parse().unwrap(), NOW);
+        assert_eq!(plan.unwrap_err(), SetRightsFault::Ambiguous);
+    }
+}
+
+#[test]
+fn only_a_member_that_could_expel_another_changes_its_rights() {
+    let mut owner = Node::owner();
+    let inviter = owner.invite("inviter", "invite");
+    let admin = owner.invite("admin", "invite expel");
+    let limited = owner.invite("limited", "read:a");
+    let unlimited = owner.invite("unlimited", "all");
+    for (issuer, member, is_adopted) in
+        [(&inviter, &limited, false), (&admin, &limited, true), (&admin, &unlimited, false)]
+    {
+        let entry = plant(issuer, member, NOW);
+        assert_eq!(member.credential.with_changed_rights(&entry, NOW).is_some(), is_adopted);
+    }
+}
+
+#[test]
+fn member_with_new_rights_keeps_its_expiry_and_its_earlier_keys() {
+    let mut owner = Node::owner();
+    let mut ann = owner.invite("ann", "read:a read:b");
+    let earlier = owner.seal("a");
+    let later = NOW + Duration::from_hours(24);
+    let rights = "read:a read:c".parse().unwrap();
+    let plan = owner.keyring.plan_rights(&owner.credential, &name("ann"), &rights, later).unwrap().unwrap();
+    owner.keyring.add_planned(&plan, later);
+    let node = Identity::generate();
+    let signer = (node.node_id(), Arc::new(owner.shown()), later.as_secs());
+    owner
+        .certification
+        .expel(&Expulsion::new(&MESH, (&name("ann"), plan.through()), signer, |it| node.sign(it)));
+    owner.rotate();
+
+    let entry = owner.keyring.reinstatement(&ann.shown(), later).unwrap();
+    let changed = ann.credential.with_changed_rights(&entry, later).unwrap();
+    assert_eq!((changed.rights(), changed.expires()), (&rights, ann.credential.expires()));
+    ann.learn(&owner);
+    ann.keyring.renew(&changed, later);
+    assert!(ann.opens(&earlier) && ann.opens(&owner.seal("c")));
+    assert!(!ann.opens(&owner.seal("b")));
 }
 
 #[test]

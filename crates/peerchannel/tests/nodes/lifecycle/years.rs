@@ -18,7 +18,9 @@ use std::time::SystemTime;
 use chacha20::ChaCha8Rng;
 use mqtt_proto::QoS;
 use peerchannel::error::SetRightsError;
-use peerchannel::security::{CertificateRefusal, MemberRole, Rights, create_mesh, create_sealed_mesh};
+use peerchannel::security::{
+    CertificateRefusal, MemberRole, Rights, Standing, create_mesh, create_sealed_mesh,
+};
 use peerchannel::{Events, Join, Mesh, MeshEvent, SimulatedDisk, StoreOptions};
 use peerchannel_mqtt::{Broker, BrokerOptions};
 use peerchannel_work::{Consumer, ConsumerEvent, Group};
@@ -236,11 +238,16 @@ impl Site {
         }
     }
 
-    /// The owner keeps two of the administrator's invitees.
+    /// The owner keeps the members that the administrator has invited or renewed, except for the guest.
     async fn expel_the_administrator(&mut self) {
         let owner = self.mesh("owner");
         owner.expel("admin").await.unwrap();
-        owner.reinstate(["listener", "worker"]).await.unwrap();
+        let roster = owner.roster().await.into_iter();
+        let out = roster.filter(|entry| entry.standing == Standing::InviterExpelled);
+        owner
+            .reinstate(out.map(|entry| entry.name.to_string()).filter(|name| name != "guest"))
+            .await
+            .unwrap();
     }
 
     async fn run_day(&mut self, expulsion_day: u32) {

@@ -162,7 +162,7 @@ async fn stopped_member_gets_its_latest_rights_from_any_member_and_reports_what_
     let forbidden = sensor.channel("old").publish("forbidden").await.unwrap();
     let allowed = sensor.channel("kept").publish("allowed").await.unwrap();
     within(allowed.committed()).await.unwrap();
-    assert!(within(forbidden.committed()).await.is_err());
+    assert_eq!(within(forbidden.committed()).await.unwrap_err().code(), "forbidden");
     assert_eq!(items(&mut inbox).await, ["allowed"]);
     let mut events = std::iter::from_fn(|| events.try_next());
     assert!(
