@@ -50,6 +50,7 @@ use std::time::Duration;
 use peerchannel::Mesh;
 use peerchannel::channel::ChannelName;
 use peerchannel::error::{NameError, PatternError};
+use peerchannel::security::Rights;
 use thiserror::Error;
 use tokio::time::Instant;
 
@@ -378,12 +379,16 @@ impl Group {
         let dead_letters = ChannelName::new(&dead_letters.unwrap_or_else(|| names.default_dead_letters()))?;
         names.check_feedback(&dead_letters)?;
         names.check_sealing(&mesh, &dead_letters)?;
-        names.check_worker(mesh.rights())?;
-        mesh.rights().check_publish(&dead_letters)?;
-        Ok(Consumer::start(
-            Settings { mesh, names, dead_letters, retry, start, joined: Instant::now() },
-            concurrency,
-            until_caught_up,
-        ))
+        let settings = Settings { mesh, names, dead_letters, retry, start, joined: Instant::now() };
+        settings.check_rights(settings.mesh.rights())?;
+        Ok(Consumer::start(settings, concurrency, until_caught_up))
+    }
+}
+
+impl Settings {
+    /// Checks that a member may be this worker.
+    fn check_rights(&self, rights: &Rights) -> Result<(), GroupError> {
+        self.names.check_worker(rights)?;
+        Ok(rights.check_publish(&self.dead_letters)?)
     }
 }

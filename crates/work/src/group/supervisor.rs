@@ -78,6 +78,8 @@ impl Supervisor {
         async move {
             let outcome = tokio::select! {
                 biased;
+                // Its subscription would skip the jobs that it may not read.
+                error = settings.mesh.lost_right(|rights| settings.check_rights(rights)) => Err(error),
                 () = election.run(absences) => Err(GroupError::Left),
                 outcome = supervisor.run() => outcome,
             };

@@ -25,6 +25,22 @@ impl Mesh {
         self.driver.info().rights()
     }
 
+    /// Waits until a change of this member's rights makes `check` fail, and returns its error. For consumer groups.
+    /// Cancel safe.
+    #[doc(hidden)]
+    pub async fn lost_right<E>(&self, check: impl Fn(&Rights) -> Result<(), E>) -> E {
+        let Some(mut changes) = self.driver.info().member().map(MemberSource::changes) else {
+            return std::future::pending().await;
+        };
+        loop {
+            if let Err(error) = check(self.rights()) {
+                return error;
+            }
+            // This handle keeps the sender alive.
+            let _ = changes.changed().await;
+        }
+    }
+
     /// Returns the rights of a member, or of the publisher of a message that this node has recently received, even if
     /// it has left. A program that acts on behalf of a message's publisher should check them.
     ///
@@ -157,6 +173,7 @@ impl Mesh {
     /// Its certificate is expelled, and a new one for the same key reaches it through any other member. It keeps
     /// running, and so do its invitees. This member must be able to expel it, and to invite it with `rights`.
     ///
+    /// # Cancel safety
     /// If the future is dropped, both certificates may be valid until the call is repeated.
     ///
     /// # Errors

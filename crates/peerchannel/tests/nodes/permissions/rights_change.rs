@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use peerchannel::error::{IssueError, SetRightsError, SetRightsFault};
-use peerchannel::security::{Rights, Standing, create_sealed_mesh};
+use peerchannel::security::{MemberRole, Rights, Standing, create_sealed_mesh};
 use peerchannel::{History, JoinError, Mesh, MeshEvent, SimulatedDisk, StoreOptions};
-use tokio::time::sleep;
+use peerchannel_work::{Consumer, ConsumerEvent, Group};
+use tokio::time::{sleep, timeout};
 
 use super::{Plant, invitee, items, names, wait, with_standing};
 use crate::common::at;
@@ -191,6 +192,40 @@ async fn outbox_delivers_what_was_signed_with_the_old_certificate() {
     assert_eq!(sensor.store_usage().await.unwrap().unwrap().outbox_messages, 0);
     let mut history = plant.owner.channel("a").subscribe().history(History::Last(10)).await.unwrap();
     assert_eq!(items(&mut history).await, ["stored", "waiting"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_that_loses_a_right_stops_and_its_group_skips_no_job() {
+    let mut plant = Plant::new().await;
+    let _archive = start_archive(&mut plant).await;
+    let worker_with = |text| MemberRole::Worker.add_to(&rights(text)).unwrap();
+    let worker = plant.member("worker", &worker_with("read:j/#").to_string()).await;
+    let join = || Group::new(&worker, "g").matching("j/#").join().unwrap();
+    let store =
+        async |text: &'static str| plant.owner.channel("j/a").publish(text).await.unwrap().stored(1).await;
+    let mut run = Vec::new();
+    let mut work = async |consumer: &mut Consumer| {
+        while let Ok(Some(event)) = timeout(Duration::from_secs(20), consumer.next()).await {
+            let ConsumerEvent::Job(job) = event else { continue };
+            run.push(job.text().into_owned());
+            job.ack();
+        }
+    };
+    let mut consumer = join();
+    wait(5).await;
+    store("1").await.unwrap();
+    work(&mut consumer).await;
+
+    plant.owner.set_rights("worker", &worker_with("read:j/b")).await.unwrap();
+    wait(5).await;
+    store("2").await.unwrap();
+    assert!(within(consumer.next()).await.is_none());
+    assert_eq!(consumer.close().await.unwrap_err().code(), "forbidden");
+    plant.owner.set_rights("worker", &worker_with("read:j/#")).await.unwrap();
+    wait(5).await;
+    store("3").await.unwrap();
+    work(&mut join()).await;
+    assert_eq!(run, ["1", "2", "3"]);
 }
 
 #[tokio::test(start_paused = true)]
