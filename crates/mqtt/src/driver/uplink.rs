@@ -182,6 +182,13 @@ impl Uplink for MeshUplink {
             || (filter.starts_with('$') && overlaps(&topic::pattern_of(filter)))
     }
 
+    fn may_read(&self, topic: &str) -> bool {
+        let rights = self.mesh.rights();
+        !rights.is_restricted()
+            || topic.starts_with("$SYS")
+            || ChannelName::new(&topic::channel_of(topic)).map_or(true, |channel| rights.may_read(&channel))
+    }
+
     fn is_alone(&self) -> bool {
         !self.mesh.is_online()
     }

@@ -43,6 +43,11 @@ pub(crate) trait Uplink {
         true
     }
 
+    /// Returns whether the mesh lets this listener read a topic, which it may have stopped doing since it got a message.
+    fn may_read(&self, _topic: &str) -> bool {
+        true
+    }
+
     /// Returns whether the node has no neighbor.
     fn is_alone(&self) -> bool {
         false
@@ -285,6 +290,11 @@ impl<U: Uplink> Publisher<U> {
 
     pub(super) fn may_subscribe(&self, filter: &TopicFilter) -> bool {
         self.uplink.may_subscribe(filter)
+    }
+
+    /// Returns the retained messages that match a filter, and that this listener may still read.
+    pub(super) fn readable_retained<'a>(&'a self, filter: &'a str) -> impl Iterator<Item = &'a Arc<Message>> {
+        self.retained.matching(filter).filter(|message| self.uplink.may_read(&message.topic))
     }
 
     pub(super) fn has_wills(&self) -> bool {

@@ -255,7 +255,7 @@ impl<U: Uplink> Request<'_, U> {
         };
         if wants_retained && !filter.is_shared() {
             self.connection.scanned += self.publisher.retained().candidates(filter).count();
-            for message in self.publisher.retained().matching(filter) {
+            for message in self.publisher.readable_retained(filter) {
                 self.sessions.hub_mut().send_retained(self.cx, self.id, message, options);
             }
         }

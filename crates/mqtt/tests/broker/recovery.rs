@@ -215,6 +215,16 @@ async fn listener_that_may_only_publish_keeps_its_sessions_and_can_be_allowed_to
     let mut client = Client::subscriber(&listener, persistent("reader"), "cmd/b", Level1).await;
     owner.channel("cmd/b").publish("later").await.unwrap();
     assert_eq!(client.rest().await, ["later"]);
+
+    owner.channel("cmd/a").publish_keyed("retained", "secret").await.unwrap();
+    wait(1).await;
+    assert_eq!(Client::subscriber(&listener, clean(""), "cmd/#", Level0).await.rest().await, ["secret"]);
+    owner
+        .set_rights("site", &MemberRole::Mqtt.add_to(&"read:cmd/b".parse().unwrap()).unwrap())
+        .await
+        .unwrap();
+    wait(5).await;
+    assert!(Client::subscriber(&listener, clean(""), "cmd/#", Level0).await.rest().await.is_empty());
     assert_eq!(listener.stats().lost, 0);
 }
 
