@@ -164,7 +164,7 @@ async fn join_with(
     let has_outbox = options.outbox.is_some();
     let listener = std::mem::take(&mut options.listener).build()?.map(serve);
     if role != Role::Transient && options.store.is_some() {
-        await_right_to_archive(mesh, &options, settings, stop).await?;
+        Box::pin(await_right_to_archive(mesh, &options, settings, stop)).await?;
     }
     let join = prepare(mesh, options, settings, stop).await?.role(role);
     let join = listener.into_iter().fold(join, Join::websocket);

@@ -237,7 +237,8 @@ impl fmt::Display for MissingRight {
         let whose = if self.is_remote { "the other" } else { "this" };
         write!(
             f,
-            "{whose} member lacks the right `{}`: it needs an invitation or a certificate with it",
+            "{whose} member lacks the right `{}`: it needs an invitation or a certificate with it, which \
+             `peerchannel set-rights` gives to an enrolled member",
             self.right
         )
     }

@@ -124,6 +124,9 @@ pub(crate) struct SetRightsArgs {
     pub(crate) member: String,
     #[command(flatten)]
     pub(crate) rights: RightsArgs,
+    /// Take all its rights, so that it only forwards messages
+    #[arg(long, conflicts_with = "RightsArgs")]
+    pub(crate) no_rights: bool,
     /// How long to wait for the first neighbor
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,

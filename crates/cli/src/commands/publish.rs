@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use peerchannel::channel::Channels;
 use peerchannel::error::PublishRejectReason;
-use peerchannel::{Channel, Mesh, Priority, PublishError, Published, Reached};
+use peerchannel::{Channel, CommitError, Mesh, Priority, PublishError, Published, Reached};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -379,8 +379,11 @@ impl Ledger {
                 .stored_within(copies, time_limit)
                 .await
                 .map_err(|error| format!("--stored {copies}: {error}")),
-            None if matches!(timeout(time_limit, published.committed()).await, Ok(Ok(()))) => Ok(()),
-            None => Err(unacknowledged(time_limit)),
+            None => match timeout(time_limit, published.committed()).await {
+                Ok(Ok(())) => Ok(()),
+                Ok(Err(error @ CommitError::Forbidden)) => Err(error.to_string()),
+                Ok(Err(_)) | Err(_) => Err(unacknowledged(time_limit)),
+            },
         }
     }
 

@@ -15,9 +15,11 @@ use crate::session::{self, hint};
 use crate::signals::Stop;
 
 pub(super) async fn run(args: SetRightsArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let Some(rights) = args.rights.rights()? else {
+    let given = if args.no_rights { Rights::only([]).ok() } else { args.rights.rights()? };
+    let Some(rights) = given else {
         return Err(Failure::usage(
-            "give all rights that the member is to have, such as --publish PATTERN and --read PATTERN, or a --role",
+            "give all rights that the member is to have, such as --publish PATTERN and --read PATTERN, a --role, \
+             or --no-rights",
         ));
     };
     let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
@@ -56,6 +58,10 @@ async fn set_rights(mesh: &Mesh, name: &str, rights: &Rights, time_limit: Durati
         tell(&format!("{name:?} had: {}", printable(&before.rights.to_string())));
     }
     tell(&format!("{name:?} now has: {}", printable(&rights.to_string())));
+    let is_owner = roster.iter().any(|entry| entry.is_owner && entry.name == *mesh.name());
+    if !is_owner && before.is_some_and(|entry| !entry.inviters.contains(mesh.name())) {
+        tell("note: this member is now one of its inviters, so expelling this one would expel it too");
+    }
     if rights.holds(&Right::Invite) && !before.is_some_and(|entry| entry.is_online) {
         let command = hint::for_others("renew", mesh.mesh_name(), "");
         tell(&format!("note: it can invite after its next renewal; run `{command}` while it is online"));

@@ -23,7 +23,9 @@ pub enum SetRightsFault {
     #[error("the roster has no member of that name")]
     Unknown,
     /// No member of that name may connect.
-    #[error("that member is expelled or has expired: reinstate it, or invite it again")]
+    #[error(
+        "that member is expelled or has expired: invite it again, or reinstate it if only its inviter was expelled"
+    )]
     Inactive,
     /// Several keys have the name, or one key was certified under it twice.
     #[error("several members have that name: expel it, and invite each under a name of its own")]
