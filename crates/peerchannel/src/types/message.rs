@@ -300,7 +300,7 @@ impl fmt::Display for Author<'_> {
 /// Untrusted text, escaped for a terminal. Control characters and bidirectional overrides are shown as
 /// escapes, so that the text cannot move the cursor or impersonate another member.
 ///
-/// [`Message`], [`Incoming`], [`MeshEvent`](crate::MeshEvent) and errors already print this way; use this
+/// [`Message`], [`Incoming`](crate::Incoming), [`MeshEvent`](crate::MeshEvent) and errors already print this way; use this
 /// type for their fields.
 ///
 /// ```
