@@ -15,6 +15,7 @@ export type Command =
   | "status"
   | "stats"
   | "credential"
+  | "rights"
   | "setMetadata"
   | "events"
   | { meshName: string }
