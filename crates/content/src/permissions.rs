@@ -4,7 +4,7 @@
 //! entries travel in the offer and not in the hashed index. A folder therefore has the same hash under every
 //! umask, which lets a receiver recognize its own copy, and resume a download that version 0.2.0 began.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::sync::Arc;
 
 use crate::info::Kind;
@@ -164,7 +164,7 @@ fn set_mode(file: &File, mode: u32) {
     // A folder inherits this bit from the receiver's own shared folder.
     let folder = file.metadata().ok().filter(Metadata::is_dir);
     let inherited = folder.map_or(0, |folder| folder.permissions().mode() & SETGID);
-    let _ = file.set_permissions(fs::Permissions::from_mode(mode | inherited));
+    let _ = file.set_permissions(std::fs::Permissions::from_mode(mode | inherited));
 }
 
 #[cfg(not(unix))]
