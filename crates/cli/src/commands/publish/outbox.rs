@@ -160,7 +160,7 @@ fn check_permitted(events: &[MeshEvent], flag: &str) -> Result<(), Failure> {
     }
     Err(Failure::runtime(format!(
         "this member may not publish some messages of an earlier run: use this {flag} with the member that queued them, \
-         or have its rights restored with `peerchannel set-rights`"
+         or have its rights restored with `peerchannel set-rights MESH NAME`"
     )))
 }
 
