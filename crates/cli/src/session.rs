@@ -178,6 +178,7 @@ async fn join_with(
     let mesh = tokio::select! {
         joined = join.into_future() => joined.map_err(|error| match error {
             JoinError::Store(_) if has_outbox => Failure::runtime(format!("--outbox: {}", with_causes(&error))),
+            JoinError::Forbidden(missing) => Failure::runtime(format!("--store needs `--role archive`: {missing}")),
             JoinError::Start(StartError::WebSocket { ref source, .. }) => {
                 let options = if source.raw_os_error().is_some() { "--ws-listen" } else { "--ws-cert and --ws-key" };
                 Failure::runtime(format!("{}; check {options}", with_causes(&error)))

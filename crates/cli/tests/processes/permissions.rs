@@ -273,6 +273,10 @@ fn running_and_stopped_members_get_new_rights() {
     run("stopped", "publish plant -c c x").expect(0, &[]);
     run("stopped", "publish plant -c old x").expect(1, &["publish:old"]);
     run("owner", "set-rights plant stopped --publish c").expect(0, &["already"]);
+    let archive = "subscribe plant -c quiet --history 1 --until-caught-up --store stopped.store";
+    run("stopped", archive).expect(1, &["--store needs `--role archive`"]);
+    run("owner", "set-rights plant stopped --role archive --read quiet").expect(0, &[]);
+    run("stopped", archive).expect(0, &[]);
     run("owner", "set-rights plant stopped --no-rights").expect(0, &["now has: none"]);
     run("owner", "set-rights plant stopped --no-rights --read c").expect(2, &["--no-rights"]);
 }
