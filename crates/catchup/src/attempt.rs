@@ -64,7 +64,7 @@ impl Attempt {
         let value_sources = value_sources(&survey);
         let mut is_unanswered = cx.planner.misses_archive(&survey) || survey.is_unanswered();
         self.add_arrivals(cx);
-        let draft = cx.planner.draft(&mut survey, &self.cut, &self.arrivals);
+        let draft = cx.draft(&mut survey, &self.cut, &self.arrivals);
         if let Some(delay) = doubts.resolve(cx, &draft) {
             return self.pause(cx, delay);
         }

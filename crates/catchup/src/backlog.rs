@@ -44,7 +44,7 @@ impl Backlog {
 
     /// Reads a listing of this node's own archive that has only one page.
     pub(crate) fn of_one_page(cx: &mut Context<'_>, mut survey: Survey) -> Self {
-        let draft = cx.planner.draft(&mut survey, &Cut::new(), &cx.env.arrivals());
+        let draft = cx.draft(&mut survey, &Cut::new(), &cx.env.arrivals());
         let pass = read(cx, &survey, draft, Missing::Stop);
         Self::in_state(State::Reading { pass: Box::new(pass), has_more: false }, Missing::Stop)
     }
@@ -89,7 +89,7 @@ impl Backlog {
         if self.is_finishing {
             cx.planner.limit_to_unfinished(&mut survey);
         }
-        let mut draft = cx.planner.draft(&mut survey, &Cut::new(), &Cut::new());
+        let mut draft = cx.draft(&mut survey, &Cut::new(), &Cut::new());
         if let Some(delay) = doubts.resolve(cx, &draft) {
             return pause(cx, delay, Recall::Nothing);
         }

@@ -11,6 +11,7 @@ use crate::io::{Item, Options, Output};
 use crate::latest::Latest;
 use crate::outputs::Outputs;
 use crate::plan::Planner;
+use crate::survey::Survey;
 use crate::time::millis;
 
 /// How far the subscription has got.
@@ -47,6 +48,13 @@ pub(crate) struct Context<'a> {
 impl Context<'_> {
     pub(crate) fn wake_in(&mut self, delay: Duration) {
         self.outputs.wake_at(self.now + delay);
+    }
+
+    /// Drafts a plan for the history. See [`Planner::draft`].
+    pub(crate) fn draft(&self, survey: &mut Survey, cut: &Cut, arrivals: &Cut) -> Draft {
+        let mut draft = self.planner.draft(survey, cut, arrivals);
+        draft.skip_unwanted(|channel| self.env.wants_history(channel));
+        draft
     }
 
     /// Sends the stream positions in `additions` to the subscription. The first call sends them as its

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerchannel_mesh::Reader;
-use peerchannel_wire::{NodeId, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, NodeId, Sequence, StreamId};
 
 use crate::checkpoint::Checkpoint;
 use crate::env::{Cut, Standing};
@@ -118,6 +118,18 @@ impl Draft {
 
     pub(crate) fn push(&mut self, part: Part) {
         self.parts.push(part);
+    }
+
+    /// Skips the messages of the channels that `is_wanted` rejects. A message that only a neighbor's listing shows is
+    /// still read, because a false listing must not move the cursor.
+    pub(crate) fn skip_unwanted(&mut self, is_wanted: impl Fn(&ChannelName) -> bool) {
+        for part in &mut self.parts {
+            let through = part.proven.min(part.end);
+            if part.read < through && !is_wanted(&part.stream.channel) {
+                part.read = through;
+                part.is_skipped = true;
+            }
+        }
     }
 
     /// Sorts the streams to read, oldest first, and records that the requested history starts at `since_ms`.

@@ -32,6 +32,12 @@ pub trait Env {
     /// Returns whether this member has the right to read a channel.
     fn may_read(&self, channel: &ChannelName) -> bool;
 
+    /// Returns whether the history should read the messages that a channel has by now. If not, it skips them, and the
+    /// cursor counts them as read. Live delivery is not affected.
+    fn wants_history(&self, _channel: &ChannelName) -> bool {
+        true
+    }
+
     /// Returns whether all of this node's [turns](crate::Wait::Turn) are taken.
     fn others_wait(&self) -> bool;
 

@@ -25,6 +25,8 @@ pub(crate) struct Part {
     /// Whether live delivery has skipped the stream's next unread message. If so, the stream cannot continue
     /// until catch-up fetches that message.
     pub(crate) is_blocked: bool,
+    /// Whether `read` was moved past messages that the subscription does not want.
+    pub(crate) is_skipped: bool,
     pub(crate) damage: Damage,
 }
 
@@ -50,6 +52,7 @@ impl Part {
             floor_ms: None,
             live_after: None,
             is_blocked: false,
+            is_skipped: false,
             damage: Damage::default(),
         }
     }

@@ -367,7 +367,8 @@ impl Planner {
             let is_known = self.position(&part.stream).is_some();
             // If an archive is ahead of the core, live delivery is about to repeat those messages.
             let is_ahead = cut.get(stream).is_some_and(|known| part.read > *known);
-            let is_named = !is_known && (names_all || is_ahead || !self.implies(part, cut));
+            let is_named =
+                part.is_skipped || (!is_known && (names_all || is_ahead || !self.implies(part, cut)));
             if is_named {
                 // Unverified if the core lacks the stream: all of it may be new and about to arrive.
                 additions.streams.push((stream.clone(), part.read, !cut.contains_key(stream)));

@@ -1,9 +1,10 @@
-//! The tasks that rebuild the queues of sessions from the mesh's history.
+//! The tasks that rebuild the queues of sessions from the mesh's history, and search it for repeated messages.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use peerchannel::channel::{ChannelName, IncompleteReason};
 use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -11,19 +12,19 @@ use tokio::time::{Instant, sleep, timeout};
 use super::feed::{self, BATCH_MAX};
 use super::rebase;
 use super::shared::Shared;
-use crate::engine::Replay;
+use crate::engine::{Engine, Replay, SEARCH_TIMEOUT_MS, Search};
 use crate::message::Message;
 use crate::record::CheckpointRecord;
 
-/// Maximum number of concurrent replays. Sessions that wait meanwhile share a later one.
+/// Maximum number of concurrent replays and searches. Sessions that wait meanwhile share a later one.
 const REPLAYS_MAX: usize = 8;
 
 /// Number of messages, and their bytes, within which the order of a listener's publishes is restored.
 const WINDOW_MAX: usize = 4096;
 const WINDOW_BYTES_MAX: usize = 4 << 20;
 
-/// How long messages stay in that window while the history yields nothing. A large message of any channel can take
-/// longer to arrive than a client stays connected.
+/// How long messages stay in that window while the history yields nothing. A large message can take longer to
+/// arrive than a client stays connected.
 const WINDOW_IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// How long a replay waits for clients that read nothing, before it makes room for another.
@@ -44,6 +45,15 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let mut replays = JoinSet::new();
     loop {
         while replays.len() < REPLAYS_MAX
+            && let Some(search) = shared.with(Engine::begin_search)
+        {
+            let shared = shared.clone();
+            replays.spawn(async move {
+                let _ = timeout(Duration::from_millis(SEARCH_TIMEOUT_MS), find_ids(&shared, &search)).await;
+                shared.with(|engine| engine.end_search(search));
+            });
+        }
+        while replays.len() < REPLAYS_MAX
             && let Some(replay) = shared.with(|engine| engine.begin_replay())
         {
             let shared = shared.clone();
@@ -60,11 +70,43 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
+/// Tells the engine the ids of all messages since a checkpoint. While a source is silent, it waits for more.
+async fn find_ids(shared: &Shared, search: &Search) -> Option<()> {
+    let is_hasty = shared.mesh().store_status().is_some();
+    let mut history = open(shared.mesh(), search.from.record(), is_hasty, |_| true).await?;
+    let mut is_unanswered = false;
+    loop {
+        let item = if is_unanswered { history.next().await } else { history.next_in_history().await };
+        match item? {
+            Incoming::Message(message) => note_id(shared, &message),
+            Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryUnanswered => {
+                is_unanswered = true;
+            }
+            _ => {}
+        }
+        tokio::task::coop::consume_budget().await;
+    }
+}
+
+fn note_id(shared: &Shared, message: &peerchannel::Message) {
+    if let Some(id) = message.id() {
+        shared.with(|engine| engine.on_message_id(id));
+    }
+}
+
 /// Returns `None` if the replay is incomplete.
-async fn read(shared: &Shared, replay: &Replay) -> Option<()> {
+async fn read(shared: &Arc<Shared>, replay: &Replay) -> Option<()> {
     let listener_since_ms = shared.start_time.since_ms();
     let is_hasty = replay.is_first && shared.mesh().store_status().is_some();
-    let Some(mut history) = open(shared.mesh(), replay.from.record(), is_hasty).await else {
+    // The engine is asked each time, because a session can subscribe during the replay.
+    let listener = Arc::downgrade(shared);
+    let id = replay.id;
+    let is_wanted = move |channel: &ChannelName| {
+        listener
+            .upgrade()
+            .is_some_and(|shared| shared.with(|engine| engine.replay_wants(id, channel.as_str())))
+    };
+    let Some(mut history) = open(shared.mesh(), replay.from.record(), is_hasty, is_wanted).await else {
         // The node has left the mesh, and the listener is about to stop.
         sleep(STALL_TIMEOUT).await;
         return None;
@@ -125,7 +167,7 @@ async fn pass_on(shared: &Shared, replay: &Replay, mut history: Subscription) ->
 /// Returns the message of an item if a session may need it, and reports a loss unless an archive may yet repair it.
 fn convert(shared: &Shared, replay: &Replay, item: &Incoming, lacks_archive: &mut bool) -> Option<Message> {
     if let Incoming::Message(message) = item {
-        message.id().inspect(|id| shared.with(|engine| engine.on_message_id(id)));
+        note_id(shared, message);
         return Message::from_history(message).filter(|message| message.qos > mqtt_proto::QoS::Level0);
     }
     *lacks_archive |= rebase::lacks_archive(shared.mesh(), item);
@@ -138,21 +180,22 @@ fn convert(shared: &Shared, replay: &Replay, item: &Incoming, lacks_archive: &mu
 fn is_loss(shared: &Shared, replay: &Replay, item: &Incoming) -> bool {
     match item {
         Incoming::Message(_) => false,
-        Incoming::Gap(gap) => shared.with(|engine| engine.replay_wants(replay, gap.channel.as_str())),
+        Incoming::Gap(gap) => shared.with(|engine| engine.replay_wants(replay.id, gap.channel.as_str())),
         report => !rebase::lacks_archive(shared.mesh(), report),
     }
 }
 
-async fn open(mesh: &Mesh, checkpoint: &CheckpointRecord, is_hasty: bool) -> Option<Subscription> {
-    let subscribe = async |history| {
-        if is_hasty {
-            feed::topics(mesh)?.hasty_history(history, HASTY_GRACE).await.ok()
-        } else {
-            feed::subscribe(mesh, history).await.ok()
-        }
+async fn open(
+    mesh: &Mesh,
+    checkpoint: &CheckpointRecord,
+    is_hasty: bool,
+    is_wanted: impl Fn(&ChannelName) -> bool + Clone + Send + Sync + 'static,
+) -> Option<Subscription> {
+    let subscribe = async |history, grace| {
+        feed::topics(mesh)?.selective_history(history, grace, is_wanted.clone()).await.ok()
     };
     if let Ok(cursor) = Cursor::from_bytes(&checkpoint.cursor)
-        && let Some(history) = subscribe(History::From(cursor)).await
+        && let Some(history) = subscribe(History::From(cursor), is_hasty.then_some(HASTY_GRACE)).await
     {
         return Some(history);
     }
@@ -161,7 +204,7 @@ async fn open(mesh: &Mesh, checkpoint: &CheckpointRecord, is_hasty: bool) -> Opt
     );
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(checkpoint.wall_ms));
     let age = time.and_then(|time| mesh.wall_time().duration_since(time).ok()).unwrap_or_default();
-    feed::subscribe(mesh, History::Since(age + TIME_MARGIN)).await.ok()
+    subscribe(History::Since(age + TIME_MARGIN), None).await
 }
 
 async fn deliver(shared: &Shared, replay: &Replay, messages: Vec<Message>) -> Option<()> {

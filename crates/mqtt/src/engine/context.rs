@@ -36,7 +36,7 @@ pub(crate) enum Effect {
     Wake(ConnectionId),
     /// Call `Batches::commit`.
     Commit,
-    /// Call `Engine::begin_replay`.
+    /// Call `Engine::begin_search` and `Engine::begin_replay`.
     Replay,
     /// List the latest values again, because a listener has appeared that may have older ones.
     Relist,

@@ -139,6 +139,16 @@ impl Hub {
         self.shares.review(cx, filter, |member| self.sessions[member].connection().is_some());
     }
 
+    pub(super) fn replay_wants(&mut self, replay: ReplayId, channel: &str) -> bool {
+        if topic::is_reserved(channel) {
+            return true;
+        }
+        self.router.find(channel, &mut self.matches);
+        self.matches.iter().any(|(id, options)| {
+            options.qos > QoS::Level0 && self.sessions[*id].outbound.slot_in(replay).is_some()
+        })
+    }
+
     /// Queues a message for every session that has subscribed to it. Returns one of them if all are connected and
     /// congested, so that the publisher should wait.
     pub(super) fn route(

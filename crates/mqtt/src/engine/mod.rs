@@ -41,6 +41,7 @@ mod checkpoints;
 mod directory;
 mod holds;
 mod late_wills;
+mod retries;
 mod sessions;
 
 use std::sync::Arc;
@@ -62,9 +63,11 @@ pub(crate) use self::holds::{Hold, HoldIndex, Needs};
 use self::hub::Origin;
 pub(crate) use self::hub::SessionId;
 use self::import::Import;
+use self::progress::ReplayId;
 use self::publisher::Publisher;
 pub(crate) use self::publisher::{Accepted, Placement, Rejection, Uplink};
 use self::requests::{Outcome, Request};
+pub(crate) use self::retries::{SEARCH_TIMEOUT_MS, Search};
 pub(crate) use self::sessions::Replay;
 use self::sessions::{Sessions, TAKEN_OVER};
 use self::status::Status;
@@ -465,8 +468,9 @@ impl<U: Uplink> Engine<U> {
         self.sessions.replay_has_room(replay)
     }
 
-    pub(crate) fn replay_wants(&self, replay: &Replay, channel: &str) -> bool {
-        self.sessions.replay_wants(replay, channel)
+    /// Returns whether a session of a replay may want messages of a channel.
+    pub(crate) fn replay_wants(&mut self, replay: ReplayId, channel: &str) -> bool {
+        self.sessions.hub_mut().replay_wants(replay, channel)
     }
 
     pub(crate) fn on_replayed(&mut self, replay: &Replay, message: Message) {
@@ -476,6 +480,14 @@ impl<U: Uplink> Engine<U> {
 
     pub(crate) fn end_replay(&mut self, replay: &Replay, is_complete: bool) {
         self.sessions.end_replay(&mut self.cx, replay, is_complete);
+    }
+
+    pub(crate) fn begin_search(&mut self) -> Option<Search> {
+        Search::begin(self.sessions.hub_mut())
+    }
+
+    pub(crate) fn end_search(&mut self, search: Search) {
+        search.end(self.sessions.hub_mut());
     }
 
     /// Sets whether the mesh is still listing the records that existed at the start.

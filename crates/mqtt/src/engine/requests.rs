@@ -14,15 +14,12 @@ use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
 use super::progress::SessionPosition;
 use super::publisher::{Published, Publisher, Rejection, Sender, Uplink};
+use super::retries::SEARCH_TIMEOUT_MS;
 use super::session::{Options, Session, Start};
 use super::sessions::Sessions;
 use crate::auth::Access;
 use crate::codec::{Fault, Version};
 use crate::topic;
-
-/// How long after its CONNECT a client's repeated QoS 2 message waits for the session's replay, which shows
-/// whether the mesh has the message already.
-const RETRY_WAIT_MS: u64 = 5000;
 
 /// Number of retained messages that a client's filters are compared with before its input pauses, so that others get
 /// the engine's lock.
@@ -96,7 +93,7 @@ impl<U: Uplink> Request<'_, U> {
             return Err(Fault::protocol("a PUBLISH needs a topic, and no subscription identifier"));
         }
         let qos_pid = packet.qos_pid;
-        let session = self.session();
+        let session = &mut self.sessions.hub_mut()[self.id];
         let mut retry = None;
         match qos_pid {
             QosPid::Level0 if packet.dup => {
@@ -109,10 +106,10 @@ impl<U: Uplink> Request<'_, U> {
                 let ticket = self.save_if_persistent().max(self.cx.ticket());
                 return Ok(self.reply(Pubrec::new_success(pid), ticket));
             }
-            QosPid::Level2(pid) if let Some(progress) = session.outbound.progress() => {
+            QosPid::Level2(pid) if session.is_persistent() => {
                 if packet.dup
-                    && !progress.is_live()
-                    && self.cx.now.ms < self.connection.since_ms + RETRY_WAIT_MS
+                    && self.cx.now.ms < self.connection.since_ms + SEARCH_TIMEOUT_MS
+                    && session.retries.request_search(self.cx)
                 {
                     return Ok(Outcome::Deferred);
                 }

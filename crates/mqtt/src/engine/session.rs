@@ -13,6 +13,7 @@ use super::context::Now;
 use super::flights::Flights;
 use super::outbound::Outbound;
 use super::progress::SessionPosition;
+use super::retries::Retries;
 use crate::auth::{Client, Login, PolicyId};
 use crate::message::{Message, Position, Replayed, hash};
 use crate::record::{ClientKey, Key, Owner, SessionRecord, SubscriptionRecord, WillRecord};
@@ -116,6 +117,7 @@ pub(super) struct Session {
     pub(super) subscriptions: Subscriptions,
     pub(super) outbound: Outbound,
     pub(super) inbound: Inbound,
+    pub(super) retries: Retries,
 }
 
 impl Session {
@@ -138,6 +140,7 @@ impl Session {
             subscriptions: Subscriptions::default(),
             outbound,
             inbound: Inbound { pids: BTreeSet::new(), count },
+            retries: Retries::Known,
         }
     }
 

@@ -20,6 +20,7 @@ use super::hub::{Hub, Origin, SessionId};
 use super::late_wills;
 use super::progress::{ReplayId, SessionPosition};
 use super::retained::Retained;
+use super::retries::Retries;
 use super::session::{Options, Session, Will};
 use crate::auth::{Access, Login, PolicyId};
 use crate::codec::Fault;
@@ -149,6 +150,7 @@ impl Sessions {
         }
         let Some(record) = record else { return false };
         let pin = self.checkpoints.adopt(cx, self.directory.checkpoint_of(&record));
+        session.retries = Retries::adopted(pin.clone(), cx.now.ms);
         session.restore(record, pin, cx.now.ms);
         cx.stats.adopted += 1;
         true
@@ -461,6 +463,7 @@ impl Sessions {
             }
         }
         for id in self.hub.select(Session::is_persistent) {
+            self.hub[id].retries.expire(cx.now.ms);
             if self.hub[id].outbound.advance(cx, &mut self.checkpoints) {
                 self.save(cx, id);
             }
@@ -483,14 +486,6 @@ impl Sessions {
         }
         self.directory.add_needs(&mut needs, cx.now)?;
         Some(needs)
-    }
-
-    /// Returns whether a session of a replay may want messages of a channel.
-    pub(super) fn replay_wants(&self, replay: &Replay, channel: &str) -> bool {
-        let mut subscriptions = self.members_of(replay).flat_map(|id| self.hub[id].subscriptions.iter());
-        topic::is_reserved(channel)
-            || subscriptions
-                .any(|(filter, options)| options.qos > QoS::Level0 && topic::covers(filter, channel))
     }
 
     /// Starts one replay for all connected sessions that are behind the same checkpoint.

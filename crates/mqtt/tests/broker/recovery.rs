@@ -94,6 +94,33 @@ async fn qos_2_is_exactly_once_whenever_the_listener_crashes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn repeated_qos_2_message_is_found_on_a_topic_that_its_session_does_not_read() {
+    for crash_ms in [0, 1, 3, 6, 12, 25, 50] {
+        let mut site = Site::new();
+        let archive = site.join_with(Some(SimulatedDisk::default())).await;
+        let first = site.listener(None).await;
+        let mut publisher = Client::subscriber(&first, persistent("publisher"), "unused", Level1).await;
+        let mut native = archive.channel("a").subscribe();
+        wait(5).await;
+        let publish = publisher.message("a", "once", Level2);
+        publisher.send(publish.clone()).await;
+        tokio::time::sleep(std::time::Duration::from_millis(crash_ms)).await;
+        site.kill(first);
+        // A listener that starts now reads the history only from a later checkpoint.
+        let other = site.listener(None).await;
+        Client::subscriber(&other, persistent("other"), "unused", Level1).await.disconnect().await;
+        wait(300).await;
+
+        let second = site.listener(None).await;
+        let was_published = native.try_next().is_some();
+        let mut watcher = Client::subscriber(&second, clean("watcher"), "a", Level2).await;
+        let mut publisher = Client::resume(&second, "publisher").await;
+        assert_eq!(publisher.try_publish(Publish { dup: true, ..publish }).await, Some(0));
+        assert_eq!(watcher.rest().await.len(), usize::from(!was_published), "crash after {crash_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn messages_acknowledged_in_a_partition_arrive_even_if_everything_restarts_first() {
     let mut site = Site::new();
     let (remote, home) = (site.stored().await, site.stored().await);
@@ -228,25 +255,55 @@ async fn listener_that_may_only_publish_keeps_its_sessions_and_can_be_allowed_to
     assert_eq!(listener.stats().lost, 0);
 }
 
-#[tokio::test(start_paused = true)]
-async fn queued_messages_do_not_wait_for_a_large_message_of_another_channel() {
-    let mut site = Site::with_conditions(Conditions { uplink: Some(400_000), ..Conditions::default() });
+/// Returns a listener that must download the queue of the session `away`, which has subscribed to `t/#`. The queue has
+/// three messages, and `large_after` of them precede one on `channel` that takes 20 s to download.
+async fn behind_a_slow_link(site: &mut Site, channel: &str, large_after: usize) -> [Listener; 2] {
     let first = site.stored().await;
     Client::subscriber(&first, persistent("away"), "t/#", Level1).await.disconnect().await;
     let mut publisher = Client::connect(&first, clean("publisher")).await;
-    for number in 0..3 {
-        publisher.publish(&format!("t/{number}"), number.to_string(), Level1).await;
+    for number in 0..=3 {
+        if number == large_after {
+            wait(1).await;
+            publisher.publish(channel, "x".repeat(1_000_000), Level1).await;
+            wait(1).await;
+        }
+        if number < 3 {
+            publisher.publish(&format!("t/{number}"), number.to_string(), Level1).await;
+        }
     }
-    wait(1).await;
-    // It takes the uplink 20 s.
-    first.mesh.channel("other").publish(vec![0; 1_000_000]).await.unwrap();
     wait(300).await;
-
     let second = site.listener(None).await;
     wait(60).await;
-    let began = tokio::time::Instant::now();
-    assert_eq!(Client::resume(&second, "away").await.texts(3).await, numbers(0..3));
-    assert!(began.elapsed().as_secs() < 4, "{:?}", began.elapsed());
+    [first, second]
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_messages_wait_neither_for_other_topics_nor_for_later_messages() {
+    for (channel, large_after) in [("other", 0), ("other", 1), ("other", 3), ("t/large", 3)] {
+        let mut site = Site::with_conditions(Conditions { uplink: Some(400_000), ..Conditions::default() });
+        let [_first, second] = behind_a_slow_link(&mut site, channel, large_after).await;
+        let began = tokio::time::Instant::now();
+        assert_eq!(Client::resume(&second, "away").await.texts(3).await, numbers(0..3));
+        assert!(began.elapsed().as_secs() < 4, "{channel} after {large_after}: {:?}", began.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscription_made_during_a_replay_gets_its_messages() {
+    let mut site = Site::with_conditions(Conditions { uplink: Some(400_000), ..Conditions::default() });
+    let [first, second] = behind_a_slow_link(&mut site, "t/large", 3).await;
+    let mut client = Client::resume(&second, "away").await;
+    assert_eq!(client.texts(3).await, numbers(0..3));
+    client.subscribe("new", v5::SubscriptionOptions::new(Level1)).await;
+    Client::connect(&first, clean("publisher")).await.publish("new", "3", Level1).await;
+    client.disconnect().await;
+
+    wait(60).await;
+    let mut client = Client::resume(&second, "away").await;
+    wait(60).await;
+    let mut lengths: Vec<_> = client.rest().await.iter().map(String::len).collect();
+    lengths.sort_unstable();
+    assert_eq!(lengths, [1, 1_000_000]);
 }
 
 #[tokio::test(start_paused = true)]

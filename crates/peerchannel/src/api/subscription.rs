@@ -9,11 +9,12 @@ use std::time::{Duration, SystemTime};
 
 use futures_core::Stream;
 use peerchannel_mesh::History;
-use peerchannel_wire::{Channels, Cursor, NameError};
+use peerchannel_wire::{ChannelName, Channels, Cursor, NameError};
 
 use super::read_state::{Mode, ReadState};
 use crate::dispatch::{QueueReceiver, Queued, RecentIds, Screening};
-use crate::driver::{Command, DriverHandle, Started};
+use crate::driver::{Command, DriverHandle, HistoryRequest, Started};
+use crate::replay::HistoryFilter;
 use crate::sealing::Unsealer;
 use crate::types::{HistoryError, Incoming, IncomingDirect, Incomplete, MeshEvent, Message};
 
@@ -367,11 +368,19 @@ impl Subscribed<Incoming> {
         self.begin(history, Mode::Echo).await
     }
 
-    /// Like [`history_with_echo`](Self::history_with_echo), but once an archive has answered, the other sources get
-    /// only `grace`, and none is asked twice. A silent one is reported as `HistoryUnanswered`. For the MQTT listener.
+    /// Like [`history_with_echo`](Self::history_with_echo), for the MQTT listener.
+    ///
+    /// Whenever `is_wanted` rejects a channel, the history may skip the messages that it has by then. With `grace`,
+    /// the other sources get only that long once an archive has answered, and none is asked twice. A silent one is
+    /// reported as `HistoryUnanswered`.
     #[doc(hidden)]
-    pub async fn hasty_history(self, history: History, grace: Duration) -> Result<Self, HistoryError> {
-        self.begin_with(history, Mode::Echo, Some(grace)).await
+    pub async fn selective_history(
+        self,
+        history: History,
+        grace: Option<Duration>,
+        is_wanted: impl Fn(&ChannelName) -> bool + Send + Sync + 'static,
+    ) -> Result<Self, HistoryError> {
+        self.begin_with(history, Mode::Echo, grace, HistoryFilter::new(is_wanted)).await
     }
 
     /// Resumes a subscription that began with [`History::Latest`]. Like [`History::From`], but it leaves out
@@ -403,7 +412,7 @@ impl Subscribed<Incoming> {
     }
 
     async fn begin(self, history: History, mode: Mode) -> Result<Self, HistoryError> {
-        self.begin_with(history, mode, None).await
+        self.begin_with(history, mode, None, HistoryFilter::default()).await
     }
 
     async fn begin_with(
@@ -411,6 +420,7 @@ impl Subscribed<Incoming> {
         mut history: History,
         mode: Mode,
         grace: Option<Duration>,
+        filter: HistoryFilter,
     ) -> Result<Self, HistoryError> {
         let Self { receiver: before, driver, channels, as_message, mut unsealer, .. } = self;
         if let Some((unsealer, _)) = &mut unsealer {
@@ -436,7 +446,7 @@ impl Subscribed<Incoming> {
             _ => RecentIds::default(),
         };
         let progress = ReadState::new(&channels, &history, mode, driver.registry().clock().now_ms());
-        let begin = |reply| Command::History {
+        let request = HistoryRequest {
             channels: channels.clone(),
             largest,
             lossless,
@@ -444,8 +454,9 @@ impl Subscribed<Incoming> {
             resumes_latest,
             echo: mode == Mode::Echo,
             grace,
-            reply,
+            filter,
         };
+        let begin = |reply| Command::History(Box::new(request), reply);
         let Started { prelude, receiver, start } = driver.ask(begin).await?;
         Ok(Self {
             receiver,

@@ -14,6 +14,7 @@ use crate::credentials::{ExpulsionStore, Invitation, Reloader};
 use crate::dispatch::{Prelude, QueueReceiver};
 use crate::host::Request;
 use crate::net::LocalNode;
+use crate::replay::HistoryFilter;
 use crate::types::{
     Ban, DeliveryError, DirectError, ExpelError, Incoming, InviteError, Left, MeshSize, MeshStats, Reached,
     Status,
@@ -22,24 +23,28 @@ use crate::types::{
 /// The nodes of an expelled name, and the store that has yet to write the expulsion.
 type Expelled = Result<(Vec<NodeId>, Arc<ExpulsionStore>), ExpelError>;
 
+/// The parameters of a subscription with history.
+pub(crate) struct HistoryRequest {
+    pub(crate) channels: Channels,
+    /// Size of the largest message that the subscription accepts, in bytes.
+    pub(crate) largest: usize,
+    pub(crate) lossless: bool,
+    pub(crate) history: History,
+    /// Whether the cursor to resume from belongs to a subscription to latest values.
+    pub(crate) resumes_latest: bool,
+    /// Whether the subscription yields this node's own messages even if the node's echo is off.
+    pub(crate) echo: bool,
+    /// See [`Options::grace`](peerchannel_catchup::Options::grace).
+    pub(crate) grace: Option<Duration>,
+    pub(crate) filter: HistoryFilter,
+}
+
 /// A request from a handle to the driver.
 pub(crate) enum Command {
     /// Executes a request of a lower layer.
     Host(Request),
     /// Starts a subscription with history.
-    History {
-        channels: Channels,
-        /// Size of the largest message that the subscription accepts, in bytes.
-        largest: usize,
-        lossless: bool,
-        history: History,
-        /// Whether the cursor to resume from belongs to a subscription to latest values.
-        resumes_latest: bool,
-        grace: Option<Duration>,
-        /// Whether the subscription yields this node's own messages even if the node's echo is off.
-        echo: bool,
-        reply: oneshot::Sender<Started>,
-    },
+    History(Box<HistoryRequest>, oneshot::Sender<Started>),
     /// Counts the members that have a message published by this node.
     CountMembersWith {
         channel: ChannelName,

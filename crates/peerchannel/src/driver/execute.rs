@@ -6,7 +6,6 @@ use peerchannel_mesh::Node;
 use peerchannel_wire::Rights;
 
 use super::command::Command;
-use super::history::HistoryRequest;
 use super::{Driver, access};
 use crate::credentials::Certificates;
 use crate::host::Request;
@@ -18,10 +17,8 @@ impl Driver {
         let cx = &self.cx;
         match command {
             Command::Host(request) => self.handle_request(request),
-            Command::History { channels, largest, lossless, history, resumes_latest, echo, grace, reply } => {
-                let request =
-                    HistoryRequest { channels, largest, lossless, history, resumes_latest, echo, grace };
-                if let Some(begun) = self.subscriptions.histories().subscribe(cx, &mut self.tasks, request) {
+            Command::History(request, reply) => {
+                if let Some(begun) = self.subscriptions.histories().subscribe(cx, &mut self.tasks, *request) {
                     let _ = reply.send(begun);
                 }
             }

@@ -11,27 +11,12 @@ use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
 use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
 use peerchannel_wire::{Attributes, ChannelName, Channels};
 
-use super::command::Started;
+use super::command::{HistoryRequest, Started};
 use super::context::Context;
 use super::tasks::Tasks;
 use crate::dispatch::{Arrivals, Beginning, Inlet, PreludeSender, Queued as _, prelude};
-use crate::replay::{HistorySink, report};
+use crate::replay::{HistoryFilter, HistorySink, report};
 use crate::types::{Gap, Incoming, Message};
-
-/// The parameters of a subscription with history.
-pub(super) struct HistoryRequest {
-    pub(super) channels: Channels,
-    /// Size of the largest message that the subscription accepts, in bytes.
-    pub(super) largest: usize,
-    pub(super) lossless: bool,
-    pub(super) history: History,
-    /// Whether the cursor to resume from belongs to a subscription to latest values.
-    pub(super) resumes_latest: bool,
-    /// Whether the subscription yields this node's own messages even if the node's echo is off.
-    pub(super) echo: bool,
-    /// See [`Options::grace`].
-    pub(super) grace: Option<std::time::Duration>,
-}
 
 /// The subscriptions whose history the core is gathering, keyed by the token that the core assigned to each
 /// request. Only the local application can add entries, so peers cannot grow the map.
@@ -44,6 +29,7 @@ struct Pending {
     /// The subscribed channel name or pattern, in the form in which a cursor stores it.
     name: ChannelName,
     history: History,
+    filter: HistoryFilter,
     arrivals: Arc<Arrivals>,
     /// The sender for replayed history items. Unused if the core gathers the history.
     output: PreludeSender<Incoming>,
@@ -73,7 +59,8 @@ impl Histories {
         tasks: &mut Tasks,
         request: HistoryRequest,
     ) -> Option<Started> {
-        let HistoryRequest { channels, largest, lossless, history, resumes_latest, echo, grace } = request;
+        let HistoryRequest { channels, largest, lossless, history, resumes_latest, echo, grace, filter } =
+            request;
         let name = match &channels {
             Channels::One(name) => name.clone(),
             Channels::Matching(pattern) => pattern.as_name().clone(),
@@ -103,6 +90,7 @@ impl Histories {
             options,
             name,
             history,
+            filter,
             arrivals,
             output,
             beginning,
@@ -191,7 +179,7 @@ impl Histories {
 
 impl Pending {
     fn replay(self, cx: &Context, tasks: &mut Tasks) {
-        let sink = HistorySink::new(self.output, self.beginning, self.arrivals);
+        let sink = HistorySink::new(self.output, self.beginning, self.arrivals, self.filter);
         tasks.spawn_background(cx.replays.with_history(self.options, self.history, sink));
     }
 
@@ -289,6 +277,7 @@ mod tests {
             options,
             name: channel(name),
             history: History::Last(1),
+            filter: HistoryFilter::default(),
             arrivals,
             output,
             beginning,

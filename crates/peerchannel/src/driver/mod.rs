@@ -92,7 +92,7 @@ use crate::net::{Arrival, LinkEvent, Opened};
 use crate::platform::{Alarm, PauseWatch, SleepClock};
 use crate::types::MeshEvent;
 
-pub(crate) use self::command::{Command, Started, ask};
+pub(crate) use self::command::{Command, HistoryRequest, Started, ask};
 pub(crate) use self::discovery::{CheckedChoice, ResolverChoice};
 pub(crate) use self::handle::DriverHandle;
 pub(crate) use self::parts::Parts;

@@ -30,7 +30,7 @@ pub(crate) use self::purges::purged;
 pub(crate) use self::session::{FrameReader, SessionError, connect, write_frames};
 pub(crate) use self::sessions::survey;
 pub(crate) use self::source::{LocalAnswer, Reading, SESSION_TIMEOUT};
-pub(crate) use self::subscriber::HistorySink;
+pub(crate) use self::subscriber::{HistoryFilter, HistorySink};
 pub(crate) use self::task::Replays;
 pub(crate) use self::value_sources::{ANSWER_WAIT, ask_all, fetch_values, learn_own_values, value_sources};
 pub(crate) use self::values::{Value, learn};

@@ -1,6 +1,7 @@
 //! One subscription and its mesh, as catch-up sees them.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,28 @@ use crate::dispatch::{Arrivals, Beginning, Inlet, PreludeSender, QueueReceiver, 
 use crate::host::Host;
 use crate::types::Incoming;
 
+/// Selects the channels whose history a subscription reads. The default selects all.
+#[derive(Default)]
+pub(crate) struct HistoryFilter(Option<Box<ChannelPredicate>>);
+
+type ChannelPredicate = dyn Fn(&ChannelName) -> bool + Send + Sync;
+
+impl HistoryFilter {
+    pub(crate) fn new(is_wanted: impl Fn(&ChannelName) -> bool + Send + Sync + 'static) -> Self {
+        Self(Some(Box::new(is_wanted)))
+    }
+
+    fn selects(&self, channel: &ChannelName) -> bool {
+        self.0.as_ref().is_none_or(|is_wanted| is_wanted(channel))
+    }
+}
+
+impl fmt::Debug for HistoryFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HistoryFilter").finish_non_exhaustive()
+    }
+}
+
 /// Where the history of a subscription goes, until the application reads the live queue.
 pub(crate) struct HistorySink {
     sender: Arc<PreludeSender<Incoming>>,
@@ -26,6 +49,7 @@ pub(crate) struct HistorySink {
     /// subscription reads the reason from this queue.
     former: Beginning<Incoming>,
     arrivals: Arc<Arrivals>,
+    filter: HistoryFilter,
     /// The reading end of the current live queue.
     receiver: Option<QueueReceiver<Incoming>>,
     /// The loss reports that dropped live queues held. They follow the subscription's first cursor.
@@ -38,11 +62,13 @@ impl HistorySink {
         sender: PreludeSender<Incoming>,
         former: Beginning<Incoming>,
         arrivals: Arc<Arrivals>,
+        filter: HistoryFilter,
     ) -> Self {
         Self {
             sender: Arc::new(sender),
             former,
             arrivals,
+            filter,
             receiver: None,
             reports: Vec::new(),
             has_started: false,
@@ -223,6 +249,10 @@ impl Env for Subscriber {
 
     fn may_read(&self, channel: &ChannelName) -> bool {
         self.host.info().rights().may_read(channel)
+    }
+
+    fn wants_history(&self, channel: &ChannelName) -> bool {
+        self.history.as_ref().is_none_or(|history| history.filter.selects(channel))
     }
 
     fn others_wait(&self) -> bool {

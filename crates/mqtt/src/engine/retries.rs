@@ -1,0 +1,86 @@
+//! The search for the QoS 2 messages that an earlier owner of a session has published, but not recorded.
+//!
+//! If a listener fails in between, the client sends such a message again. The new owner finds its id in the mesh's
+//! history, and does not publish it a second time. That history can have any topic, so it is read only when a client
+//! repeats a message.
+
+use std::sync::Arc;
+
+use super::checkpoints::Checkpoint;
+use super::context::{Context, Effect};
+use super::hub::{Hub, SessionId};
+
+/// How long after its CONNECT a client's repeated QoS 2 message waits for the search.
+pub(crate) const SEARCH_TIMEOUT_MS: u64 = 5000;
+
+/// How long after its adoption a session keeps the checkpoint for a search. A client repeats its messages as soon as
+/// it is connected, and this allows for connections that break before that.
+const SEARCHABLE_MS: u64 = 600_000;
+
+/// What this listener knows of the messages that a session's client may repeat.
+///
+/// ```text
+///  adopted ─► Unknown ─ a repeated message ─► Wanted ─► Searching ─► Known
+///                └──────────────────── time passes ────────────────────┘
+/// ```
+#[derive(Debug)]
+pub(super) enum Retries {
+    Unknown { from: Arc<Checkpoint>, until_ms: u64 },
+    Wanted(Arc<Checkpoint>),
+    Searching,
+    Known,
+}
+
+impl Retries {
+    pub(super) const fn adopted(from: Arc<Checkpoint>, now_ms: u64) -> Self {
+        Self::Unknown { from, until_ms: now_ms + SEARCHABLE_MS }
+    }
+
+    /// Asks for a search if one is needed. Returns whether its result is still missing.
+    pub(super) fn request_search(&mut self, cx: &mut Context) -> bool {
+        if let Self::Unknown { from, .. } = self {
+            *self = Self::Wanted(from.clone());
+            cx.emit(Effect::Replay);
+        }
+        !matches!(self, Self::Known)
+    }
+
+    /// Releases a checkpoint that no search has needed.
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        if matches!(self, Self::Unknown { until_ms, .. } if *until_ms <= now_ms) {
+            *self = Self::Known;
+        }
+    }
+
+    const fn wanted(&self) -> Option<&Arc<Checkpoint>> {
+        if let Self::Wanted(from) = self { Some(from) } else { None }
+    }
+}
+
+/// A search that the driver should run.
+#[derive(Debug)]
+pub(crate) struct Search {
+    pub(crate) from: Arc<Checkpoint>,
+    sessions: Vec<SessionId>,
+}
+
+impl Search {
+    /// Starts one search for all sessions that want one from the same checkpoint.
+    pub(super) fn begin(hub: &mut Hub) -> Option<Self> {
+        let from = hub.sessions().find_map(|(_, session)| session.retries.wanted())?.clone();
+        let sessions =
+            hub.select(|session| session.retries.wanted().is_some_and(|other| Arc::ptr_eq(other, &from)));
+        for id in &sessions {
+            hub[*id].retries = Retries::Searching;
+        }
+        Some(Self { from, sessions })
+    }
+
+    pub(super) fn end(self, hub: &mut Hub) {
+        for id in self.sessions {
+            if hub.get(id).is_some_and(|session| matches!(session.retries, Retries::Searching)) {
+                hub[id].retries = Retries::Known;
+            }
+        }
+    }
+}
