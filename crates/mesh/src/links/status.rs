@@ -26,21 +26,33 @@ pub(crate) enum Arrival {
     Connected,
 }
 
+/// A period in which this node may have been partitioned from a neighbor.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Separation {
+    pub(crate) since: Moment,
+    pub(crate) until: Option<Moment>,
+}
+
+impl Separation {
+    fn contains(self, moment: Moment) -> bool {
+        self.since <= moment && self.until.is_none_or(|until| moment <= until)
+    }
+}
+
 /// The role and uptime that a neighbor has reported in its status frames. A neighbor that lacks the custody
 /// feature sends no such frames, and is treated as a custodian.
 #[derive(Debug, Default)]
 pub(crate) struct NeighborStatus {
     arrival: Arrival,
-    /// The time since which this node may have been partitioned from the neighbor.
-    partitioned_since: Option<Moment>,
+    separation: Option<Separation>,
     joined: Option<Moment>,
     transient: bool,
     leaving: bool,
 }
 
 impl NeighborStatus {
-    pub(crate) fn new(arrival: Arrival, partitioned_since: Option<Moment>) -> Self {
-        Self { arrival, partitioned_since, ..Self::default() }
+    pub(crate) fn new(arrival: Arrival, separation: Option<Separation>) -> Self {
+        Self { arrival, separation, ..Self::default() }
     }
 
     /// Applies a status frame. Returns whether the neighbor may have missed messages. If so, this node must
@@ -55,8 +67,8 @@ impl NeighborStatus {
     /// Returns whether the neighbor's `status` shows that it has discarded messages from a period in which it
     /// was partitioned from this node. This node may have missed those messages. Returns `true` at most once.
     pub(super) fn expired_while_partitioned(&mut self, now: Time, status: PeerStatus) -> bool {
-        let forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
-        self.partitioned_since.take().is_some_and(|since| forgotten >= Some(since))
+        let Some(separation) = self.separation.take() else { return false };
+        status.forgotten_age.is_some_and(|age| separation.contains(Moment::at(now).minus(age)))
     }
 
     /// Returns the earliest time at which the neighbor may have joined.

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use peerchannel_wire::{NodeId, PeerStatus};
 
+use crate::broadcast::stream::ENDED_STREAM_LIFETIME_CROWDED;
 use crate::context::{Moment, TokenBucket};
+use crate::links::Separation;
 use crate::time::Time;
 
 /// Maximum time from a link's last frame until it is detected as dead (the idle timeout, rounded up).
@@ -25,6 +27,9 @@ const FAILURES_MAX: usize = 256;
 /// Assumed maximum time that a node needs to find neighbors again after it was offline, or that a partition
 /// needs to heal.
 const HEALING_TIME: Duration = Duration::from_secs(60);
+
+/// An absence that is too short for any message to expire. Only an expulsion makes a node forget messages sooner.
+const SHORT_ABSENCE: Duration = ENDED_STREAM_LIFETIME_CROWDED;
 
 #[derive(Debug)]
 pub(crate) struct Absence {
@@ -135,6 +140,18 @@ impl Absence {
         self.absence_within(now, HEALING_TIME)
     }
 
+    /// Returns the period of this node's current or recent absence, in which a new neighbor may have received
+    /// messages that this node lacks.
+    ///
+    /// A neighbor reports only its newest forgotten message, which can hide an older one. The period therefore has no
+    /// end if it was long enough for messages to expire.
+    pub(crate) fn separation(&self, now: Time) -> Option<Separation> {
+        let since = self.absent_since(now)?;
+        let back = self.back.map(Moment::at).max(self.pause.map(|(_, ended)| Moment::at(ended)));
+        let is_short = self.back.is_some() && back.is_some_and(|back| back.since(since) < SHORT_ABSENCE);
+        Some(Separation { since, until: if is_short { back } else { None } })
+    }
+
     fn absence_within(&self, now: Time, window: Duration) -> Option<Moment> {
         let pause = self.pause.filter(|(_, ended)| now.since(*ended) < LINK_TIMEOUT);
         let recent = self.back.is_none_or(|back| now.since(back) < window);
@@ -142,12 +159,13 @@ impl Absence {
     }
 
     /// Returns the status that this node reports to its neighbors: its uptime, whether it was offline
-    /// recently, and the age of its newest expired message. The status's role field is left at its default.
-    pub(crate) fn status(&self, now: Time) -> PeerStatus {
+    /// recently, and the age of its newest expired or `unverifiable` message. The status's role field is left at
+    /// its default.
+    pub(crate) fn status(&self, now: Time, unverifiable: Option<Moment>) -> PeerStatus {
         let mut status = PeerStatus::default();
         status.was_offline = self.absent_since(now).is_some();
         status.uptime = Moment::at(now).since(self.joined);
-        status.forgotten_age = self.forgotten.map(|at| Moment::at(now).since(at));
+        status.forgotten_age = self.forgotten.max(unverifiable).map(|at| Moment::at(now).since(at));
         status
     }
 }

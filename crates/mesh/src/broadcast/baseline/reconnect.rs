@@ -12,7 +12,7 @@ use crate::broadcast::stream::StreamTable;
 use crate::context::Moment;
 use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
-use crate::links::{Arrival, NeighborStatus};
+use crate::links::{Arrival, NeighborStatus, Separation};
 use crate::membership::Membership;
 use crate::time::Time;
 
@@ -45,8 +45,15 @@ impl JoinBaseline {
             .members()
             .get(peer)
             .map_or(membership.members().is_complete(), |member| member.status == MemberStatus::Failed);
-        let partitioned = self.absence.failed_since(peer).filter(|_| unseen && !joining);
-        NeighborStatus::new(arrival, self.absence.absent_since(now).into_iter().chain(partitioned).min())
+        let mut separation = self.absence.separation(now);
+        if unseen
+            && !joining
+            && let Some(failed) = self.absence.failed_since(peer)
+        {
+            let since = separation.map_or(failed, |absence| absence.since.min(failed));
+            separation = Some(Separation { since, until: None });
+        }
+        NeighborStatus::new(arrival, separation)
     }
 
     /// Reports to the application that this node may have lost messages while it was unreachable. The

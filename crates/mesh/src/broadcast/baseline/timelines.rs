@@ -12,6 +12,7 @@ use super::JoinBaseline;
 use crate::broadcast::env::Env;
 use crate::broadcast::stream::{
     ENDED_STREAM_LIFETIME_CROWDED, Evidence, FollowError, Inbound, Repair, StreamTable, has_ended, is_active,
+    is_verifiable,
 };
 use crate::context::{Moment, Timeline, Timer};
 use crate::input::LinkId;
@@ -96,8 +97,7 @@ impl JoinBaseline {
             let omitted =
                 !inbound.is_proven() || inbound.is_over() || has_ended(env.cx, env.membership, stream);
             let sent = link.status.is_joining() && is_in_baseline(env, now, stream, inbound);
-            let verifiable = env.membership.certificates().own().is_none()
-                || env.membership.members().get(stream.origin).is_some();
+            let verifiable = is_verifiable(env.cx, env.membership, stream);
             omitted && !sent && (verifiable || !inbound.is_proven()) && inbound.advanced_since(joined)
         };
         let ids: Vec<StreamId> = streams.iter().filter(missed).map(|(stream, _)| stream.clone()).collect();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Member, MemberStatus, StreamId};
+use peerchannel_wire::{Member, MemberStatus, NodeId, StreamId};
 
 use super::table::StreamTable;
 use crate::broadcast::env::Env;
@@ -33,13 +33,9 @@ impl StreamTable {
     /// Removes the streams whose lifetime has passed. Returns the time of the newest message in the removed
     /// streams, which this node can no longer serve.
     pub(crate) fn expire(&mut self, env: &mut Env<'_>, now: Time) -> Option<Moment> {
-        let mut newest = None;
         for (stream, inbound) in self.table.iter_mut() {
             if let Some(member) = env.membership.members().get(stream.origin) {
                 inbound.over = is_over(member, stream);
-            } else if inbound.proven && env.membership.certificates().own().is_some() {
-                // Without the publisher's certificate, no node could verify the messages.
-                newest = newest.max(inbound.timeline.newest());
             }
         }
         let ended: Vec<(StreamId, bool)> = self
@@ -50,6 +46,7 @@ impl StreamTable {
             })
             .map(|(stream, inbound)| (stream.clone(), inbound.over || stream.origin == env.cx.me.node))
             .collect();
+        let mut newest = None;
         for (stream, over) in ended {
             self.fingerprint = None;
             newest = newest.max(self.get(&stream).and_then(|inbound| inbound.timeline.newest()));
@@ -62,6 +59,22 @@ impl StreamTable {
         }
 
         newest
+    }
+
+    /// Returns the time of the newest message that `peer` can no longer get from this node, because the publisher's
+    /// certificate is gone. The certificate can return, as it does a moment after a change of rights.
+    pub(crate) fn newest_unverifiable(
+        &self,
+        cx: &Context,
+        membership: &Membership,
+        peer: NodeId,
+    ) -> Option<Moment> {
+        membership.certificates().own()?;
+        self.iter()
+            .filter(|(stream, inbound)| inbound.proven && stream.origin != peer)
+            .filter(|(stream, _)| !is_verifiable(cx, membership, stream))
+            .filter_map(|(_, inbound)| inbound.timeline.newest())
+            .max()
     }
 
     /// Returns how long a stream is retained after its last message, or `None` while its publisher is alive.
@@ -97,6 +110,13 @@ pub(crate) fn has_ended(cx: &Context, membership: &Membership, stream: &StreamId
         // whose record has expired.
         None => membership.members().is_complete(),
     }
+}
+
+/// Returns whether this node can supply the certificate that a neighbor needs to verify a stream's messages.
+pub(crate) fn is_verifiable(cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
+    membership.certificates().own().is_none()
+        || stream.origin == cx.me.node
+        || membership.members().get(stream.origin).is_some()
 }
 
 /// Returns whether a stream's publisher is known to be alive in the stream's epoch. Returns `false` for a

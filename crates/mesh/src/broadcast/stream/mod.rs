@@ -21,7 +21,9 @@ mod suppression;
 mod table;
 
 pub(crate) use self::delivery::{BatchArrival, Inserted};
-pub(crate) use self::expiry::{ENDED_STREAM_LIFETIME, ENDED_STREAM_LIFETIME_CROWDED, has_ended, is_active};
+pub(crate) use self::expiry::{
+    ENDED_STREAM_LIFETIME, ENDED_STREAM_LIFETIME_CROWDED, has_ended, is_active, is_verifiable,
+};
 pub(crate) use self::inbound::Inbound;
 pub(crate) use self::positions::{COMPARED_AFTER_END, Positions};
 pub(crate) use self::repair::{Loss, PULL_TIMEOUT_MIN, Repair};
