@@ -171,6 +171,7 @@ impl From<StoredError> for Failure {
     fn from(error: StoredError) -> Self {
         match error {
             StoredError::Left(_) => Self::Left,
+            StoredError::Forbidden => Self::coded("PublishError", error.code(), error),
             StoredError::TimedOut { .. } => Self::new("TimedOut", error),
             error => Self::coded("StoreError", error.code(), error),
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use peerchannel::Mesh;
 use peerchannel::error::{SetRightsError, SetRightsFault};
 use peerchannel::security::{Right, Rights};
+use tokio::time::{sleep, timeout};
 
 use super::{expel, renew, status};
 use crate::args::{SetRightsArgs, Settings};
@@ -13,6 +14,10 @@ use crate::output::tell;
 use crate::printable::printable;
 use crate::session::{self, hint};
 use crate::signals::Stop;
+
+/// How long a running member may take to reconnect with its new certificate, without a warning.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(args: SetRightsArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let given = if args.no_rights { Rights::only([]).ok() } else { args.rights.rights()? };
@@ -53,6 +58,14 @@ async fn set_rights(mesh: &Mesh, name: &str, rights: &Rights, time_limit: Durati
              passes that on when another member is online: {failure}"
         ))
     })?;
+    if before.is_some_and(|entry| entry.is_online)
+        && timeout(time_limit.min(RECONNECT_TIMEOUT), online(mesh, name)).await.is_err()
+    {
+        tell(&format!(
+            "warning: {name:?} was online, and has not reconnected yet: if it runs release 0.3.0, it is locked out \
+             until you upgrade it"
+        ));
+    }
     renew::serve_inviters(mesh).await;
     if let Some(before) = before {
         tell(&format!("{name:?} had: {}", printable(&before.rights.to_string())));
@@ -67,6 +80,13 @@ async fn set_rights(mesh: &Mesh, name: &str, rights: &Rights, time_limit: Durati
         tell(&format!("note: it can invite after its next renewal; run `{command}` while it is online"));
     }
     Ok(())
+}
+
+/// Waits until a node of the member is online.
+async fn online(mesh: &Mesh, name: &str) {
+    while !mesh.roster().await.iter().any(|entry| entry.name.matches(name) && entry.is_online) {
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 fn explain(mesh: &Mesh, name: &str, error: &SetRightsError) -> Failure {

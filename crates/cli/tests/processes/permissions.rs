@@ -263,8 +263,9 @@ fn running_and_stopped_members_get_new_rights() {
     run("owner", "set-rights plant running").expect(2, &["--publish"]);
     run("hub", "set-rights plant running --read c").expect(1, &["unchanged", "expel"]);
 
-    run("owner", "set-rights plant running --publish c")
-        .expect(0, &["had: publish:old", "now has: publish:c"]);
+    let changed = run("owner", "set-rights plant running --publish c");
+    assert!(!changed.stderr.contains("warning"), "{}", changed.stderr);
+    changed.expect(0, &["had: publish:old", "now has: publish:c"]);
     assert_eq!(running.wait("rights_changed", ONLINE).event["rights"], "publish:c");
     running.send(&json!({ "cmd": "publish", "channel": "c", "payload": "from running" }));
     assert_eq!(hub.wait("message", ONLINE).event["payload"], "from running");
@@ -279,6 +280,21 @@ fn running_and_stopped_members_get_new_rights() {
     run("stopped", archive).expect(0, &[]);
     run("owner", "set-rights plant stopped --no-rights").expect(0, &["now has: none"]);
     run("owner", "set-rights plant stopped --no-rights --read c").expect(2, &["--no-rights"]);
+}
+
+#[cfg(unix)]
+#[test]
+fn change_of_rights_warns_of_a_member_that_does_not_reconnect() {
+    let plant = Plant::create();
+    plant.enroll("hub", "--read #");
+    plant.enroll("frozen", "--publish old");
+    let hub = plant.node("hub", "none");
+    let frozen = plant.node("frozen", &hub.addr());
+    frozen.wait("online", ONLINE);
+    frozen.signal("STOP");
+    plant
+        .run("owner", &format!("set-rights plant frozen --publish c -r {}", hub.addr()))
+        .expect(0, &["has not reconnected", "now has: publish:c"]);
 }
 
 #[test]

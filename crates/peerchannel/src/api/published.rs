@@ -125,7 +125,13 @@ impl Published {
             if self.accepted.queued.is_some() { within.saturating_sub(began.elapsed()) } else { within };
         let channel = sent.published.stream.channel.clone();
         let sequence = sent.position;
-        ask(&self.commands, |reply| Command::CountMembersWith { channel, sequence, within, reply }).await?
+        let count =
+            ask(&self.commands, |reply| Command::CountMembersWith { channel, sequence, within, reply });
+        tokio::select! {
+            biased;
+            () = sent.dropped() => Err(DeliveryError::Forbidden),
+            reached = count => reached?,
+        }
     }
 
     /// Waits until `copies` [archives](crate::Join::store) have synced the message to disk. This node counts

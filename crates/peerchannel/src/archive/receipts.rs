@@ -198,6 +198,7 @@ impl Receipts {
                 return Ok(());
             }
             tokio::select! {
+                () = sent.dropped() => return Err(StoredError::Forbidden),
                 _ = reported.changed() => {}
                 changed = readiness.get_or_insert_with(|| host.watches().readiness()).changed() => changed.map_err(|_| Left)?,
                 () = sleep(REFRESH) => {}

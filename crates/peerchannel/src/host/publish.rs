@@ -77,6 +77,18 @@ impl Accepted {
         let sent = queued.wait_for(Option::is_some).await.map_err(|_| Left)?.clone();
         sent.map(Cow::Owned).ok_or(Left)
     }
+
+    /// Completes only if this node drops the sent message, because it has lost its right to the channel. Cancel safe.
+    pub(crate) async fn dropped(&self) {
+        let is_dropped =
+            |commitment: &Commitment| commitment.is_forbidden && commitment.through < self.position;
+        if let Some(mut commitment) = self.commitment.as_deref().cloned()
+            && commitment.wait_for(is_dropped).await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
 }
 
 /// The position up to which this node's messages in a channel are committed.

@@ -142,6 +142,7 @@ impl StoredError {
             Self::TimedOut { .. } => "timed_out",
             Self::Store(_) => "store",
             Self::Filtered => "filtered",
+            Self::Forbidden => "forbidden",
             Self::Left(_) => "left",
         }
     }
@@ -164,6 +165,7 @@ impl DeliveryError {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::TooMany(_) => "busy",
+            Self::Forbidden => "forbidden",
             Self::Left(_) => "left",
         }
     }
@@ -272,7 +274,7 @@ impl SetRightsError {
             Self::Refused(SetRightsFault::Issue(IssueError::Forbidden(_))) => "forbidden",
             Self::Refused(SetRightsFault::Issue(_) | SetRightsFault::Invitee { .. }) => "certificate",
             Self::Refused(_) => "invalid",
-            Self::NoNeighbor => "timed_out",
+            Self::NoNeighbor | Self::NotPassedOn => "timed_out",
             Self::Expel(error) => error.code(),
             Self::NotStored { .. } => "store",
             Self::Left(_) => "left",

@@ -313,6 +313,9 @@ pub enum DeliveryError {
     /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
+    /// This member lost its right to the channel before a custodian acknowledged the message.
+    #[error("this member has lost the right to publish in the channel: the message may be lost")]
+    Forbidden,
 }
 
 /// Why a direct message was not confirmed.

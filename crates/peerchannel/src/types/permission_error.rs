@@ -128,6 +128,11 @@ pub enum SetRightsError {
         "no neighbor has exchanged the roster within 10 s: start another member, or upgrade those of release 0.3.0"
     )]
     NoNeighbor,
+    /// The neighbors were lost before one had the new certificate, so the old one is still valid. Repeat the call.
+    #[error(
+        "no neighbor has taken the new certificate within 10 s, so the old one is still valid: try again"
+    )]
+    NotPassedOn,
     /// The new certificate is issued, but the old one is still valid. Repeat the call.
     #[error("the new certificate is issued, but the old one cannot be expelled: {0}")]
     Expel(ExpelError),

@@ -298,6 +298,9 @@ pub enum StoredError {
     /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
+    /// This member lost its right to the channel before a custodian acknowledged the message.
+    #[error("this member has lost the right to publish in the channel: the message may be lost")]
+    Forbidden,
 }
 
 fn shortfall(archives: usize, wanted: usize, failure: Option<&str>) -> String {

@@ -106,6 +106,9 @@ impl Receipt {
                 Line::Reached { reference, channel, epoch, seq, members, of }
             }
             Err(error @ DeliveryError::Left(_)) => Line::error(reference, "left", &error),
+            Err(error @ DeliveryError::Forbidden) => {
+                Line::error_because(reference, "publish", error.code(), &error)
+            }
             Err(error) => Line::error(reference, "busy", &error),
         };
         let _ = lines.line(line.text()).await;

@@ -193,7 +193,7 @@ impl Mesh {
 
         // The certificates go first, so that whoever refuses the old ones can offer them.
         roster.add_planned(&plan);
-        let _ = timeout(NEIGHBOR_TIMEOUT, roster.exchanged()).await;
+        timeout(NEIGHBOR_TIMEOUT, roster.exchanged()).await.map_err(|_| SetRightsError::NotPassedOn)?;
         let through = Some(plan.through());
         let expelled = self.driver.ask(|reply| Command::Expel { name, through, reply }).await?;
         let (_, store) = expelled.map_err(SetRightsError::Expel)?;

@@ -75,6 +75,58 @@ async fn publisher_and_reader_get_every_message_through_once_while_their_rights_
 }
 
 #[tokio::test(start_paused = true)]
+async fn changes_cause_no_loss_report_at_members_that_have_every_message() {
+    for has_stopped_publisher in [false, true] {
+        let mut plant = plant(false).await;
+        let sensor = plant.member("sensor", "publish:a read:a").await;
+        let stopped = plant.member("stopped", "publish:a").await;
+        let display = plant.member("display", "read:a").await;
+        let mut inboxes = [&plant.owner, &display].map(|mesh| mesh.channel("a").subscribe());
+        wait(2).await;
+        stopped.channel("a").publish("first").await.unwrap().committed().await.unwrap();
+        stopped.leave().await;
+        if has_stopped_publisher {
+            plant.owner.set_rights("stopped", &rights("publish:#")).await.unwrap();
+        }
+        let mut expected = vec!["first".to_owned()];
+        for round in 0..12 {
+            wait(4).await;
+            expected.push(round.to_string());
+            sensor.channel("a").publish(round.to_string()).await.unwrap().committed().await.unwrap();
+            plant.owner.set_rights("sensor", &rights(&format!("publish:a read:{round}"))).await.unwrap();
+        }
+        for inbox in &mut inboxes {
+            assert_eq!(items(inbox).await, expected);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_was_away_gets_a_report_for_messages_whose_certificate_has_been_replaced() {
+    for away_seconds in [15, 25, 100] {
+        let mut plant = plant(false).await;
+        let sensor = plant.member("sensor", "publish:a").await;
+        let display = plant.member("display", "read:a").await;
+        let _other = plant.member("other", "read:b").await;
+        let mut inbox = display.channel("a").subscribe();
+        wait(100).await;
+        plant.world.network.partition([display.local_address()]);
+        wait(15).await;
+        sensor.channel("a").publish("missed").await.unwrap().committed().await.unwrap();
+        sensor.leave().await;
+        plant.owner.set_rights("sensor", &rights("publish:#")).await.unwrap();
+        wait(away_seconds - 15).await;
+        plant.world.network.partition([]);
+        wait(60).await;
+        let items = items(&mut inbox).await;
+        assert!(
+            items.first().is_some_and(|item| item.contains("may be missing")),
+            "{away_seconds} s: {items:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn existing_handles_follow_the_new_rights_and_a_subscription_reports_a_lost_one() {
     for is_sealed in [false, true] {
         let mut plant = plant(is_sealed).await;
@@ -162,8 +214,12 @@ async fn stopped_member_gets_its_latest_rights_from_any_member_and_reports_what_
     let mut events = sensor.events();
     let forbidden = sensor.channel("old").publish("forbidden").await.unwrap();
     let allowed = sensor.channel("kept").publish("allowed").await.unwrap();
+    let (delivered, stored) =
+        within(async { tokio::join!(forbidden.delivered(), forbidden.stored(1)) }).await;
+    assert_eq!([delivered.unwrap_err().code(), stored.unwrap_err().code()], ["forbidden"; 2]);
     within(allowed.committed()).await.unwrap();
     assert_eq!(within(forbidden.committed()).await.unwrap_err().code(), "forbidden");
+    assert_eq!(within(forbidden.delivered()).await.unwrap_err().code(), "forbidden");
     assert_eq!(items(&mut inbox).await, ["allowed"]);
     let mut events = std::iter::from_fn(|| events.try_next());
     assert!(
@@ -226,6 +282,25 @@ async fn worker_that_loses_a_right_stops_and_its_group_skips_no_job() {
     store("3").await.unwrap();
     work(&mut join()).await;
     assert_eq!(run, ["1", "2", "3"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_that_reaches_no_neighbor_expels_nobody_and_can_be_repeated() {
+    let mut plant = Plant::new().await;
+    let sensor = plant.member("sensor", "publish:a").await;
+    wait(2).await;
+    plant.world.network.partition([plant.owner.local_address()]);
+    let outcome = plant.owner.set_rights("sensor", &rights("publish:b")).await;
+    assert!(matches!(outcome, Err(SetRightsError::NotPassedOn)), "{outcome:?}");
+    assert!(plant.owner.expelled().await.unwrap().is_empty());
+
+    plant.world.network.partition([]);
+    wait(60).await;
+    assert_eq!(sensor.rights(), &rights("publish:a"));
+    assert!(plant.owner.set_rights("sensor", &rights("publish:c")).await.unwrap());
+    wait(10).await;
+    assert_eq!(sensor.rights(), &rights("publish:c"));
+    assert_eq!(with_standing(&plant.owner, Standing::Valid).await, ["owner", "sensor"]);
 }
 
 #[tokio::test(start_paused = true)]
