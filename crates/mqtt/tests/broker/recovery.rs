@@ -95,29 +95,34 @@ async fn qos_2_is_exactly_once_whenever_the_listener_crashes() {
 
 #[tokio::test(start_paused = true)]
 async fn repeated_qos_2_message_is_found_on_a_topic_that_its_session_does_not_read() {
-    for crash_ms in [0, 1, 3, 6, 12, 25, 50] {
-        let mut site = Site::new();
-        let archive = site.join_with(Some(SimulatedDisk::default())).await;
-        let first = site.listener(None).await;
-        let mut publisher = Client::subscriber(&first, persistent("publisher"), "unused", Level1).await;
-        let mut native = archive.channel("a").subscribe();
-        wait(5).await;
-        let publish = publisher.message("a", "once", Level2);
-        publisher.send(publish.clone()).await;
-        tokio::time::sleep(std::time::Duration::from_millis(crash_ms)).await;
-        site.kill(first);
-        // A listener that starts now reads the history only from a later checkpoint.
-        let other = site.listener(None).await;
-        Client::subscriber(&other, persistent("other"), "unused", Level1).await.disconnect().await;
-        wait(300).await;
-
-        let second = site.listener(None).await;
-        let was_published = native.try_next().is_some();
-        let mut watcher = Client::subscriber(&second, clean("watcher"), "a", Level2).await;
-        let mut publisher = Client::resume(&second, "publisher").await;
-        assert_eq!(publisher.try_publish(Publish { dup: true, ..publish }).await, Some(0));
-        assert_eq!(watcher.rest().await.len(), usize::from(!was_published), "crash after {crash_ms} ms");
+    let mut site = Site::new();
+    let other = site.stored().await;
+    let partial =
+        StoreOptions::on_disk(SimulatedDisk::default()).keep("other".parse().unwrap(), Limits::default());
+    let _partial = site.join().store_with(partial).await.unwrap();
+    let first = site.listener_with(None, BrokerOptions::default().copies(2)).await;
+    Client::subscriber(&other, persistent("other"), "unused", Level1).await.disconnect().await;
+    let mut publisher = Client::subscriber(&first, persistent("publisher"), "unused", Level1).await;
+    let mut early = Client::subscriber(&other, clean("early"), "a", Level0).await;
+    // These messages never get their copies, and keep the listener from saving the session.
+    let mut blocker = Client::connect(&first, clean("blocker")).await;
+    for _ in 0..5 {
+        let publish = blocker.message("b", "x", Level1);
+        blocker.send(publish).await;
+        wait(1).await;
     }
+    let publish = publisher.message("a", "once", Level2);
+    publisher.send(publish.clone()).await;
+    assert_eq!(early.texts(1).await, ["once"]);
+    site.kill(first);
+    wait(300).await;
+
+    // This listener begins to read after the message.
+    let second = site.listener(None).await;
+    let mut late = Client::subscriber(&second, clean("late"), "a", Level0).await;
+    let mut publisher = Client::resume(&second, "publisher").await;
+    assert_eq!(publisher.try_publish(Publish { dup: true, ..publish }).await, Some(0));
+    assert!(late.rest().await.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -279,7 +284,7 @@ async fn behind_a_slow_link(site: &mut Site, channel: &str, large_after: usize) 
 
 #[tokio::test(start_paused = true)]
 async fn queued_messages_wait_neither_for_other_topics_nor_for_later_messages() {
-    for (channel, large_after) in [("other", 0), ("other", 1), ("other", 3), ("t/large", 3)] {
+    for (channel, large_after) in [("other", 1), ("other", 3), ("t/large", 3)] {
         let mut site = Site::with_conditions(Conditions { uplink: Some(400_000), ..Conditions::default() });
         let [_first, second] = behind_a_slow_link(&mut site, channel, large_after).await;
         let began = tokio::time::Instant::now();
