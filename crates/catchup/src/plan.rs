@@ -371,7 +371,8 @@ impl Planner {
                 part.is_skipped || (!is_known && (names_all || is_ahead || !self.implies(part, cut)));
             if is_named {
                 // Unverified if the core lacks the stream: all of it may be new and about to arrive.
-                additions.streams.push((stream.clone(), part.read, !cut.contains_key(stream)));
+                let is_unverified = !cut.contains_key(stream) && !part.is_skipped;
+                additions.streams.push((stream.clone(), part.read, is_unverified));
             }
             let is_needed = cut.contains_key(stream) || self.predecessors.contains(stream);
             if is_known || is_named || is_needed || part.read < part.end {

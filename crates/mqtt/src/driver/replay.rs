@@ -12,12 +12,15 @@ use tokio::time::{Instant, sleep, timeout};
 use super::feed::{self, BATCH_MAX};
 use super::rebase;
 use super::shared::Shared;
-use crate::engine::{Engine, Replay, SEARCH_TIMEOUT_MS, Search};
+use crate::engine::{Engine, Replay, Search};
 use crate::message::Message;
 use crate::record::CheckpointRecord;
 
-/// Maximum number of concurrent replays and searches. Sessions that wait meanwhile share a later one.
+/// Maximum number of concurrent replays, and of searches. Sessions that wait meanwhile share a later one.
 const REPLAYS_MAX: usize = 8;
+
+/// The longest search for a repeated QoS 2 message. Its client waits meanwhile.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Number of messages, and their bytes, within which the order of a listener's publishes is restored.
 const WINDOW_MAX: usize = 4096;
@@ -43,13 +46,14 @@ const TIME_MARGIN: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut replays = JoinSet::new();
+    let mut searches = JoinSet::new();
     loop {
-        while replays.len() < REPLAYS_MAX
+        while searches.len() < REPLAYS_MAX
             && let Some(search) = shared.with(Engine::begin_search)
         {
             let shared = shared.clone();
-            replays.spawn(async move {
-                let _ = timeout(Duration::from_millis(SEARCH_TIMEOUT_MS), find_ids(&shared, &search)).await;
+            searches.spawn(async move {
+                let _ = timeout(SEARCH_TIMEOUT, find_ids(&shared, &search)).await;
                 shared.with(|engine| engine.end_search(search));
             });
         }
@@ -65,6 +69,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         tokio::select! {
             biased;
             Some(_) = replays.join_next() => {}
+            Some(_) = searches.join_next() => {}
             () = shared.replay.notified() => {}
         }
     }

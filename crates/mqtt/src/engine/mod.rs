@@ -67,7 +67,7 @@ use self::progress::ReplayId;
 use self::publisher::Publisher;
 pub(crate) use self::publisher::{Accepted, Placement, Rejection, Uplink};
 use self::requests::{Outcome, Request};
-pub(crate) use self::retries::{SEARCH_TIMEOUT_MS, Search};
+pub(crate) use self::retries::Search;
 pub(crate) use self::sessions::Replay;
 use self::sessions::{Sessions, TAKEN_OVER};
 use self::status::Status;

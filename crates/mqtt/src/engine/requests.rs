@@ -14,7 +14,6 @@ use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
 use super::progress::SessionPosition;
 use super::publisher::{Published, Publisher, Rejection, Sender, Uplink};
-use super::retries::SEARCH_TIMEOUT_MS;
 use super::session::{Options, Session, Start};
 use super::sessions::Sessions;
 use crate::auth::Access;
@@ -107,13 +106,11 @@ impl<U: Uplink> Request<'_, U> {
                 return Ok(self.reply(Pubrec::new_success(pid), ticket));
             }
             QosPid::Level2(pid) if session.is_persistent() => {
-                if packet.dup
-                    && self.cx.now.ms < self.connection.since_ms + SEARCH_TIMEOUT_MS
-                    && session.retries.request_search(self.cx)
-                {
+                let id = session.inbound.retry_id(pid.value(), &packet);
+                if packet.dup && !self.publisher.is_published(id) && session.retries.request_search(self.cx) {
                     return Ok(Outcome::Deferred);
                 }
-                retry = Some(((session.key, pid.value()), session.inbound.retry_id(pid.value(), &packet)));
+                retry = Some(((session.key, pid.value()), id));
                 self.connection.check_window()?;
             }
             QosPid::Level2(_) => self.connection.check_window()?,

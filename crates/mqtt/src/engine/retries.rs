@@ -10,9 +10,6 @@ use super::checkpoints::Checkpoint;
 use super::context::{Context, Effect};
 use super::hub::{Hub, SessionId};
 
-/// How long after its CONNECT a client's repeated QoS 2 message waits for the search.
-pub(crate) const SEARCH_TIMEOUT_MS: u64 = 5000;
-
 /// How long after its adoption a session keeps the checkpoint for a search. A client repeats its messages as soon as
 /// it is connected, and this allows for connections that break before that.
 const SEARCHABLE_MS: u64 = 600_000;
