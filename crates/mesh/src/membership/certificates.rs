@@ -6,7 +6,7 @@
 //! `broadcast::uncertified` buffers batches that arrive before their publisher's record (docs/protocol.md
 //! section 2.6).
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +37,9 @@ pub(crate) enum Certification {
 /// next member record goes through certificate verification again.
 const EXPELLED_MAX: usize = 4096;
 
+/// Time in which a running member returns if its expulsion was a change of its rights.
+const RETURN_TIME: Duration = Duration::from_secs(15);
+
 /// State that only meshes with certificates use.
 #[derive(Debug, Default)]
 pub(crate) struct Certificates {
@@ -45,7 +48,8 @@ pub(crate) struct Certificates {
     /// Whether a publisher's record is needed even where the member table is not expected to have it.
     requires_records: bool,
 
-    expelled: BTreeSet<NodeId>,
+    /// The expelled nodes, and the time of the expulsion for those that were running then.
+    expelled: BTreeMap<NodeId, Option<Time>>,
     // Invariant: the nodes of `expelled`, in the order of expulsion.
     expulsion_order: VecDeque<NodeId>,
 }
@@ -56,11 +60,17 @@ impl Certificates {
     }
 
     pub(crate) fn has_expelled(&self, node: NodeId) -> bool {
-        self.expelled.contains(&node)
+        self.expelled.contains_key(&node)
     }
 
-    fn expel(&mut self, node: NodeId) {
-        if self.expelled.insert(node) {
+    /// Returns whether a node has just been expelled, and may be about to return with other rights.
+    pub(crate) fn may_return(&self, now: Time, node: NodeId) -> bool {
+        matches!(self.expelled.get(&node), Some(Some(since)) if now.since(*since) < RETURN_TIME)
+    }
+
+    fn expel(&mut self, node: NodeId, running_at: Option<Time>) {
+        if !self.has_expelled(node) {
+            self.expelled.insert(node, running_at);
             self.expulsion_order.push_back(node);
         }
         if self.expelled.len() > EXPELLED_MAX
@@ -146,7 +156,7 @@ impl Membership {
 
     /// Records that a member's signature and certificate were accepted.
     pub(super) fn note_certified(&mut self, node: NodeId) {
-        if self.certificates.expelled.remove(&node) {
+        if self.certificates.expelled.remove(&node).is_some() {
             self.certificates.expulsion_order.retain(|expelled| *expelled != node);
         }
         if self.certificates.own.is_some() {
@@ -155,8 +165,8 @@ impl Membership {
     }
 
     /// Removes a member whose certificate is no longer accepted.
-    pub(crate) fn expel(&mut self, env: &mut Env<'_>, node: NodeId) {
-        self.certificates.expel(node);
+    pub(crate) fn expel(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
+        self.certificates.expel(node, self.members.is_alive(node).then_some(now));
         let inside = self.members.is_inside(node);
         let already_reported = self.just_failed.remove(&node).is_some();
         if let Some(member) = self.members.expel(node)

@@ -57,7 +57,7 @@ impl Node {
     pub(super) fn expel(&mut self, now: Time, node: NodeId, epoch: Option<Epoch>) {
         self.broadcast.discard_uncertified(node);
         self.end_links(now, node, epoch, DisconnectReason::Expelled);
-        self.membership.expel(&mut membership_env!(self), node);
+        self.membership.expel(&mut membership_env!(self), now, node);
         self.overlay.forget_candidate(node);
         self.overlay.remove_from_reservoir(node);
         self.direct.fail_waiting_directs(&mut self.cx, node);

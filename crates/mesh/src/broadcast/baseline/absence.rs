@@ -147,15 +147,22 @@ impl Absence {
     /// end if it was long enough for messages to expire.
     pub(crate) fn separation(&self, now: Time) -> Option<Separation> {
         let since = self.absent_since(now)?;
-        let back = self.back.map(Moment::at).max(self.pause.map(|(_, ended)| Moment::at(ended)));
-        let is_short = self.back.is_some() && back.is_some_and(|back| back.since(since) < SHORT_ABSENCE);
-        Some(Separation { since, until: if is_short { back } else { None } })
+        if self.recent_pause(now).is_some() {
+            return Some(Separation { since, until: None });
+        }
+        let until = self.back.map(Moment::at).filter(|back| back.since(since) < SHORT_ABSENCE);
+        Some(Separation { since, until })
     }
 
     fn absence_within(&self, now: Time, window: Duration) -> Option<Moment> {
-        let pause = self.pause.filter(|(_, ended)| now.since(*ended) < LINK_TIMEOUT);
         let recent = self.back.is_none_or(|back| now.since(back) < window);
-        recent.then_some(self.absent_since).or(pause.map(|(began, _)| began.max(self.joined)))
+        recent.then_some(self.absent_since).or(self.recent_pause(now))
+    }
+
+    /// Returns the start of a pause that ended so recently that this node's links may be dead without its knowing.
+    fn recent_pause(&self, now: Time) -> Option<Moment> {
+        let (began, ended) = self.pause?;
+        (now.since(ended) < LINK_TIMEOUT).then(|| began.max(self.joined))
     }
 
     /// Returns the status that this node reports to its neighbors: its uptime, whether it was offline

@@ -62,17 +62,19 @@ impl StreamTable {
     }
 
     /// Returns the time of the newest message that `peer` can no longer get from this node, because the publisher's
-    /// certificate is gone. The certificate can return, as it does a moment after a change of rights.
+    /// certificate is gone.
     pub(crate) fn newest_unverifiable(
         &self,
         cx: &Context,
         membership: &Membership,
+        now: Time,
         peer: NodeId,
     ) -> Option<Moment> {
         membership.certificates().own()?;
         self.iter()
             .filter(|(stream, inbound)| inbound.proven && stream.origin != peer)
             .filter(|(stream, _)| !is_verifiable(cx, membership, stream))
+            .filter(|(stream, _)| !membership.certificates().may_return(now, stream.origin))
             .filter_map(|(_, inbound)| inbound.timeline.newest())
             .max()
     }

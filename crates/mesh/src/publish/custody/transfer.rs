@@ -86,7 +86,8 @@ impl Publisher {
 
     pub(crate) fn send_status(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
-        let unverifiable = env.broadcast.streams().newest_unverifiable(env.cx, env.membership, link.peer);
+        let unverifiable =
+            env.broadcast.streams().newest_unverifiable(env.cx, env.membership, now, link.peer);
         let mut status = env.broadcast.absence().status(now, unverifiable);
         status.custodian = self.custody.is_custodian();
         status.leaving = env.cx.leaving != Leaving::No;
