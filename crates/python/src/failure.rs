@@ -201,7 +201,10 @@ macro_rules! raises {
 }
 
 raises! {
-    DeliveryError => |error: DeliveryError| Failure::coded("Error", error.code(), error),
+    DeliveryError => |error: DeliveryError| {
+        let class = if matches!(error, DeliveryError::Forbidden) { "PublishError" } else { "Error" };
+        Failure::coded(class, error.code(), error)
+    },
     InviteError => |error: InviteError| Failure::coded("TicketError", error.code(), error),
     RevokeError => |error: RevokeError| Failure::coded("TicketError", error.code(), error),
     HistoryError => Failure::invalid,

@@ -168,7 +168,7 @@ impl Published {
     /// Waits like [`stored`](Self::stored), with a timeout. Cancel safe.
     ///
     /// # Errors
-    /// [`StoredError::TimedOut`] reports how many archives have confirmed, and what is known of the others.
+    /// [`StoredError`]. `TimedOut` reports how many archives have confirmed, and what is known of the others.
     ///
     /// # Examples
     /// ```

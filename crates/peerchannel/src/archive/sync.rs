@@ -298,7 +298,7 @@ impl Fetch<'_> {
             let frame = reading.next().await?;
             let is_last = matches!(frame, ReplayReply::End(_));
             match frame {
-                ReplayReply::Publisher(publisher) => verifier.learn(self.host, publisher)?,
+                ReplayReply::Publisher(publisher) => verifier.learn(self.host, self.source, publisher)?,
                 ReplayReply::Batch(logged) if query.contains(&logged.stream) => {
                     unsynced += logged.batch.memory_bytes();
                     let checked = verifier.check(self.host, self.source, &logged)?;

@@ -169,7 +169,7 @@ impl Settler {
         // With a batch of this node, an archive gets the current record. With another, it gets the stored one.
         let source = Source::memory((stream.origin != info.node()).then_some(info.node()));
         let mut verifier = Verifier::default();
-        signed.publisher.clone().is_none_or(|publisher| verifier.learn(&self.host, publisher).is_ok())
+        signed.publisher.clone().is_none_or(|publisher| verifier.learn(&self.host, source, publisher).is_ok())
             && verifier.check(&self.host, source, &signed.logged).is_ok_and(|checked| checked.propagates())
     }
 

@@ -61,7 +61,7 @@ impl Sessions {
     pub(super) fn accept(&mut self, (session, source, received): Frame, verifier: &mut Verifier) -> Input {
         let reply = received.and_then(|(reading, publisher, reply)| {
             if let Some(publisher) = publisher {
-                verifier.learn(&self.host, publisher)?;
+                verifier.learn(&self.host, source, publisher)?;
             }
             self.idle.insert(session, (source, reading));
             Ok(reply)

@@ -33,7 +33,7 @@ pub(crate) async fn learn(
     while through.is_none() || query.after < through {
         let (publisher, frame) = reading.next_with_publisher().await?;
         if let Some(publisher) = publisher {
-            verifier.learn(host, publisher)?;
+            verifier.learn(host, source, publisher)?;
         }
         let logged = match frame {
             ReplayReply::End(_) => break,

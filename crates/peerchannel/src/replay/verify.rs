@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use peerchannel_catchup::{Checked, Source};
 use peerchannel_security::verify;
-use peerchannel_wire::{Channels, LoggedBatch, NodeId, PublisherRecord};
+use peerchannel_wire::{Channels, LoggedBatch, NodeId, PublisherRecord, StreamId, Tier};
 
 use super::session::SessionError;
 use crate::host::{Host, Trustworthiness};
@@ -17,11 +17,15 @@ use crate::host::{Host, Trustworthiness};
 /// publishers' records in each page. One page has fewer publishers than this limit.
 const GENERATION_MAX: usize = 4096;
 
+/// The last record that each source has supplied for a publisher. After a change of rights, an archive's differs from
+/// a neighbor's.
+type Records = HashMap<(Source, NodeId), (PublisherRecord, Trustworthiness)>;
+
 /// Verifies the batches of one replay, and caches their publishers' records.
 #[derive(Default)]
 pub(crate) struct Verifier {
-    current: HashMap<NodeId, (PublisherRecord, Trustworthiness)>,
-    previous: HashMap<NodeId, (PublisherRecord, Trustworthiness)>,
+    current: Records,
+    previous: Records,
     /// Whether a batch without a publisher record is accepted on its signature alone.
     accepts_departed: bool,
 }
@@ -39,11 +43,16 @@ impl Verifier {
         }
     }
 
-    pub(crate) fn learn(&mut self, host: &Host, publisher: PublisherRecord) -> Result<(), SessionError> {
+    pub(crate) fn learn(
+        &mut self,
+        host: &Host,
+        source: Source,
+        publisher: PublisherRecord,
+    ) -> Result<(), SessionError> {
         let record = &publisher.record;
         let node = publisher.record.facts().node;
         let known = self
-            .get(node)
+            .get(source, node)
             .filter(|(known, trust)| *trust != Trustworthiness::Untrusted && known.record == *record)
             .cloned();
         let entry = match known {
@@ -57,7 +66,7 @@ impl Verifier {
         if self.current.len() >= GENERATION_MAX {
             self.previous = std::mem::take(&mut self.current);
         }
-        self.current.insert(node, entry);
+        self.current.insert((source, node), entry);
         Ok(())
     }
 
@@ -74,7 +83,7 @@ impl Verifier {
         if host.config().origin_auth && !batch.signature().is_some_and(signed) {
             return Err(SessionError::Violation("a batch with a bad signature"));
         }
-        let supplied = self.current_trust(host, stream.origin);
+        let supplied = self.current_trust(host, source, stream.origin);
         let is_expelled = supplied.is_some_and(|(_, trust)| trust == Trustworthiness::Expelled);
         // A neighbor has only the publisher's current record, which may be from after a change of its rights.
         let has_lost_right = |PublisherRecord { record, .. }: &PublisherRecord| {
@@ -88,7 +97,8 @@ impl Verifier {
         let known = if needs_archive { None } else { known };
         let publisher = replayed.map(|(publisher, _)| publisher.clone()).or(known);
         let is_forbidden =
-            publisher.as_ref().is_some_and(|it| !it.record.rights().may_publish(&stream.channel));
+            publisher.as_ref().is_some_and(|it| !it.record.rights().may_publish(&stream.channel))
+                && !was_allowed(host, source, stream);
         if is_forbidden && source.is_neighbor() {
             return Err(SessionError::Violation("a batch that its publisher has no right to"));
         }
@@ -105,7 +115,11 @@ impl Verifier {
             && host.trust().has_restricted()
         {
             // This node may retain the batch, and must then be able to serve the record. Its reader may ask for the rights.
-            host.trust().former_records().insert(publisher.clone());
+            let former = host.trust().former_records();
+            former.insert(publisher.clone());
+            if source.tier == Tier::Archive {
+                former.insert_rights(stream.origin, stream.epoch, publisher.record.rights().clone());
+            }
         }
         let mut checked = Checked::default();
         checked.publisher = publisher;
@@ -117,15 +131,27 @@ impl Verifier {
     }
 
     /// Returns a publisher's record, and checks it again if the publisher may have been expelled since it was cached.
-    fn current_trust(&self, host: &Host, node: NodeId) -> Option<(&PublisherRecord, Trustworthiness)> {
-        let (publisher, trust) = self.get(node)?;
+    fn current_trust(
+        &self,
+        host: &Host,
+        source: Source,
+        node: NodeId,
+    ) -> Option<(&PublisherRecord, Trustworthiness)> {
+        let (publisher, trust) = self.get(source, node)?;
         if *trust == Trustworthiness::Admitted && host.members().has_expelled(node) {
             return Some((publisher, host.trust().check(&host.info().mesh(), publisher)));
         }
         Some((publisher, *trust))
     }
 
-    fn get(&self, node: NodeId) -> Option<&(PublisherRecord, Trustworthiness)> {
-        self.current.get(&node).or_else(|| self.previous.get(&node))
+    fn get(&self, source: Source, node: NodeId) -> Option<&(PublisherRecord, Trustworthiness)> {
+        self.current.get(&(source, node)).or_else(|| self.previous.get(&(source, node)))
     }
+}
+
+/// Returns whether a batch is from this node's memory, and its publisher had the right to its channel in that epoch.
+/// The core accepts no further batches once the right is lost, so this node has received it before.
+fn was_allowed(host: &Host, source: Source, stream: &StreamId) -> bool {
+    let rights = || host.trust().former_records().rights(stream.origin, stream.epoch);
+    source == Source::memory(None) && rights().is_some_and(|rights| rights.may_publish(&stream.channel))
 }

@@ -93,9 +93,10 @@ impl Names {
         Ok(())
     }
 
-    /// Returns whether a message's publisher may work for the group, so that its notices and checkpoints count.
+    /// Returns whether a message's publisher could work for the group at that time, so that its notices and
+    /// checkpoints count.
     pub(super) fn is_from_worker(&self, mesh: &Mesh, message: &Message) -> bool {
-        mesh.rights_of(message.from).is_some_and(|rights| self.check_worker(&rights).is_ok())
+        mesh.rights_at_publish(message).is_some_and(|rights| self.check_worker(&rights).is_ok())
     }
 
     /// Checks that a member may work for the group: read all of its channels, and take part in its coordination.

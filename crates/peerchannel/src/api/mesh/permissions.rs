@@ -9,7 +9,7 @@ use peerchannel_wire::{ChannelPattern, MemberName, NodeId, Right, Rights};
 use super::Mesh;
 use crate::driver::Command;
 use crate::host::MemberSource;
-use crate::types::{ExpelError, Left, ReinstateError, SetRightsError, log_target};
+use crate::types::{ExpelError, Left, Message, ReinstateError, SetRightsError, log_target};
 
 /// How long a change of rights waits for a neighbor's roster.
 const NEIGHBOR_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,6 +48,14 @@ impl Mesh {
     #[must_use]
     pub fn rights_of(&self, node: NodeId) -> Option<Rights> {
         (!self.driver.is_reentered()).then(|| self.driver.host().rights_of(node)).flatten()
+    }
+
+    /// Like [`rights_of`](Self::rights_of), but returns the rights that a recently received message was published
+    /// with, if they have [changed](Self::set_rights) since and this node or an archive remembers them.
+    #[must_use]
+    pub fn rights_at_publish(&self, message: &Message) -> Option<Rights> {
+        let former = self.driver.host().trust().former_records().rights(message.from, message.epoch);
+        former.or_else(|| self.rights_of(message.from))
     }
 
     /// Returns the patterns of the channels that the mesh [seals](crate::security::create_sealed_mesh).

@@ -103,7 +103,7 @@ async fn changes_cause_no_loss_report_at_members_that_have_every_message() {
 
 #[tokio::test(start_paused = true)]
 async fn member_that_was_away_gets_a_report_for_messages_whose_certificate_has_been_replaced() {
-    for away_seconds in [15, 25, 100] {
+    for away_seconds in [15, 25, 60, 100] {
         let mut plant = plant(false).await;
         let sensor = plant.member("sensor", "publish:a").await;
         let display = plant.member("display", "read:a").await;
@@ -282,6 +282,49 @@ async fn worker_that_loses_a_right_stops_and_its_group_skips_no_job() {
     store("3").await.unwrap();
     work(&mut join()).await;
     assert_eq!(run, ["1", "2", "3"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_keeps_the_progress_of_a_worker_that_has_lost_its_rights_and_stays_online() {
+    let as_worker = |text| MemberRole::Worker.add_to(&rights(text)).unwrap();
+    for (rest, is_late) in
+        [rights("read:other"), as_worker("read:other")].iter().flat_map(|it| [(it, false), (it, true)])
+    {
+        let mut plant = Plant::new().await;
+        let _archive = start_archive(&mut plant).await;
+        let worker_rights = as_worker("read:j").to_string();
+        let first = plant.member("first", &worker_rights).await;
+        let mut second = plant.member("second", &worker_rights).await;
+        let jobs = plant.owner.channel("j");
+        let work = async |consumer: &mut Consumer| {
+            let mut run = Vec::new();
+            while let Ok(Some(event)) = timeout(Duration::from_secs(20), consumer.next()).await {
+                match event {
+                    ConsumerEvent::Job(job) => {
+                        run.push(job.text().into_owned());
+                        job.ack();
+                    }
+                    ConsumerEvent::Warning(warning) => run.push(warning),
+                    _ => {}
+                }
+            }
+            run
+        };
+        let mut consumer = Group::new(&first, "g").channel("j").join().unwrap();
+        wait(5).await;
+        jobs.publish("1").await.unwrap();
+        assert_eq!(work(&mut consumer).await, ["1"]);
+
+        plant.owner.set_rights("first", rest).await.unwrap();
+        wait(5).await;
+        jobs.publish("2").await.unwrap();
+        wait(100).await;
+        if is_late {
+            second = plant.member("third", &worker_rights).await;
+        }
+        let mut consumer = Group::new(&second, "g").channel("j").join().unwrap();
+        assert_eq!(work(&mut consumer).await, ["2"], "{rest}, late: {is_late}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

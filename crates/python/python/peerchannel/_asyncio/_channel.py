@@ -214,6 +214,7 @@ class Published:
 
         Raises:
             StoreError: This node's store failed, and no other archive is known.
+            PublishError: This member has lost its right to the channel.
         """
         await finish(self._native.stored(copies, timeout))
 

@@ -216,6 +216,7 @@ class Published:
 
         Raises:
             StoreError: This node's store failed, and no other archive is known.
+            PublishError: This member has lost its right to the channel.
         """
         finish(self._native.stored(copies, timeout))
 
