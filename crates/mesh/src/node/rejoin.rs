@@ -53,12 +53,14 @@ impl Node {
     /// [`Event::Uncommitted`](crate::Event::Uncommitted).
     pub fn change_rights(&mut self, now: Time, rights: Rights) {
         self.policy.set_rights(rights);
+        self.publish.request_flush();
         self.epochs.renew_after_reconnecting(&epochs_env!(self), now);
         self.dispatch(now);
     }
 
     pub(super) fn on_rejoin_deadline(&mut self, now: Time) {
-        let in_flight = self.publish.uncommitted_sent().any(|channel| self.policy.may_publish(channel));
+        let is_uncommitted = self.publish.uncommitted_sent().any(|channel| self.policy.may_publish(channel));
+        let in_flight = is_uncommitted || self.publish.poll_flush(&mut publish_env!(self), now);
         if !self.epochs.drain_epoch(&mut epochs_env!(self), now, in_flight) {
             self.release_messages(now);
         }

@@ -61,10 +61,16 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(10);
 #[error("{0} delivery queries are pending, which is the limit: query only the last message")]
 pub struct TooManyCounts(pub usize);
 
-/// An application's query for the number of members that have a message.
+/// Maximum time for which a change of rights waits until all members have the last messages of the old epoch, and the
+/// maximum number of channels that it asks about.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+const FLUSHED_CHANNELS_MAX: usize = 256;
+
+/// A query for the number of members that have a message.
 #[derive(Debug)]
 struct DeliveryQuery {
-    token: u64,
+    /// The application's token, or `None` for a query of a flush.
+    token: Option<u64>,
     channel: ChannelName,
     sequence: Sequence,
     until: Time,
@@ -111,6 +117,8 @@ enum Purpose {
 pub(crate) struct DeliveryQueries {
     next: u64,
     waiting: Vec<DeliveryQuery>,
+    /// Whether a flush is requested, and its queries have yet to be started.
+    is_flush_due: bool,
     /// Earliest time of the next scan, when there are many channels and many queries.
     next_scan: Time,
     /// Rate limiters for this node's roll calls, indexed by `Purpose`. They apply only when this node
@@ -126,6 +134,8 @@ impl DeliveryQueries {
         now: Time,
         committed: impl Fn(&ChannelName) -> Option<Sequence>,
     ) {
+        self.is_flush_due = false;
+        self.waiting.retain(|count| count.token.is_some());
         for count in &mut self.waiting {
             let Some(committed) = committed(&count.channel) else { continue };
             count.sequence =
@@ -160,6 +170,44 @@ impl Publisher {
         }
         let token = self.queries.next;
         self.queries.next += 1;
+        self.add_query(now, Some(token), channel, sequence, within);
+        self.poll_queries(env, now);
+        Ok(token)
+    }
+
+    /// Makes the next rejoin wait until all members have the messages of this epoch. A member that has refused the last
+    /// ones along with the old certificate would otherwise get them after those of the next epoch.
+    pub(crate) const fn request_flush(&mut self) {
+        self.queries.is_flush_due = true;
+    }
+
+    /// Starts a requested flush, and returns whether it is still under way. Call it once all sent messages are committed.
+    pub(crate) fn poll_flush(&mut self, env: &mut Env<'_>, now: Time) -> bool {
+        if std::mem::take(&mut self.queries.is_flush_due) {
+            let sent: Vec<_> = self
+                .publishing
+                .channels
+                .iter()
+                .filter(|(channel, own)| own.flooded > Sequence::ZERO && env.policy.may_publish(channel))
+                .map(|(channel, own)| (channel.clone(), own.flooded))
+                .take(FLUSHED_CHANNELS_MAX)
+                .collect();
+            for (channel, last) in sent {
+                self.add_query(now, None, &channel, last, FLUSH_TIMEOUT);
+            }
+            self.poll_queries(env, now);
+        }
+        self.queries.waiting.iter().any(|count| count.token.is_none())
+    }
+
+    fn add_query(
+        &mut self,
+        now: Time,
+        token: Option<u64>,
+        channel: &ChannelName,
+        sequence: Sequence,
+        within: Duration,
+    ) {
         // A message that the filter kept local reaches no member.
         let until = if sequence == Sequence::ZERO { now } else { now + within };
         self.queries.waiting.push(DeliveryQuery {
@@ -178,9 +226,6 @@ impl Publisher {
             again: now,
             pause: BACKOFF_MIN,
         });
-        self.poll_queries(env, now);
-
-        Ok(token)
     }
 
     /// Completes finished delivery queries, and starts roll calls for the others.
@@ -234,7 +279,9 @@ impl Publisher {
                 self.publishing.position(&count.channel, |own| own.committed) >= Some(count.sequence);
 
             let done = committed && informed && (everybody || (!complete && count.answered));
-            if over || done {
+            if (over || done)
+                && let Some(token) = count.token
+            {
                 // Earlier answers may include members that are gone, so they never prove that all have it.
                 let have = count.confirmed.max(count.have.min(of.checked_sub(1).unwrap_or(usize::MAX)));
                 let members = if !committed {
@@ -244,7 +291,7 @@ impl Publisher {
                 } else {
                     have
                 };
-                env.cx.emit(Event::Reached { token: count.token, members, of: of.max(members) });
+                env.cx.emit(Event::Reached { token, members, of: of.max(members) });
             }
             !over && !done
         });
