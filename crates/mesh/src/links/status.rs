@@ -44,15 +44,16 @@ impl Separation {
 #[derive(Debug, Default)]
 pub(crate) struct NeighborStatus {
     arrival: Arrival,
-    separation: Option<Separation>,
+    /// This node's own absence, and the time since the neighbor failed.
+    separations: Vec<Separation>,
     joined: Option<Moment>,
     transient: bool,
     leaving: bool,
 }
 
 impl NeighborStatus {
-    pub(crate) fn new(arrival: Arrival, separation: Option<Separation>) -> Self {
-        Self { arrival, separation, ..Self::default() }
+    pub(crate) fn new(arrival: Arrival, separations: Vec<Separation>) -> Self {
+        Self { arrival, separations, ..Self::default() }
     }
 
     /// Applies a status frame. Returns whether the neighbor may have missed messages. If so, this node must
@@ -67,8 +68,9 @@ impl NeighborStatus {
     /// Returns whether the neighbor's `status` shows that it has discarded messages from a period in which it
     /// was partitioned from this node. This node may have missed those messages. Returns `true` at most once.
     pub(super) fn expired_while_partitioned(&mut self, now: Time, status: PeerStatus) -> bool {
-        let Some(separation) = self.separation.take() else { return false };
-        status.forgotten_age.is_some_and(|age| separation.contains(Moment::at(now).minus(age)))
+        let separations = std::mem::take(&mut self.separations);
+        let Some(age) = status.forgotten_age else { return false };
+        separations.iter().any(|separation| separation.contains(Moment::at(now).minus(age)))
     }
 
     /// Returns the earliest time at which the neighbor may have joined.

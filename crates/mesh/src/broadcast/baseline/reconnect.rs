@@ -45,15 +45,9 @@ impl JoinBaseline {
             .members()
             .get(peer)
             .map_or(membership.members().is_complete(), |member| member.status == MemberStatus::Failed);
-        let mut separation = self.absence.separation(now);
-        if unseen
-            && !joining
-            && let Some(failed) = self.absence.failed_since(peer)
-        {
-            let since = separation.map_or(failed, |absence| absence.since.min(failed));
-            separation = Some(Separation { since, until: None });
-        }
-        NeighborStatus::new(arrival, separation)
+        let failed_since = if unseen && !joining { self.absence.failed_since(peer) } else { None };
+        let partition = failed_since.map(|since| Separation { since, until: None });
+        NeighborStatus::new(arrival, self.absence.separation(now).into_iter().chain(partition).collect())
     }
 
     /// Reports to the application that this node may have lost messages while it was unreachable. The
