@@ -174,15 +174,18 @@ pub(super) fn password_outdated(node: NodeId) -> Input {
 }
 
 /// Ends the relay session and byte streams of a rejected peer; the core closes the peer's links. The QUIC
-/// connection stays open if this node is in other meshes, because they may share it.
+/// connection stays open if this node is in other meshes, because they may share it, or if the peer has
+/// been admitted again, as after a change of its rights.
 pub(super) fn disconnect(cx: &Context, node: NodeId) {
     cx.entry.relays().own().disconnect(|client| client == node);
     cx.listeners.expire_sessions();
     let state = cx.node.state().clone();
     let connections = state.pool().all(node);
+    let host = Arc::downgrade(&cx.host);
     state.clone().spawn(async move {
         sleep(DISCONNECT_DELAY).await;
-        if state.meshes().len() <= 1 {
+        let is_readmitted = host.upgrade().is_some_and(|host| host.members().neighbors().contains(&node));
+        if state.meshes().len() <= 1 && !is_readmitted {
             for connection in &connections {
                 connection.close(CloseReason::Refused);
             }

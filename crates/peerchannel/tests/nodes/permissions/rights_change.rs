@@ -102,6 +102,22 @@ async fn changes_cause_no_loss_report_at_members_that_have_every_message() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn link_with_the_new_certificate_stays_up() {
+    let mut plant = plant(false).await;
+    let sensor = plant.member("sensor", "publish:a").await;
+    let _display = plant.member("display", "read:a").await;
+    wait(2).await;
+    plant.owner.set_rights("sensor", &rights("publish:#")).await.unwrap();
+    wait(1).await;
+    let mut events = sensor.events();
+    while events.try_next().is_some() {}
+    wait(10).await;
+    let events: Vec<_> = std::iter::from_fn(|| events.try_next()).collect();
+    assert!(!events.iter().any(|event| matches!(event, MeshEvent::NeighborDown { .. })), "{events:?}");
+    assert_eq!(names(&sensor).await, ["display", "owner", "sensor"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_that_was_away_gets_a_report_for_messages_whose_certificate_has_been_replaced() {
     for away_seconds in [15, 25, 60, 100] {
         let mut plant = plant(false).await;
