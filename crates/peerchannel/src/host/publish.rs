@@ -87,7 +87,7 @@ impl Accepted {
         {
             return;
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }
 
