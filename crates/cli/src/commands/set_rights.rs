@@ -62,8 +62,8 @@ async fn set_rights(mesh: &Mesh, name: &str, rights: &Rights, time_limit: Durati
         && timeout(time_limit.min(RECONNECT_TIMEOUT), online(mesh, name)).await.is_err()
     {
         tell(&format!(
-            "warning: {name:?} was online, and has not reconnected yet: if it runs release 0.3.0, it is locked out \
-             until you upgrade it"
+            "warning: {name:?} was online, and has not reconnected yet: it may have stopped for lack of a right, or run \
+             release 0.3.0, which is locked out until you upgrade it"
         ));
     }
     renew::serve_inviters(mesh).await;
