@@ -200,13 +200,14 @@ impl Node {
     fn after_link_down(&mut self, now: Time, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let peer = link.peer;
+        let heard = link.heard;
         let loss = link.verdict.clone().unwrap_or(NeighborLoss::Lost(LinkLoss::ClosedLocally));
         if !self.links.has_neighbor(peer) {
             self.cx.emit(Event::NeighborDown { node: peer, loss });
         }
         if !self.links.has_neighbors() && self.cx.leaving == Leaving::No {
             self.cx.emit(Event::Offline);
-            self.broadcast.note_offline(now);
+            self.broadcast.note_offline(now, heard);
             self.policy.lift_backoffs(now);
             self.overlay.on_isolated(&mut self.cx, now);
         }

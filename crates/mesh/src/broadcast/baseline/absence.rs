@@ -16,6 +16,9 @@ use crate::time::Time;
 /// Maximum time from a link's last frame until it is detected as dead (the idle timeout, rounded up).
 pub(super) const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How much older than a link's last frame a message can be that was still on its way (a guess).
+const IN_FLIGHT: Duration = Duration::from_secs(2);
+
 /// Approximate time that failure detection takes, from a member's last frame until the member is declared
 /// failed.
 const FAILURE_DETECTION: Duration = Duration::from_secs(15);
@@ -84,10 +87,12 @@ impl Absence {
         self.pause = Some((Moment::at(now).minus(paused), now));
     }
 
-    pub(crate) fn went_offline(&mut self, now: Time) {
+    /// Records the loss of the last neighbor, whose last frame arrived at `heard`.
+    pub(crate) fn went_offline(&mut self, now: Time, heard: Time) {
+        let silent_since = Moment::at(heard).minus(IN_FLIGHT).max(Moment::at(now).minus(LINK_TIMEOUT));
         // A brief contact with short-lived (`Role::Transient`) nodes does not end an absence.
         let window = if std::mem::take(&mut self.met_custodian) { Duration::ZERO } else { LINK_TIMEOUT };
-        let since = self.absence_within(now, window).unwrap_or(Moment::at(now).minus(LINK_TIMEOUT));
+        let since = self.absence_within(now, window).unwrap_or(silent_since);
         (self.absent_since, self.back) = (since.max(self.joined), None);
     }
 

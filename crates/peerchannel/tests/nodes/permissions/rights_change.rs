@@ -81,6 +81,7 @@ async fn changes_cause_no_loss_report_at_members_that_have_every_message() {
         let sensor = plant.member("sensor", "publish:a read:a").await;
         let stopped = plant.member("stopped", "publish:a").await;
         let display = plant.member("display", "read:a").await;
+        let mut own_inbox = sensor.channel("a").subscribe();
         let mut inboxes = [&plant.owner, &display].map(|mesh| mesh.channel("a").subscribe());
         wait(2).await;
         stopped.channel("a").publish("first").await.unwrap().committed().await.unwrap();
@@ -93,11 +94,16 @@ async fn changes_cause_no_loss_report_at_members_that_have_every_message() {
             wait(4).await;
             expected.push(round.to_string());
             sensor.channel("a").publish(round.to_string()).await.unwrap().committed().await.unwrap();
-            plant.owner.set_rights("sensor", &rights(&format!("publish:a read:{round}"))).await.unwrap();
+            plant
+                .owner
+                .set_rights("sensor", &rights(&format!("publish:a read:a read:{round}")))
+                .await
+                .unwrap();
         }
         for inbox in &mut inboxes {
             assert_eq!(items(inbox).await, expected);
         }
+        assert_eq!(items(&mut own_inbox).await, ["first"]);
     }
 }
 
