@@ -370,6 +370,10 @@ enum Kind {
 ///
 /// Returns `None` if no message remains, or if the publisher lacks a certificate that this node accepts.
 fn permitted(logged: LoggedBatch, checked: &Checked) -> Option<LoggedBatch> {
+    // After a change of rights, readers would reject the batch if it were stored with the new record.
+    if checked.publisher.as_ref().is_some_and(|it| !it.record.rights().may_publish(&logged.stream.channel)) {
+        return None;
+    }
     let Some(verdicts) =
         checked.verdicts.as_ref().filter(|verdicts| verdicts.iter().any(|verdict| !verdict.propagates()))
     else {

@@ -117,7 +117,11 @@ impl Verifier {
             // This node may retain the batch, and must then be able to serve the record. Its reader may ask for the rights.
             let former = host.trust().former_records();
             former.insert(publisher.clone());
-            if source.tier == Tier::Archive {
+            // An archive that has copied the epoch's messages later has only a later record.
+            let is_of_epoch = publisher.record.facts().epoch == stream.epoch;
+            if source.tier == Tier::Archive
+                && (is_of_epoch || former.rights(stream.origin, stream.epoch).is_none())
+            {
                 former.insert_rights(stream.origin, stream.epoch, publisher.record.rights().clone());
             }
         }

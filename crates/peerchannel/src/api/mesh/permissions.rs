@@ -52,8 +52,14 @@ impl Mesh {
 
     /// Like [`rights_of`](Self::rights_of), but returns the rights that a recently received message was published
     /// with, if they have [changed](Self::set_rights) since and this node or an archive remembers them.
+    ///
+    /// A hostile member can pass off a new message as one from before the change, in a channel in which it may still
+    /// publish. Use `rights_of` to decide what a member may do now.
     #[must_use]
     pub fn rights_at_publish(&self, message: &Message) -> Option<Rights> {
+        if self.driver.is_reentered() {
+            return None;
+        }
         let former = self.driver.host().trust().former_records().rights(message.from, message.epoch);
         former.or_else(|| self.rights_of(message.from))
     }
