@@ -14,6 +14,9 @@ use crate::time::Time;
 /// harmless: the neighbor is merely sent publish times of messages (timelines) that it does not need.
 const TRANSIT_MAX: Duration = Duration::from_secs(10);
 
+/// Time after a link is established in which its neighbor's status can reveal a loss.
+pub(crate) const SEPARATIONS_KEPT: Duration = Duration::from_secs(60);
+
 /// Whether a new neighbor was joining, returning or already connected to the mesh when its link came up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Arrival {
@@ -67,10 +70,25 @@ impl NeighborStatus {
 
     /// Returns whether the neighbor's `status` shows that it has discarded messages from a period in which it
     /// was partitioned from this node. This node may have missed those messages. Returns `true` at most once.
-    pub(super) fn expired_while_partitioned(&mut self, now: Time, status: PeerStatus) -> bool {
-        let separations = std::mem::take(&mut self.separations);
+    pub(super) fn expired_while_partitioned(
+        &mut self,
+        now: Time,
+        link_age: Duration,
+        status: PeerStatus,
+    ) -> bool {
+        if link_age >= SEPARATIONS_KEPT {
+            self.separations.clear();
+        }
+        for separation in &mut self.separations {
+            separation.until.get_or_insert(Moment::at(now));
+        }
         let Some(age) = status.forgotten_age else { return false };
-        separations.iter().any(|separation| separation.contains(Moment::at(now).minus(age)))
+        let forgotten = Moment::at(now).minus(age);
+        let is_missed = self.separations.iter().any(|separation| separation.contains(forgotten));
+        if is_missed {
+            self.separations.clear();
+        }
+        is_missed
     }
 
     /// Returns the earliest time at which the neighbor may have joined.

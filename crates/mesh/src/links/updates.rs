@@ -64,9 +64,11 @@ impl Links {
         id: LinkId,
         status: PeerStatus,
     ) -> Option<StatusChange> {
-        let known = &mut self.get_mut(id)?.status;
+        let link = self.get_mut(id)?;
+        let link_age = now.since(link.since);
+        let known = &mut link.status;
         let promoted = status.custodian && !known.is_custodian();
-        let forgot = known.expired_while_partitioned(now, status);
+        let forgot = known.expired_while_partitioned(now, link_age, status);
         Some(StatusChange {
             promoted,
             missed: known.update(now, status),

@@ -63,6 +63,10 @@ impl Certificates {
         self.expelled.contains_key(&node)
     }
 
+    pub(crate) fn has_expelled_any(&self) -> bool {
+        !self.expelled.is_empty()
+    }
+
     /// Returns whether a node has just been expelled, and may be about to return with other rights.
     pub(crate) fn may_return(&self, now: Time, node: NodeId) -> bool {
         matches!(self.expelled.get(&node), Some(Some(since)) if now.since(*since) < RETURN_TIME)

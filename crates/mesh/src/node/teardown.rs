@@ -200,14 +200,20 @@ impl Node {
     fn after_link_down(&mut self, now: Time, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let peer = link.peer;
-        let heard = link.heard;
         let loss = link.verdict.clone().unwrap_or(NeighborLoss::Lost(LinkLoss::ClosedLocally));
+        let is_orderly = matches!(
+            loss,
+            NeighborLoss::Disconnected(_) | NeighborLoss::Dropped(DisconnectReason::DuplicateNeighbor)
+        );
+        if !is_orderly {
+            self.broadcast.note_link_failed(now);
+        }
         if !self.links.has_neighbor(peer) {
             self.cx.emit(Event::NeighborDown { node: peer, loss });
         }
         if !self.links.has_neighbors() && self.cx.leaving == Leaving::No {
             self.cx.emit(Event::Offline);
-            self.broadcast.note_offline(now, heard);
+            self.broadcast.note_offline(now);
             self.policy.lift_backoffs(now);
             self.overlay.on_isolated(&mut self.cx, now);
         }

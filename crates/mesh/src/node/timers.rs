@@ -118,6 +118,7 @@ impl Node {
         self.membership.forget_tombstones(now);
         self.policy.expire_backoffs(now);
         self.broadcast.expire(&mut broadcast_env!(self), now);
+        self.publish.repeat_status(&mut publish_env!(self), now);
         self.publish.release_idle(&mut publish_env!(self));
         self.publish.forget_custody(&publish_env!(self));
         self.cx.timers.set(Timer::Expiry, self.cx.ticks.after(now, EXPIRY_INTERVAL));

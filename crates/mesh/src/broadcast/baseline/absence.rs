@@ -16,7 +16,7 @@ use crate::time::Time;
 /// Maximum time from a link's last frame until it is detected as dead (the idle timeout, rounded up).
 pub(super) const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much older than a link's last frame a message can be that was still on its way (a guess).
+/// Maximum age of the messages that are still on their way when a working link is closed (a guess).
 const IN_FLIGHT: Duration = Duration::from_secs(2);
 
 /// Approximate time that failure detection takes, from a member's last frame until the member is declared
@@ -42,6 +42,8 @@ pub(crate) struct Absence {
     absent_since: Moment,
     back: Option<Time>,
     met_custodian: bool,
+    /// When a link last failed.
+    link_failure: Option<Time>,
     /// The start and end of the latest pause of the process.
     pause: Option<(Moment, Time)>,
     /// The time of the newest message among all streams that this node has expired.
@@ -63,6 +65,7 @@ impl Absence {
             absent_since: joined,
             back: None,
             met_custodian: false,
+            link_failure: None,
             pause: None,
             forgotten: None,
             failures: VecDeque::new(),
@@ -87,9 +90,14 @@ impl Absence {
         self.pause = Some((Moment::at(now).minus(paused), now));
     }
 
-    /// Records the loss of the last neighbor, whose last frame arrived at `heard`.
-    pub(crate) fn went_offline(&mut self, now: Time, heard: Time) {
-        let silent_since = Moment::at(heard).minus(IN_FLIGHT).max(Moment::at(now).minus(LINK_TIMEOUT));
+    /// Records that a link ended without a farewell, and so may have been dead for some time.
+    pub(crate) const fn link_failed(&mut self, now: Time) {
+        self.link_failure = Some(now);
+    }
+
+    pub(crate) fn went_offline(&mut self, now: Time) {
+        let has_failed = self.link_failure.is_some_and(|at| now.since(at) < LINK_TIMEOUT);
+        let silent_since = Moment::at(now).minus(if has_failed { LINK_TIMEOUT } else { IN_FLIGHT });
         // A brief contact with short-lived (`Role::Transient`) nodes does not end an absence.
         let window = if std::mem::take(&mut self.met_custodian) { Duration::ZERO } else { LINK_TIMEOUT };
         let since = self.absence_within(now, window).unwrap_or(silent_since);

@@ -131,8 +131,12 @@ impl Broadcast {
         self.baseline.absence_mut().came_online(now);
     }
 
-    pub(crate) fn note_offline(&mut self, now: Time, heard: Time) {
-        self.baseline.absence_mut().went_offline(now, heard);
+    pub(crate) fn note_link_failed(&mut self, now: Time) {
+        self.baseline.absence_mut().link_failed(now);
+    }
+
+    pub(crate) fn note_offline(&mut self, now: Time) {
+        self.baseline.absence_mut().went_offline(now);
     }
 
     pub(crate) fn note_resumed(&mut self, now: Time, paused: Duration) {

@@ -13,7 +13,7 @@ use super::search::{Requester, Retry};
 use crate::broadcast::{COMPARED_AFTER_END, broadcast_env};
 use crate::context::{Context, Leaving, Paced, Timer};
 use crate::input::LinkId;
-use crate::links::Link;
+use crate::links::{Link, SEPARATIONS_KEPT};
 use crate::output::Event;
 use crate::publish::{Env, PublishEvent, Publisher};
 use crate::store::Store;
@@ -81,6 +81,17 @@ impl Publisher {
                 // Earlier acknowledgements committed nothing.
                 self.send_acks(env, id);
             }
+        }
+    }
+
+    /// Repeats the status to new neighbors. The first may have left out a publisher that was expected to return.
+    pub(crate) fn repeat_status(&mut self, env: &mut Env<'_>, now: Time) {
+        if !env.membership.certificates().has_expelled_any() {
+            return;
+        }
+        let new = env.links.flooding().filter(|link| now.since(link.since) < SEPARATIONS_KEPT);
+        for id in new.map(|link| link.id).collect::<Vec<_>>() {
+            self.send_status(env, now, id);
         }
     }
 

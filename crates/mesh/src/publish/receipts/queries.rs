@@ -183,7 +183,7 @@ impl Publisher {
 
     /// Starts a requested flush, and returns whether it is still under way. Call it once all sent messages are committed.
     pub(crate) fn poll_flush(&mut self, env: &mut Env<'_>, now: Time) -> bool {
-        if std::mem::take(&mut self.queries.is_flush_due) {
+        if self.queries.is_flush_due {
             let sent: Vec<_> = self
                 .publishing
                 .channels
@@ -192,6 +192,10 @@ impl Publisher {
                 .map(|(channel, own)| (channel.clone(), own.flooded))
                 .take(FLUSHED_CHANNELS_MAX)
                 .collect();
+            if !sent.is_empty() && !env.links.has_neighbors() {
+                return true;
+            }
+            self.queries.is_flush_due = false;
             for (channel, last) in sent {
                 self.add_query(now, None, &channel, last, FLUSH_TIMEOUT);
             }

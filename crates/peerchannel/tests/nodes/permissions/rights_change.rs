@@ -149,6 +149,26 @@ async fn member_that_was_away_gets_a_report_for_messages_whose_certificate_has_b
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_that_returns_right_after_an_expulsion_gets_a_report() {
+    let mut plant = plant(false).await;
+    let sensor = plant.member("sensor", "publish:a").await;
+    let display = plant.member("display", "read:a").await;
+    let _other = plant.member("other", "read:b").await;
+    let mut inbox = display.channel("a").subscribe();
+    wait(100).await;
+    display.suspend().await.unwrap();
+    wait(15).await;
+    sensor.channel("a").publish("missed").await.unwrap().committed().await.unwrap();
+    wait(90).await;
+    plant.owner.expel("sensor").await.unwrap();
+    wait(1).await;
+    display.resume().await.unwrap();
+    wait(90).await;
+    let items = items(&mut inbox).await;
+    assert!(items.first().is_some_and(|item| item.contains("may be missing")), "{items:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn existing_handles_follow_the_new_rights_and_a_subscription_reports_a_lost_one() {
     for is_sealed in [false, true] {
         let mut plant = plant(is_sealed).await;
