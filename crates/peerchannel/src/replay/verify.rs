@@ -10,16 +10,16 @@ use peerchannel_wire::{Channels, LoggedBatch, NodeId, PublisherRecord, StreamId,
 use super::session::SessionError;
 use crate::host::{Host, Trustworthiness};
 
-/// Maximum number of publisher records in the `Verifier`'s `current` map. When that map is full, it replaces
-/// the `previous` map, whose records are evicted.
+/// Maximum number of publishers in the `Verifier`'s `current` map, with two entries each. When that map is full, it
+/// replaces the `previous` map, whose records are evicted.
 ///
 /// This never evicts a record that is still needed. A source sends its reply in pages, and repeats the
 /// publishers' records in each page. One page has fewer publishers than this limit.
 const GENERATION_MAX: usize = 4096;
 
 /// The last record that each source has supplied for a publisher. After a change of rights, an archive's differs from
-/// a neighbor's.
-type Records = HashMap<(Source, NodeId), (PublisherRecord, Trustworthiness)>;
+/// a neighbor's. Under `None` is the last one from any source, which serves a source that has none.
+type Records = HashMap<(Option<Source>, NodeId), (PublisherRecord, Trustworthiness)>;
 
 /// Verifies the batches of one replay, and caches their publishers' records.
 #[derive(Default)]
@@ -63,10 +63,11 @@ impl Verifier {
             }
             None => return Err(SessionError::Violation("a member record with a bad signature")),
         };
-        if self.current.len() >= GENERATION_MAX {
+        if self.current.len() >= 2 * GENERATION_MAX {
             self.previous = std::mem::take(&mut self.current);
         }
-        self.current.insert((source, node), entry);
+        self.current.insert((None, node), entry.clone());
+        self.current.insert((Some(source), node), entry);
         Ok(())
     }
 
@@ -149,7 +150,8 @@ impl Verifier {
     }
 
     fn get(&self, source: Source, node: NodeId) -> Option<&(PublisherRecord, Trustworthiness)> {
-        self.current.get(&(source, node)).or_else(|| self.previous.get(&(source, node)))
+        let find = |source| self.current.get(&(source, node)).or_else(|| self.previous.get(&(source, node)));
+        find(Some(source)).or_else(|| find(None))
     }
 }
 
