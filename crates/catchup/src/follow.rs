@@ -87,6 +87,10 @@ impl Follower {
     }
 
     pub(crate) fn on_disruption(&mut self, cx: &mut Context<'_>) {
+        // A new archive may have the predecessor of a message that arrives before the next round.
+        if cx.is_archived() {
+            cx.env.set_parks(true);
+        }
         if let State::Idle = self.state {
             self.state = idle(cx, None);
         }

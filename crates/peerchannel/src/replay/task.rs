@@ -165,10 +165,11 @@ impl Driver {
         }
     }
 
-    /// Waits for the next input. Returns `None` for a disruption, which interrupts only an idle follower: a restarted wait
-    /// would lose its place in the queue for a turn.
+    /// Waits for the next input. Returns `None` for a disruption, which interrupts no wait other than that for a hole:
+    /// a restarted wait would lose its place in the queue for a turn.
     async fn next_input(&mut self) -> Result<Option<Input>, Left> {
         let is_idle = self.machine.poll_wait() == Some(Wait::Hole);
+        let is_interruptible = is_idle || self.machine.poll_wait().is_none();
         if is_idle {
             *self.subscriber.verifier() = Verifier::default();
         }
@@ -194,7 +195,7 @@ impl Driver {
         };
         tokio::select! {
             biased;
-            changed = self.disruptions.changed(), if is_idle => changed.map(|()| None).map_err(|_| Left),
+            changed = self.disruptions.changed(), if is_interruptible => changed.map(|()| None).map_err(|_| Left),
             Some(frame) = self.sessions.next() => Ok(Some(self.sessions.accept(frame, self.subscriber.verifier()))),
             input = ready => input.map(Some),
             () = timeout => Ok(Some(Input::Timeout)),

@@ -440,3 +440,23 @@ async fn outbox_option_stores_only_own_messages() {
     within(sensor.flush_outbox()).await.unwrap();
     assert!(reader.members().await.unwrap().iter().all(|member| !member.archive));
 }
+
+#[tokio::test(start_paused = true)]
+async fn reader_orders_outbox_runs_from_the_moment_that_it_meets_their_archive() {
+    let (mut world, outbox, disk) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
+    let other = on(&SimulatedDisk::default()).keep("other".parse().unwrap(), Limits::default());
+    let other = world.join("other").store_with(other).await.unwrap();
+    let reader = join_via(&other, world.join("reader")).await;
+    let mut live = reader.channel("c").subscribe();
+    sleep(Duration::from_secs(2)).await;
+
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let first = join_via(&archive, sensor(&mut world, &outbox)).await;
+    publish(&first, "c", 0..1, 1).await;
+    first.leave().await;
+    let disk = crash(&world, archive, &disk);
+    let _archive = join_via(&other, world.join("archive").store_with(on(&disk))).await;
+    let second = join_via(&other, sensor(&mut world, &outbox)).await;
+    publish(&second, "c", 1..2, 1).await;
+    expect(&mut live, 0..2).await;
+}
