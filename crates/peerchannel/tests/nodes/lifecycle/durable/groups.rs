@@ -193,7 +193,6 @@ impl Workers {
         for (number, runs) in &records.runs {
             for pair in runs.windows(2).filter(|pair| pair[0].succeeded != Some(false)) {
                 if !is_outside_id_window(&pair[0], &pair[1])
-                    && !is_redated(site, &pair[0], &pair[1])
                     && !records.may_be_unsaved(site, &pair[0], &pair[1])
                     && !records.follows_earlier_job(*number, &pair[0], &pair[1])
                 {
@@ -301,15 +300,6 @@ impl Records {
         }
         stale
     }
-}
-
-/// Returns whether two runs are of a value and of its copy, which a publisher whose clock is behind sends with a later
-/// date if the value has lost to an earlier one.
-fn is_redated(site: &Site, first: &Run, second: &Run) -> bool {
-    site.clocks_differ
-        && first.keyed_by.is_some()
-        && first.keyed_by == second.keyed_by
-        && first.published < second.published
 }
 
 /// Returns whether a partition can have affected the group between two runs.

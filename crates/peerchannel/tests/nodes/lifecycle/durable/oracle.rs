@@ -149,7 +149,6 @@ impl Records {
         let orders_runs = reader != Reader::LatePlain || !self.outbox_dates_jump;
         let (mut positions, mut payloads, mut last_queued) = (BTreeMap::new(), BTreeSet::new(), None);
         let mut dates_of_ids = BTreeMap::new();
-        let mut dates_of_values = BTreeMap::new();
         for message in self.messages(reader) {
             let payload = message.text().split(' ').next().unwrap().to_owned();
             let before = positions.insert((message.from, message.epoch, &message.channel), message.sequence);
@@ -170,12 +169,7 @@ impl Records {
                 message.published.duration_since(earlier).unwrap_or_else(|error| error.duration())
                     > MESSAGE_ID_WINDOW
             });
-            // A publisher whose clock is behind repeats a value that has lost to an earlier one, with a later date.
-            let is_redated = !message.key.is_empty()
-                && dates_of_values
-                    .insert((message.from, message.epoch, payload.clone()), message.published)
-                    .is_some_and(|earlier| self.writes.clocks_differ && earlier < message.published);
-            if payloads.contains(&payload) && !is_outside_window && !is_redated {
+            if payloads.contains(&payload) && !is_outside_window {
                 verdict.violations.push(format!("{reader:?} read {payload} twice"));
             } else if let Some(place) = self.queued.iter().position(|queued| *queued == payload)
                 && orders_runs
