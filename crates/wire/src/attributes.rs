@@ -166,11 +166,14 @@ pub struct Attributes {
     pub id: Option<MessageId>,
     /// The headers.
     pub headers: Headers,
+    /// Whether the message only repeats its publisher's previous write of its key, with a later publish time
+    /// (docs/protocol.md section 4.13).
+    pub is_republished: bool,
 }
 
 impl Attributes {
     /// No id and no headers.
-    pub const NONE: Self = Self { id: None, headers: Headers::new() };
+    pub const NONE: Self = Self { id: None, headers: Headers::new(), is_republished: false };
 
     /// Parses what [`to_bytes`](Self::to_bytes) returned, or returns `None` if it is invalid.
     #[must_use]
@@ -178,12 +181,12 @@ impl Attributes {
         if encoded.len() > ATTRIBUTES_ENCODED_MAX {
             return None;
         }
-        let proto::MessageAttributes { id, headers: listed } =
+        let proto::MessageAttributes { id, headers: listed, republished } =
             proto::MessageAttributes::decode(encoded).ok()?;
         let id = (!id.is_empty()).then(|| MessageId::new(&id)).transpose().ok()?;
         let mut headers = Headers::new();
         listed.iter().try_for_each(|header| headers.append(&header.name, &header.value)).ok()?;
-        Some(Self { id, headers })
+        Some(Self { id, headers, is_republished: republished })
     }
 
     /// Encodes the attributes. The result is empty if there are none.
@@ -192,15 +195,14 @@ impl Attributes {
         let header =
             |(name, value): (&str, &str)| proto::MessageHeader { name: name.into(), value: value.into() };
         let id = self.id.as_ref().map_or("", MessageId::as_str).to_owned();
-        proto::MessageAttributes { id, headers: self.headers.iter().map(header).collect() }
-            .encode_to_vec()
-            .into()
+        let headers = self.headers.iter().map(header).collect();
+        proto::MessageAttributes { id, headers, republished: self.is_republished }.encode_to_vec().into()
     }
 
-    /// Returns whether there is neither an id nor a header.
+    /// Returns whether these are [`NONE`](Self::NONE).
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.id.is_none() && self.headers.is_empty()
+        self.id.is_none() && self.headers.is_empty() && !self.is_republished
     }
 
     /// Returns the bytes that the attributes count against memory budgets and publish windows.
@@ -229,6 +231,14 @@ mod tests {
         assert_eq!(headers.iter().collect::<Vec<_>>(), pairs);
         assert_eq!((headers.get("b"), headers.get("B"), headers.len()), (Some("1"), None, 4));
         assert_eq!(headers.size(), 8 + 4 * HEADER_OVERHEAD);
+    }
+
+    #[test]
+    fn republished_flag_alone_is_encoded() {
+        let attributes = Attributes { is_republished: true, ..Attributes::NONE };
+        assert!(!attributes.is_empty());
+        assert_eq!(attributes.to_bytes(), [3 << 3, 1][..]);
+        assert_eq!(Attributes::from_bytes(&attributes.to_bytes()), Some(attributes));
     }
 
     #[test]

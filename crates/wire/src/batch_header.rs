@@ -160,14 +160,14 @@ mod tests {
         check(&[7 << 3 | 2, 1, 0xff]);
         check(&list(vec![with_id("x").to_bytes(); 2]));
         check(&list(vec![vec![1 << 3 | 2, 1, 0xff].into()]));
-        let long = proto::MessageAttributes { id: "i".repeat(MESSAGE_ID_MAX + 1), headers: Vec::new() };
+        let long = proto::MessageAttributes { id: "i".repeat(MESSAGE_ID_MAX + 1), ..Default::default() };
         check(&list(vec![long.encode_to_vec().into()]));
     }
 
     /// Every release sends a batch in one frame only up to the size that `fits_frame` accepts.
     #[test]
     fn largest_framed_message_with_every_field_fits_a_frame() {
-        let mut attributes = with_id(&"i".repeat(MESSAGE_ID_MAX));
+        let mut attributes = Attributes { is_republished: true, ..with_id(&"i".repeat(MESSAGE_ID_MAX)) };
         // Names and values of 128 bytes have the longest encoding for their size.
         for _ in 0..14 {
             attributes.headers.append("n".repeat(128), "v".repeat(128)).unwrap();

@@ -58,7 +58,8 @@ pub(super) async fn subscribe(mesh: &Mesh, history: History) -> Result<Subscript
 /// Subscribes to the topics that this listener may read. One that may only publish gets a subscription without messages.
 pub(super) fn topics(mesh: &Mesh) -> Option<Subscription> {
     let pattern = if reads_topics(mesh.rights()) { "#" } else { EMPTY_CHANNEL };
-    Some(mesh.subscribe_matching(pattern).ok()?.lossless())
+    // A client that has the retained message which a write first lost to would otherwise keep it.
+    Some(mesh.subscribe_matching(pattern).ok()?.lossless().with_republished(|copy| copy.key == RETAINED_KEY))
 }
 
 fn reads_topics(rights: &Rights) -> bool {

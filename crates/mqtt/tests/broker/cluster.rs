@@ -1,5 +1,7 @@
 //! Tests of several listeners, and of native members, while nothing fails.
 
+use std::time::Duration;
+
 use mqtt_proto::QoS::{Level0, Level1, Level2};
 use mqtt_proto::v5::UserProperty;
 use peerchannel::History;
@@ -75,6 +77,24 @@ async fn listeners_that_started_apart_merge_their_retained_messages() {
     for listener in [first, second] {
         assert_eq!(Client::subscriber(&listener, clean(""), "#", Level1).await.rest().await, ["1", "2"]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_ends_with_the_retained_message_that_wins_after_it_is_dated_again() {
+    let mut site = Site::new();
+    let listener = site.stored().await;
+    let next_day = listener.mesh.wall_time() + Duration::from_hours(24);
+    let ahead = site.join().wall_clock(move || next_day).await.unwrap();
+    ahead.channel("t").publish_keyed("retained", "old").await.unwrap().stored(1).await.unwrap();
+    wait(5).await;
+
+    let mut arrivals = listener.mesh.channel("t").subscribe();
+    let writer = site.join().await.unwrap();
+    let published = writer.channel("t").message("new").key("retained").now().unwrap().unwrap();
+    assert_eq!(arrivals.next().await.unwrap().message().unwrap().text(), "new");
+    let mut client = Client::subscriber(&listener, clean(""), "t", Level1).await;
+    published.stored(1).await.unwrap();
+    assert_eq!(client.rest().await, ["old", "new"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,7 +12,7 @@ use peerchannel_mesh::History;
 use peerchannel_wire::{ChannelName, Channels, Cursor, NameError};
 
 use super::read_state::{Mode, ReadState};
-use crate::dispatch::{QueueReceiver, Queued, RecentIds, Screening};
+use crate::dispatch::{QueueReceiver, Queued, RecentIds, Republished, Screening};
 use crate::driver::{Command, DriverHandle, HistoryRequest, Started};
 use crate::replay::HistoryFilter;
 use crate::sealing::Unsealer;
@@ -47,6 +47,7 @@ pub struct Subscribed<T> {
     // Set only if the subscription began with history.
     progress: Option<Box<ReadState<T>>>,
     recent_ids: RecentIds,
+    republished: Republished,
     // `Queued::as_message`, as a pointer because the public type cannot have that bound.
     as_message: fn(&T) -> Option<&Message>,
     // Set only for messages, in a mesh with sealed channels. It runs no code of the caller, so it is unwind safe.
@@ -74,13 +75,13 @@ impl<T> Subscribed<T> {
     where
         T: Queued,
     {
-        let recent_ids = RecentIds::default();
         Self {
             receiver,
             driver,
             channels,
             progress: None,
-            recent_ids,
+            recent_ids: RecentIds::default(),
+            republished: Republished::default(),
             as_message: T::as_message,
             unsealer: None,
         }
@@ -179,7 +180,7 @@ impl<T> Subscribed<T> {
         let Some(message) = (self.as_message)(item) else { return true };
         let screening = match self.progress.as_mut().and_then(|progress| progress.screen(message)) {
             Some(screening) => screening,
-            None if self.recent_ids.admit(message) => Screening::Yield,
+            None if self.republished.admit(message) && self.recent_ids.admit(message) => Screening::Yield,
             None => Screening::Duplicate,
         };
         if screening == Screening::Duplicate {
@@ -256,6 +257,14 @@ impl Subscribed<Incoming> {
         if let Some((unsealer, _)) = &mut self.unsealer {
             unsealer.wait_for_keys();
         }
+        self
+    }
+
+    /// Also yields the copies that a publisher makes of a keyed message to give it a later publish time, if
+    /// `is_wanted` accepts them. This is for the MQTT listener, whose clients must learn which retained message wins.
+    #[doc(hidden)]
+    pub const fn with_republished(mut self, is_wanted: fn(&Message) -> bool) -> Self {
+        self.republished.keep(is_wanted);
         self
     }
 
@@ -422,7 +431,7 @@ impl Subscribed<Incoming> {
         grace: Option<Duration>,
         filter: HistoryFilter,
     ) -> Result<Self, HistoryError> {
-        let Self { receiver: before, driver, channels, as_message, mut unsealer, .. } = self;
+        let Self { receiver: before, driver, channels, mut republished, as_message, mut unsealer, .. } = self;
         if let Some((unsealer, _)) = &mut unsealer {
             unsealer.restart();
         }
@@ -445,6 +454,7 @@ impl Subscribed<Incoming> {
             History::From(cursor) => RecentIds::take_from(cursor),
             _ => RecentIds::default(),
         };
+        republished.begin(&history);
         let progress = ReadState::new(&channels, &history, mode, driver.registry().clock().now_ms());
         let request = HistoryRequest {
             channels: channels.clone(),
@@ -464,6 +474,7 @@ impl Subscribed<Incoming> {
             channels: Ok(channels),
             progress: Some(Box::new(progress.started(prelude, start))),
             recent_ids,
+            republished,
             as_message,
             unsealer,
         })

@@ -20,6 +20,7 @@ mod queue;
 mod recent_ids;
 mod registers;
 mod registry;
+mod republished;
 mod runs;
 mod yielded;
 
@@ -32,4 +33,5 @@ pub use self::recent_ids::MESSAGE_ID_WINDOW;
 pub(crate) use self::recent_ids::RecentIds;
 pub(crate) use self::registers::{Registers, Screening};
 pub(crate) use self::registry::Registry;
+pub(crate) use self::republished::Republished;
 pub(crate) use self::yielded::Yielded;

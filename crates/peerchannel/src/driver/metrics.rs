@@ -91,7 +91,7 @@ const METRICS: &[Metric] = &[
     bytes_gauge("peerchannel_retained_bytes", |s| s.mesh.retained_bytes, "Bytes in retention; at most retention_bytes"),
     bytes_gauge("peerchannel_held_back_bytes", |s| s.mesh.held_back_bytes, "Bytes of out-of-order messages; at most hold_back_bytes"),
     total("peerchannel_messages_recovered_total", |s| s.recovered, "Messages that running subscriptions got by catching up"),
-    total("peerchannel_messages_deduplicated_total", |s| s.deduplicated, "Messages that subscriptions skipped for a repeated message id"),
+    total("peerchannel_messages_deduplicated_total", |s| s.deduplicated, "Messages that subscriptions skipped as copies of earlier ones"),
     gauge("peerchannel_streams", |s| s.mesh.streams, "Streams tracked; at most streams_max"),
     total("peerchannel_overloads_total", |s| s.mesh.overloads, "Items dropped at a limit"),
     total("peerchannel_queue_full_total", |s| s.mesh.queue_full, "Frames refused by a full queue"),

@@ -68,6 +68,8 @@ pub struct Message {
     /// The headers it was [published with](crate::Channel::message). Only reliable messages have any.
     pub headers: Headers,
     pub(crate) id: Option<MessageId>,
+    // Whether it repeats its publisher's previous write of the key, with a later publish time.
+    pub(crate) is_republished: bool,
     /// Whether this node published it. Such messages are delivered only with echo on, or as history.
     pub own: bool,
     /// Whether it predates the subscription ([`Subscription::history`](crate::Subscription::history)).
@@ -99,6 +101,7 @@ impl Message {
             payload: delivery.payload,
             headers: attributes.headers,
             id: attributes.id,
+            is_republished: attributes.is_republished,
             own: delivery.own,
             history: false,
             listed: false,

@@ -167,7 +167,8 @@ pub struct MeshStats {
     /// Messages that live delivery missed and that running subscriptions recovered later.
     pub recovered: u64,
     /// Messages that subscriptions skipped because they had already yielded one with the same
-    /// [id](crate::channel::Publish::id), counted per subscription.
+    /// [id](crate::channel::Publish::id), or because it only gave a keyed message a later publish time. They are
+    /// counted per subscription.
     pub deduplicated: u64,
     /// Incoming admissions that ended in a refusal; see
     /// [`MeshEvent::TurnedAway`](crate::MeshEvent::TurnedAway).

@@ -168,7 +168,7 @@ impl KeyedWrites {
     /// that now carries the write, or `None` if the application has written the key again.
     async fn republish(&self, host: &Host, subject: &Subject) -> Result<Option<Accepted>, PublishError> {
         let _order = subject.slot.order.write().await;
-        let Unsent { payload, attributes, .. } = {
+        let Unsent { payload, mut attributes, .. } = {
             let state = subject.slot.lock();
             match state.latest.as_ref().filter(|write| write.number == subject.number) {
                 None => return Ok(None),
@@ -180,6 +180,7 @@ impl KeyedWrites {
         let (channel, key) = subject.key.clone();
         tracing::debug!(%channel, "a value lost to an earlier one with a later date, and is published again");
 
+        attributes.is_republished = true;
         let stamp_ms = host.sender().value_stamp(&channel, &key)?;
         let accepted = self
             .path

@@ -1864,6 +1864,9 @@ pub struct MessageAttributes {
     /// At most 4096 bytes, where each header counts as its name and value plus 8.
     #[prost(message, repeated, tag = "2")]
     pub headers: ::prost::alloc::vec::Vec<MessageHeader>,
+    /// The message repeats its publisher's previous write of its key, with a later publish time.
+    #[prost(bool, tag = "3")]
+    pub republished: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MessageHeader {

@@ -123,7 +123,7 @@ impl Channel {
     /// This node may nevertheless be unaware of a previous value with a later timestamp.
     /// [`stored`](Published::stored) and [`committed`](Published::committed) check for such a value. If they
     /// find one that existed before this call, they republish the new value with a later timestamp. A
-    /// subscription that yields every message then receives the new value twice.
+    /// subscription to all messages skips that copy, and one to latest values yields it.
     ///
     /// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
     ///

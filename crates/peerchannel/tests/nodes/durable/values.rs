@@ -10,7 +10,7 @@ use peerchannel::{
 };
 use tokio::time::sleep;
 
-use super::{Time, crash, expect, expect_nothing, history, join_via, kill, on};
+use super::{ALL, Time, crash, expect, expect_nothing, history, join_via, kill, on};
 use crate::common::at;
 use crate::world::{World, next_message, within};
 
@@ -18,6 +18,43 @@ const YEAR: i64 = 365 * 24 * 3600;
 
 async fn write(mesh: &Mesh, value: &'static str) {
     within(mesh.channel("v").publish_keyed("key", value).await.unwrap().stored(1)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn republished_write_is_read_once() {
+    let (mut world, time, disk) = (World::new(), Time::new(), SimulatedDisk::default());
+    let archive = world.join("archive").wall_clock(time.clock(0)).store_with(on(&disk)).await.unwrap();
+    let mut live = archive.channel("v").subscribe();
+    let ahead = join_via(&archive, world.join("ahead").wall_clock(time.clock(YEAR))).await;
+    write(&ahead, "1").await;
+    sleep(Duration::from_secs(5)).await;
+
+    let bob = world.join("bob").wall_clock(time.clock(0)).resolver(at(&archive)).await.unwrap();
+    world.network.silence(bob.local_address());
+    let published = bob.channel("v").publish_keyed("key", "2").await.unwrap();
+    world.network.restore(bob.local_address());
+    within(published.stored(1)).await.unwrap();
+
+    expect(&mut live, [1, 2]).await;
+    expect_nothing(&mut live).await;
+    expect(&mut history(&archive, "v", History::Latest).await, [2]).await;
+    expect(&mut history(&archive, "v", History::Last(1)).await, [2]).await;
+    let mut last = history(&archive, "v", History::Last(10)).await;
+    while within(last.next_in_history()).await.is_some() {}
+    assert_eq!(archive.stats().await.unwrap().deduplicated, 2, "`live` and `last` have skipped the copy");
+
+    // One of the cursors is taken between the write and its copy.
+    let mut all = history(&archive, "v", ALL).await;
+    let mut unread = vec!["1".to_owned(), "2".to_owned()];
+    while let Some(item) = within(all.next_in_history()).await {
+        let text = item.message().unwrap().text().into_owned();
+        let read = unread.iter().position(|other| *other == text).expect("each write is read once");
+        unread.remove(read);
+        let mut resumed = history(&archive, "v", History::From(all.cursor().unwrap())).await;
+        expect(&mut resumed, unread.iter().map(|text| text.parse().unwrap())).await;
+        expect_nothing(&mut resumed).await;
+    }
+    assert!(unread.is_empty(), "{unread:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,6 +23,9 @@ async fn read(site: &Site, mesh: &Mesh, reader: Reader, history: Option<History>
     let pattern =
         if history == Some(History::Latest) || reader == Reader::ValueLog { "values" } else { "log/#" };
     let mut subscription = mesh.subscribe_matching(pattern).unwrap().lossless();
+    if reader == Reader::ValueLog {
+        subscription = subscription.with_republished(|_| true);
+    }
     if let Some(history) = history {
         subscription = subscription.history(history).await.unwrap();
     }

@@ -28,7 +28,7 @@ pub(super) enum Reader {
     LateLatest,
     /// Successive readers of latest values that share a cursor.
     ResumedLatest,
-    /// A reader of the full history of keyed writes.
+    /// A reader of the full history of keyed writes, with their republished copies.
     ValueLog,
 }
 
