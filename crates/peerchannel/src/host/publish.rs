@@ -78,6 +78,14 @@ impl Accepted {
         sent.map(Cow::Owned).ok_or(Left)
     }
 
+    /// Waits until the outbox has the message on disk, or has failed to write it. The core has accepted the message
+    /// in either case, so an error would invite a duplicate. Cancel safe.
+    pub(crate) async fn written(&self) {
+        if let Some(receipt) = &self.synced {
+            let _ = receipt.synced().await;
+        }
+    }
+
     /// Completes only if this node drops the sent message, because it has lost its right to the channel. Cancel safe.
     pub(crate) async fn dropped(&self) {
         let is_dropped =

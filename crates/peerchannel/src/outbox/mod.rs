@@ -186,12 +186,8 @@ impl Outbox {
                 if is_full && !std::mem::replace(&mut self.lock().reported_full, true) {
                     host.registry().event(MeshEvent::Overloaded("outbox"));
                 }
-                if let Some(receipt) = accepted.synced.as_ref()
-                    && !host.is_online()
-                {
-                    // The core has accepted the message even if the sync fails, so an error would invite a
-                    // duplicate.
-                    let _ = receipt.synced().await;
+                if !host.is_online() {
+                    accepted.written().await;
                 }
                 Ok(accepted)
             }

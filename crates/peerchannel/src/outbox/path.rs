@@ -48,6 +48,12 @@ impl PublishPath {
         Box::pin(outbox.publish(&self.host, message, when_busy, live)).await
     }
 
+    /// Returns whether a publish that begins now must be on disk when it returns. It must be so even if it first
+    /// waits, for a key or for the latest values, and the node finds a neighbor meanwhile.
+    pub(crate) fn must_sync(&self) -> bool {
+        self.has_outbox() && !self.host.is_online()
+    }
+
     pub(crate) const fn has_outbox(&self) -> bool {
         self.outbox.is_some()
     }

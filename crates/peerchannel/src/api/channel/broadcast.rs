@@ -168,11 +168,15 @@ impl Channel {
             return Ok(Published::new((accepted, None), &self.driver));
         }
         let channel = self.check_publish(&payload)?;
+        let must_sync = self.driver.parts().path().must_sync();
         let message = Unsent::new(key, payload).with_attributes(attributes);
         let Unsent { key, payload, attributes, .. } = self.seal(channel, message, WhenBusy::Wait).await?;
         let key = (channel.clone(), key);
-        let written = self.driver.parts().writes().publish(key, attributes, payload).await?;
-        Ok(Published::new(written, &self.driver))
+        let (accepted, write) = self.driver.parts().writes().publish(key, attributes, payload).await?;
+        if must_sync {
+            accepted.written().await;
+        }
+        Ok(Published::new((accepted, write), &self.driver))
     }
 
     /// Publishes like [`publish_keyed`](Self::publish_keyed), but from synchronous code such as a language
@@ -317,6 +321,8 @@ impl Channel {
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
         let channel = self.check_publish(&payload)?;
+        let path = self.driver.parts().path();
+        let must_sync = path.must_sync();
         let mut message = Unsent::new(Bytes::new(), payload);
         if self.is_sealed {
             match &mut lane {
@@ -326,7 +332,11 @@ impl Channel {
             }
             message = self.seal(channel, message, when_busy).await?;
         }
-        self.driver.parts().path().publish(channel.clone(), message.payload, lane, when_busy).await
+        let accepted = path.publish(channel.clone(), message.payload, lane, when_busy).await?;
+        if must_sync {
+            accepted.written().await;
+        }
+        Ok(accepted)
     }
 
     /// Encrypts a message if the channel is sealed. Cancel safe.

@@ -68,6 +68,20 @@ async fn crash_while_sending_causes_no_loss_or_duplicate() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn keyed_write_that_begins_offline_survives_a_crash_although_it_ends_online() {
+    let (mut world, disk, outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let first = sensor(&mut world, &outbox).resolver(at(&archive)).await.unwrap();
+    assert!(!first.is_online());
+    first.channel("c").publish_keyed("key", "0").await.unwrap();
+    assert!(first.is_online());
+    let outbox = crash(&world, first, &outbox);
+
+    let _second = join_via(&archive, sensor(&mut world, &outbox)).await;
+    expect(&mut history(&archive, "c", ALL).await, [0]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_outbox_keeps_a_message_until_the_archive_has_synced_it() {
     let (mut world, disk, outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();

@@ -365,6 +365,26 @@ async fn message_enters_the_outbox_only_after_its_key_is_stored() {
     assert_eq!(sensor.store_usage().await.unwrap().unwrap().outbox_messages, 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn publish_that_begins_offline_survives_a_crash_although_it_ends_online() {
+    let mut site = Site::new(&[("sensor", "publish:s/#"), ("reader", "read:s/#")]).await;
+    let archive = site.archive().await;
+    let outbox = |disk: &SimulatedDisk| StoreOptions::on_disk(disk.clone()).outbox_only();
+    let disk = SimulatedDisk::default();
+    let first = site.join("sensor").store_with(outbox(&disk)).resolver(at(&archive)).await.unwrap();
+    assert!(!first.is_online());
+    first.channel("s/1").publish("x").await.unwrap();
+    assert!(first.is_online());
+    site.world.network.silence(first.local_address());
+    drop(first);
+    let disk = disk.crash(|| false);
+    wait(1).await;
+
+    let second = site.join("sensor").store_with(outbox(&disk)).resolver(at(&archive)).await.unwrap();
+    within(second.flush_outbox()).await.unwrap();
+    assert_eq!(site.history("reader", &archive).await, ["x"]);
+}
+
 /// Replaces a folder by a file, so that writes to it fail. The result restores the folder.
 fn obstruct(folder: PathBuf) -> impl FnOnce() {
     let moved = folder.with_extension("moved");
