@@ -33,7 +33,9 @@ impl Republished {
     }
 
     pub(crate) fn begin(&mut self, history: &History) {
-        self.history_keys = matches!(history, History::Last(1..u32::MAX)).then(HashSet::new);
+        // `u32::MAX` requests the whole history, as consumer groups do.
+        let is_partial = matches!(history, History::Last(count) if (1..u32::MAX).contains(count));
+        self.history_keys = is_partial.then(HashSet::new);
     }
 
     /// Returns whether the subscription should yield a message.
