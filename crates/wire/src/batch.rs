@@ -23,6 +23,7 @@ use crate::limits::{
     BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BATCH_OVERHEAD_MAX, FRAMED_BODY_MAX, INTERACTIVE_BODY_MAX,
     MESSAGE_MAX,
 };
+use crate::predecessor::Predecessor;
 use crate::stream::{Position, StreamId};
 use crate::transcript::Transcript;
 
@@ -120,9 +121,15 @@ impl UnsignedBatch {
     /// Sets the batch's predecessor: the last message that the publisher sent in this channel before it
     /// restarted. See [`Batch::follows`].
     #[must_use]
-    pub fn following(mut self, predecessor: Option<&Position>) -> Self {
+    pub fn following(self, predecessor: Option<&Position>) -> Self {
+        self.with_predecessor(predecessor.cloned().map(Predecessor::new).as_ref())
+    }
+
+    /// Like [`following`](Self::following), and also states whether an archive may have the message.
+    #[must_use]
+    pub fn with_predecessor(mut self, predecessor: Option<&Predecessor>) -> Self {
         if let Some(predecessor) = predecessor {
-            let follows = predecessor.to_proto().encode_to_vec().into();
+            let follows = predecessor.encode();
             let encoded = proto::BatchHeader { follows, ..Default::default() }.encode_to_vec().into();
             self.header = Header { encoded, ..self.header }.encode();
         }
@@ -303,8 +310,14 @@ impl Batch {
     /// the first batch of a stream.
     #[must_use]
     pub fn follows(&self) -> Option<Position> {
+        self.predecessor().map(|predecessor| predecessor.position)
+    }
+
+    /// Like [`follows`](Self::follows), and also tells whether an archive may have the message.
+    #[must_use]
+    pub fn predecessor(&self) -> Option<Predecessor> {
         let encoded = (self.first().get() == 1).then(|| self.header.follows())?;
-        Position::from_proto(&proto::Position::decode(encoded).ok()?).ok()
+        Predecessor::decode(encoded)
     }
 
     /// Returns the signature, or `None` if the mesh runs without origin authentication.

@@ -180,7 +180,7 @@ mod tests {
                 .unwrap()
                 .with_keys(vec![(0, vec![1; KEY_MAX].into())])
                 .with_attributes(std::slice::from_ref(&attributes))
-                .following(Some(&predecessor))
+                .with_predecessor(Some(&crate::Predecessor { position: predecessor, is_archived: true }))
                 .in_background(true)
                 .sign(Some(Signature::from_bytes([7; 64])));
         assert!(batch.fits_frame(), "{batch:?}");

@@ -85,6 +85,7 @@ mod member_list;
 mod name;
 mod neighborhood;
 mod pattern;
+mod predecessor;
 mod probe;
 mod receipt;
 mod relay;
@@ -145,6 +146,7 @@ pub use member::{Member, MemberFacts, MemberRecord, MemberStatus, UnsignedMember
 pub use name::{ChannelName, MemberName, MeshName, NameError};
 pub use neighborhood::{Balance, Coordinate, LinkKind, Pong, Shuffle, ShuffledNode};
 pub use pattern::{ChannelPattern, Channels, PatternError};
+pub use predecessor::Predecessor;
 pub use probe::{Echo, PathProbe};
 pub use receipt::{Receipt, RollCall};
 pub use relay::{MEMBER_RELAY_ALPN, PathOffer, RELAY_ALPN, RelayFrame, SessionId};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use peerchannel_wire::limits::{
     BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, INTERACTIVE_BODY_MAX, KEYED_BATCH_MAX, MESSAGE_ID_MAX,
 };
-use peerchannel_wire::{Attributes, Batch, Body, Position, Sequence, UnsignedBatch};
+use peerchannel_wire::{Attributes, Batch, Body, Predecessor, Sequence, UnsignedBatch};
 
 use super::budget::Cost;
 use super::hold::Held;
@@ -106,7 +106,7 @@ pub(crate) struct Outgoing {
     turn: Time,
     /// The last message published in this channel by an earlier run of the program. The first batch of this
     /// stream refers to that message, so that subscribers deliver the two runs in order.
-    pub(super) follows: Option<Box<Position>>,
+    pub(super) follows: Option<Box<Predecessor>>,
     signing: Option<UnsignedBatch>,
     /// The send budget held by the batch that is being signed.
     pub(super) signing_cost: Option<Cost>,
@@ -279,7 +279,7 @@ impl Outgoing {
         let batch = UnsignedBatch::new(Sequence::new(first)?, stamp.unwrap_or(published_ms), payloads)?
             .with_keys(keys)
             .with_attributes(&all_attributes)
-            .following(self.follows.as_deref().filter(|_| first == 1))
+            .with_predecessor(self.follows.as_deref().filter(|_| first == 1))
             .in_background(self.priority == Priority::Background);
         Some(self.signing.insert(batch))
     }

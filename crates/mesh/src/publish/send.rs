@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::limits::{HOPS_MAX, INTERACTIVE_BODY_MAX, KEY_MAX};
 use peerchannel_wire::{
-    AsideContent, AsideKind, Batch, ChannelName, LoggedBatch, Position, Sequence, Signature, UnsignedAside,
+    AsideContent, AsideKind, Batch, ChannelName, LoggedBatch, Predecessor, Sequence, Signature, UnsignedAside,
 };
 
 use super::acks::commits_alone;
@@ -69,9 +69,9 @@ impl Publisher {
         Ok(published)
     }
 
-    /// Implements `Node::follow`.
-    pub(crate) fn follow(&mut self, predecessor: Position) {
-        if let Some(outgoing) = self.publishing.channels.get_mut(&predecessor.stream.channel) {
+    /// Implements `Node::set_predecessor`.
+    pub(crate) fn follow(&mut self, predecessor: Predecessor) {
+        if let Some(outgoing) = self.publishing.channels.get_mut(&predecessor.position.stream.channel) {
             outgoing.follows = Some(Box::new(predecessor));
         }
     }

@@ -135,6 +135,10 @@ impl Gate {
         self.parks = parks;
     }
 
+    pub(super) const fn parks(&self) -> bool {
+        self.parks
+    }
+
     /// Processes an item from live delivery, and returns the part of it to deliver now. Returns `None` if the
     /// item is a duplicate, or if its stream is waiting for catch-up.
     pub(super) fn admit(&mut self, item: Incoming) -> Option<Incoming> {
@@ -215,6 +219,11 @@ impl Gate {
         self.deferred.insert(stream, last);
     }
 
+    /// Returns whether a message has gone into the backlog, which later items cannot overtake.
+    pub(super) fn is_deferred(&self, position: &Position) -> bool {
+        self.deferred.get(&position.stream) >= Some(&position.contiguous)
+    }
+
     /// Clears the deferred positions once the backlog is empty.
     pub(super) fn clear_deferred(&mut self) {
         self.deferred = HashMap::new();
@@ -225,7 +234,7 @@ impl Gate {
     pub(super) fn order_after(&mut self, stream: &StreamId, predecessor: &Position) {
         let is_next =
             self.streams.get(&predecessor.stream).is_some_and(|track| track.passed >= predecessor.contiguous);
-        if !self.parks || is_next || self.parked.len() >= PARKED_MAX {
+        if is_next || self.parked.len() >= PARKED_MAX {
             return;
         }
         let first = Sequence::ZERO.next();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use peerchannel_catchup::{Checkpoint, Cut, Standing};
 use peerchannel_mesh::IncompleteReason;
 use peerchannel_runtime::time::Instant;
-use peerchannel_wire::{Channels, Position, Sequence, StreamId};
+use peerchannel_wire::{Channels, Predecessor, Sequence, StreamId};
 use tokio::sync::Notify;
 
 use super::gate::Gate;
@@ -139,11 +139,23 @@ impl Inlet {
         self.with_gate(|gate| gate.park(stream, read, through))
     }
 
-    /// See [`Gate::order_after`].
-    pub(super) fn order_after(&self, stream: &StreamId, predecessor: &Position) {
-        if !self.queue.is_draining() {
-            self.with_gate(|gate| gate.order_after(stream, predecessor));
+    /// See [`Gate::order_after`]. `published_ms` is the publish time of the stream's first message.
+    ///
+    /// When a partition heals, the message can arrive before the record of its archive. The stream therefore also
+    /// waits if only its publisher knows an archive, and this subscription has missed a run that began after it.
+    pub(super) fn order_after(&self, stream: &StreamId, predecessor: &Predecessor, published_ms: u64) {
+        if self.queue.is_draining() {
+            return;
         }
+        let position = &predecessor.position;
+        // Both times are by the publisher's clock.
+        let run_age = published_ms.checked_sub(position.stream.epoch.get()).map(Duration::from_millis);
+        let is_recoverable = predecessor.is_archived && run_age.is_some_and(|age| age <= self.age());
+        self.with_gate(|gate| {
+            if gate.parks() || (is_recoverable && !gate.is_deferred(position)) {
+                gate.order_after(stream, position);
+            }
+        });
     }
 
     /// See [`Gate::release`].

@@ -12,7 +12,7 @@ use std::time::Duration;
 use peerchannel_mesh::Interest;
 use peerchannel_runtime::time::Instant;
 use peerchannel_wire::{
-    ChannelName, ChannelPattern, Channels, NodeId, Position, Rights, Sequence, StreamId, StreamRange,
+    ChannelName, ChannelPattern, Channels, NodeId, Predecessor, Rights, Sequence, StreamId, StreamRange,
 };
 use tokio::sync::Notify;
 
@@ -132,9 +132,10 @@ impl Registry {
         self.add_feed(&mut self.lock(), inlet.channels(), Feed::new(inlet.clone(), Weak::new()));
     }
 
-    /// Takes all subscriptions that have no catch-up task yet.
-    pub(crate) fn take_unfollowed(&self) -> Vec<Arc<Inlet>> {
-        self.lock().unfollowed.drain(..).filter_map(|inlet| inlet.upgrade()).collect()
+    /// Takes the subscriptions that have no catch-up task yet, and that `is_wanted` accepts.
+    pub(crate) fn take_unfollowed(&self, is_wanted: impl Fn(&Inlet) -> bool) -> Vec<Arc<Inlet>> {
+        let is_taken = |inlet: &mut Weak<Inlet>| inlet.upgrade().is_none_or(|inlet| is_wanted(&inlet));
+        self.lock().unfollowed.extract_if(.., is_taken).filter_map(|inlet| inlet.upgrade()).collect()
     }
 
     /// Marks a subscription as having a catch-up task. Returns `false` if it already has one.
@@ -325,12 +326,14 @@ impl Registry {
     ///
     /// `predecessor` is the last message of the run before `stream`. A subscription that has not read that
     /// message holds `stream` back until catch-up has delivered the message.
-    pub(crate) fn order_after(&self, stream: &StreamId, predecessor: Option<&Position>) {
-        if let Some(predecessor) = predecessor {
-            self.lock().deliver(&stream.channel, |feed| {
-                feed.inlet().order_after(stream, predecessor);
-                true
-            });
+    pub(crate) fn order_after(&self, stream: &StreamId, predecessor: &Predecessor, published_ms: u64) {
+        self.lock().deliver(&stream.channel, |feed| {
+            feed.inlet().order_after(stream, predecessor, published_ms);
+            true
+        });
+        // The driver then starts a catch-up task, even if it knows no archive yet.
+        if self.lock().unfollowed.iter().filter_map(Weak::upgrade).any(|inlet| inlet.has_holes()) {
+            self.note_interest_change();
         }
     }
 

@@ -14,8 +14,10 @@ pub(super) fn deliver(cx: &Context, first: Delivery, attributes: Attributes, que
     let stream = first.stream.clone();
     if first.sequence.get() == 1 && first.lane == DeliveryLane::Reliable {
         let follows =
-            cx.core.with(|core, _| core.retention().at_or_before(&stream, first.sequence)?.follows());
-        cx.registry.order_after(&stream, follows.as_ref());
+            cx.core.with(|core, _| core.retention().at_or_before(&stream, first.sequence)?.predecessor());
+        if let Some(predecessor) = follows {
+            cx.registry.order_after(&stream, &predecessor, first.published_ms);
+        }
     }
     let name = cx.name_of(stream.origin);
     let mut messages = Vec::new();
@@ -36,7 +38,9 @@ pub(super) fn deliver_batch(cx: &Context, deliveries: Deliveries) {
         }
     }
     let name = cx.name_of(deliveries.stream().origin);
-    cx.registry.order_after(deliveries.stream(), deliveries.batch().follows().as_ref());
+    if let Some(predecessor) = deliveries.batch().predecessor() {
+        cx.registry.order_after(deliveries.stream(), &predecessor, deliveries.batch().published_ms());
+    }
     cx.registry.deliver_batch(&Messages::new(deliveries, name));
 }
 

@@ -209,13 +209,12 @@ impl Pending {
     }
 }
 
-/// Starts a follower for every subscription that has none, if the mesh has an archive. A follower reads from
-/// the archives what live delivery has missed.
+/// Starts a follower for every subscription that has none, if the mesh has an archive or the subscription holds a
+/// stream back. A follower reads from the archives and neighbors what live delivery has missed.
 pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
-    if cx.host.knows_archive(&Channels::All) {
-        for inlet in cx.registry.take_unfollowed() {
-            tasks.spawn_background(cx.replays.follow(inlet, None));
-        }
+    let knows_archive = cx.host.knows_archive(&Channels::All);
+    for inlet in cx.registry.take_unfollowed(|inlet| knows_archive || inlet.has_holes()) {
+        tasks.spawn_background(cx.replays.follow(inlet, None));
     }
 }
 

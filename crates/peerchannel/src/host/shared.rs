@@ -10,7 +10,7 @@ use std::sync::Arc;
 use peerchannel_mesh::{Config, Input, Node, Priority, PublishError as Rejection, Published, Time, Unsent};
 use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{
-    ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, Position, Rights, Sequence,
+    ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, Predecessor, Rights, Sequence,
     StreamId,
 };
 use tokio::sync::{Notify, watch};
@@ -46,7 +46,7 @@ pub(crate) trait Journal: Send + Sync {
     fn note_rejoined(&self);
 
     /// Returns the last message that an earlier run sent in a channel, which this run's first one follows.
-    fn take_tail(&self, channel: &ChannelName) -> Option<Position>;
+    fn take_tail(&self, channel: &ChannelName) -> Option<Predecessor>;
 }
 
 /// The core and the publishing state that shares its lock.
@@ -345,7 +345,7 @@ impl State {
         if published.sequence.get() == 1
             && let Some(tail) = self.outbox.as_ref().and_then(|outbox| outbox.take_tail(channel))
         {
-            self.core.follow(tail);
+            self.core.set_predecessor(tail);
         }
         let own = match self.channels.get(channel) {
             Some(own) => own,

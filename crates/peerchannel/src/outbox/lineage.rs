@@ -9,7 +9,7 @@ use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerchannel_store::StoreError;
-use peerchannel_wire::{ChannelName, Channels, Position, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Channels, Position, Predecessor, Sequence, StreamId};
 
 use super::seen::SeenArchives;
 use crate::archive::Writer;
@@ -100,8 +100,10 @@ impl Lineage {
 
     /// Removes and returns the last message that earlier runs published in `channel`. This run's first
     /// message in the channel must be delivered after it.
-    pub(crate) fn take_tail(&self, channel: &ChannelName) -> Option<Position> {
-        lock(&self.tails).remove(channel)
+    pub(crate) fn take_tail(&self, channel: &ChannelName) -> Option<Predecessor> {
+        let mut predecessor = Predecessor::new(lock(&self.tails).remove(channel)?);
+        predecessor.is_archived = lock(&self.seen).keep(channel);
+        Some(predecessor)
     }
 
     fn with_seen<T>(&self, update: impl FnOnce(&mut SeenArchives) -> T) -> T {

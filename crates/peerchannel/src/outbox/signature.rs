@@ -12,7 +12,7 @@ use std::time::Duration;
 use peerchannel_mesh::Node;
 use peerchannel_runtime::time::sleep;
 use peerchannel_store::{OutboxEntry, OutboxMessage};
-use peerchannel_wire::{ChannelName, LoggedBatch, Position, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{ChannelName, LoggedBatch, Predecessor, Sequence, StreamId, StreamRange};
 
 use super::settlement::{Disposition, EntryRef};
 use super::{Outbox, State};
@@ -122,7 +122,7 @@ impl Journal for Outbox {
         self.remove_signatures(&signed);
     }
 
-    fn take_tail(&self, channel: &ChannelName) -> Option<Position> {
+    fn take_tail(&self, channel: &ChannelName) -> Option<Predecessor> {
         self.lineage.take_tail(channel)
     }
 }

@@ -1839,14 +1839,25 @@ pub struct BatchHeader {
     /// other traffic. Older nodes forward it at normal priority.
     #[prost(bool, tag = "5")]
     pub background: bool,
-    /// An encoded `Position`: the last message that an earlier run sent in this channel. Only in the
-    /// first batch of a stream from an outbox. Older nodes forward the field without reading it.
+    /// An encoded `Predecessor`. Only in the first batch of a stream from an outbox. Older nodes
+    /// forward the field without reading it.
     #[prost(bytes = "bytes", tag = "6")]
     pub follows: ::prost::bytes::Bytes,
     /// An encoded `BatchAttributes`. Absent if no message has an id or a header. Older nodes forward
     /// the field without reading it.
     #[prost(bytes = "bytes", tag = "7")]
     pub attributes: ::prost::bytes::Bytes,
+}
+/// The last message that an earlier run sent in a channel. Release 0.3.0 reads it as a `Position`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Predecessor {
+    #[prost(message, optional, tag = "1")]
+    pub stream: ::core::option::Option<Stream>,
+    #[prost(uint64, tag = "2")]
+    pub contiguous: u64,
+    /// The outbox has seen an archive of the channel.
+    #[prost(bool, tag = "3")]
+    pub archived: bool,
 }
 /// The ids and headers of a batch's messages.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

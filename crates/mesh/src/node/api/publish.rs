@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_wire::{ChannelName, LoggedBatch, Position, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, LoggedBatch, Position, Predecessor, Sequence, StreamId};
 
 use crate::node::Node;
 use crate::publish::{Priority, Role, TooManyCounts, Unsent, publish_env};
@@ -171,6 +171,11 @@ impl Node {
     /// `predecessor`, a message from an earlier run of the program. Call this method right after
     /// [enqueuing](Self::enqueue) the stream's first message.
     pub fn follow(&mut self, predecessor: Position) {
+        self.set_predecessor(Predecessor::new(predecessor));
+    }
+
+    /// Like [`follow`](Self::follow), and also states whether an archive may have the message.
+    pub fn set_predecessor(&mut self, predecessor: Predecessor) {
         self.publish.follow(predecessor);
     }
 

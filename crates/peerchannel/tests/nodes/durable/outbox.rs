@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel::{Config, FilterView, Join, Limits, PublishError, SimulatedDisk, StoreError, Verdict};
+use peerchannel::{Config, FilterView, Join, Limits, Mesh, PublishError, SimulatedDisk, StoreError, Verdict};
 use tokio::time::sleep;
 
 use super::{ALL, crash, expect, expect_nothing, history, join_via, on, publish};
@@ -473,4 +473,59 @@ async fn reader_orders_outbox_runs_from_the_moment_that_it_meets_their_archive()
     let second = join_via(&other, sensor(&mut world, &outbox)).await;
     publish(&second, "c", 1..2, 1).await;
     expect(&mut live, 0..2).await;
+}
+
+/// Lets a reader that knows no archive meet the second run of an outbox. Only the returned disk has the first.
+async fn meet_second_run(world: &mut World, reader: &Mesh) -> (Mesh, SimulatedDisk) {
+    let (outbox, disk) = (SimulatedDisk::default(), SimulatedDisk::default());
+    sleep(Duration::from_secs(2)).await;
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let first = join_via(&archive, sensor(world, &outbox)).await;
+    publish(&first, "c", 0..1, 1).await;
+    within(first.flush_outbox()).await.unwrap();
+    first.leave().await;
+    let disk = crash(world, archive, &disk);
+    let second = join_via(reader, sensor(world, &outbox)).await;
+    within(second.channel("c").publish("1").await.unwrap().committed()).await.unwrap();
+    (second, disk)
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_orders_outbox_runs_if_it_meets_the_later_run_just_before_their_archive() {
+    let mut world = World::new();
+    let reader = world.join("reader").await.unwrap();
+    let mut live = reader.channel("c").subscribe();
+    let (_second, disk) = meet_second_run(&mut world, &reader).await;
+    let _archive = join_via(&reader, world.join("archive").store_with(on(&disk))).await;
+    expect(&mut live, 0..2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_waits_only_briefly_for_an_earlier_run_if_its_archive_never_appears() {
+    let mut world = World::new();
+    let reader = world.join("reader").await.unwrap();
+    let mut live = reader.channel("c").subscribe();
+    let _second = meet_second_run(&mut world, &reader).await;
+    let began = tokio::time::Instant::now();
+    expect(&mut live, [1]).await;
+    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+    expect_nothing(&mut live).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_does_not_wait_for_an_earlier_run_that_no_archive_has() {
+    let (mut world, outbox) = (World::new(), SimulatedDisk::default());
+    let reader = world.join("reader").await.unwrap();
+    let mut live = reader.channel("c").subscribe();
+    sleep(Duration::from_secs(2)).await;
+    let elsewhere = world.join("elsewhere").await.unwrap();
+    let first = join_via(&elsewhere, sensor(&mut world, &outbox)).await;
+    first.channel("c").publish("0").await.unwrap();
+    within(first.flush_outbox()).await.unwrap();
+    first.leave().await;
+
+    let second = join_via(&reader, sensor(&mut world, &outbox)).await;
+    within(second.channel("c").publish("1").await.unwrap().committed()).await.unwrap();
+    live.close();
+    expect(&mut live, [1]).await;
 }
