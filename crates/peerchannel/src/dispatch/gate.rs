@@ -219,6 +219,10 @@ impl Gate {
         self.deferred.insert(stream, last);
     }
 
+    pub(super) fn has_position(&self, stream: &StreamId) -> bool {
+        self.streams.contains_key(stream)
+    }
+
     /// Returns whether a message has gone into the backlog, which later items cannot overtake.
     pub(super) fn is_deferred(&self, position: &Position) -> bool {
         self.deferred.get(&position.stream) >= Some(&position.contiguous)

@@ -142,7 +142,7 @@ impl Inlet {
     /// See [`Gate::order_after`]. `published_ms` is the publish time of the stream's first message.
     ///
     /// When a partition heals, the message can arrive before the record of its archive. The stream therefore also
-    /// waits if only its publisher knows an archive, and this subscription has missed a run that began after it.
+    /// waits if only its publisher knows an archive, and the earlier run is newer than this subscription or partly read.
     pub(super) fn order_after(&self, stream: &StreamId, predecessor: &Predecessor, published_ms: u64) {
         if self.queue.is_draining() {
             return;
@@ -150,9 +150,10 @@ impl Inlet {
         let position = &predecessor.position;
         // Both times are by the publisher's clock.
         let run_age = published_ms.checked_sub(position.stream.epoch.get()).map(Duration::from_millis);
-        let is_recoverable = predecessor.is_archived && run_age.is_some_and(|age| age <= self.age());
+        let is_newer = run_age.is_some_and(|age| age <= self.age());
         self.with_gate(|gate| {
-            if gate.parks() || (is_recoverable && !gate.is_deferred(position)) {
+            let is_missed = (is_newer || gate.has_position(&position.stream)) && !gate.is_deferred(position);
+            if gate.parks() || (predecessor.is_archived && is_missed) {
                 gate.order_after(stream, position);
             }
         });

@@ -5,7 +5,7 @@ use std::time::Duration;
 use peerchannel::{Config, FilterView, Join, Limits, Mesh, PublishError, SimulatedDisk, StoreError, Verdict};
 use tokio::time::sleep;
 
-use super::{ALL, crash, expect, expect_nothing, history, join_via, on, publish};
+use super::{ALL, Time, crash, expect, expect_nothing, history, join_via, on, publish};
 use crate::common::at;
 use crate::world::{World, next_message, within};
 
@@ -528,4 +528,31 @@ async fn reader_does_not_wait_for_an_earlier_run_that_no_archive_has() {
     within(second.channel("c").publish("1").await.unwrap().committed()).await.unwrap();
     live.close();
     expect(&mut live, [1]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_that_knows_no_archive_waits_for_the_end_of_a_run_that_it_has_begun() {
+    let (mut world, time) = (World::new(), Time::new());
+    let (outbox, disk) = (SimulatedDisk::default(), SimulatedDisk::default());
+    let reader = world.join("reader").wall_clock(time.clock(0)).await.unwrap();
+    let first = join_via(&reader, sensor(&mut world, &outbox).wall_clock(time.clock(0))).await;
+    sleep(Duration::from_secs(10)).await;
+    let mut live = reader.channel("c").subscribe();
+    first.channel("c").publish("0").await.unwrap();
+    expect(&mut live, [0]).await;
+
+    world.network.silence(reader.local_address());
+    let archive = world.join("archive").wall_clock(time.clock(0)).store_with(on(&disk));
+    let archive = join_via(&first, archive).await;
+    publish(&first, "c", 1..2, 1).await;
+    within(first.flush_outbox()).await.unwrap();
+    let (outbox, disk) = (crash(&world, first, &outbox), crash(&world, archive, &disk));
+    sleep(Duration::from_secs(1)).await;
+    world.network.restore(reader.local_address());
+
+    let second = join_via(&reader, sensor(&mut world, &outbox).wall_clock(time.clock(0))).await;
+    within(second.channel("c").publish("2").await.unwrap().committed()).await.unwrap();
+    let archive = world.join("archive").wall_clock(time.clock(0)).store_with(on(&disk));
+    let _archive = join_via(&reader, archive).await;
+    expect(&mut live, 1..3).await;
 }
