@@ -41,6 +41,13 @@ impl Stop {
         Ok(stop)
     }
 
+    /// Returns a listener whose first signal has arrived.
+    #[cfg(test)]
+    pub(crate) fn after_signal() -> Self {
+        let (_, receiver) = watch::channel(true);
+        Self { receiver, is_exiting: watch::Sender::new(false), survives_reload: Arc::default() }
+    }
+
     /// Makes SIGHUP stop the process only if its terminal has closed. Log rotation and certificate hooks send that
     /// signal to ask a broker to read its files again.
     pub(crate) fn survive_reload_signal(&self) {

@@ -26,8 +26,14 @@ pub(super) struct Runner {
 }
 
 impl Runner {
-    /// Runs the command, and reports the job's result. A second signal kills the command.
+    /// Runs the command, and reports the job's result. No command starts after the first signal, and a second
+    /// signal kills a running one.
     pub(super) async fn run(self: Arc<Self>, job: Job) {
+        // The main task may not have stopped the consumer yet, which then even gets a released job again.
+        if self.stop.is_requested() {
+            job.release();
+            return;
+        }
         let stdout = if self.json.is_some() { std::io::stderr().into() } else { Stdio::inherit() };
         let began = Instant::now();
         let running = self.command.run(variables(&self.group, &job), &job.payload, stdout);
@@ -63,5 +69,38 @@ impl Runner {
             // If stdout is closed, the main task stops the worker.
             let _ = lines.line(line.text()).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use peerchannel::Mesh;
+    use peerchannel_work::Group;
+
+    use super::*;
+    use crate::args::{MeshOptions, Settings};
+
+    #[tokio::test]
+    async fn job_that_arrives_after_a_signal_is_released_without_running() {
+        let join = || Mesh::join("m").open().listen((Ipv4Addr::LOCALHOST, 0).into());
+        let publisher = join().resolver("none").await.unwrap();
+        let mesh = join().resolver(format!("static:{}", publisher.local_address())).await.unwrap();
+        publisher.channel("c").publish("1").await.unwrap();
+        let mut consumer = Group::new(&mesh, "g").channel("c").join().unwrap();
+        let (settings, options) = (Settings::default(), MeshOptions::default());
+        let runner = Runner {
+            command: ShellCommand::new("exit 0".into(), None, mesh.mesh_name(), &settings, &options),
+            group: "g".into(),
+            on_status: BTreeMap::new(),
+            json: None,
+            stop: Stop::after_signal(),
+        };
+
+        Arc::new(runner).run(consumer.next_job().await.unwrap()).await;
+
+        assert_eq!(consumer.stats().acknowledged, 0);
+        assert_eq!(consumer.next_job().await.unwrap().attempt, 1);
     }
 }
