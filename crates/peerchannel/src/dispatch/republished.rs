@@ -22,8 +22,9 @@ const KEYS_MAX: usize = 1 << 16;
 pub(crate) struct Republished {
     /// Selects copies that are always yielded.
     is_wanted: Option<fn(&Message) -> bool>,
-    /// The hashes of the keys that a history of the last messages has yielded. Such a history may have a copy
-    /// without its original, and would otherwise omit the newest write.
+    /// A hash for each stream and key that a history of the last messages has yielded. Such a history may have a
+    /// copy without its original, and would otherwise omit the newest write. The original is the previous write of
+    /// the key in the copy's stream.
     history_keys: Option<HashSet<u64>>,
 }
 
@@ -54,6 +55,6 @@ impl Republished {
 
 fn key_hash(message: &Message) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (message.channel.as_str(), &message.key).hash(&mut hasher);
+    (message.from, message.epoch, message.channel.as_str(), &message.key).hash(&mut hasher);
     hasher.finish()
 }

@@ -58,6 +58,25 @@ async fn republished_write_is_read_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn last_messages_include_a_republished_write_beside_the_value_that_it_has_superseded() {
+    let (mut world, time, disk) = (World::new(), Time::new(), SimulatedDisk::default());
+    let archive = world.join("archive").wall_clock(time.clock(0)).store_with(on(&disk)).await.unwrap();
+    let bob = join_via(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    write(&bob, "0").await;
+    world.network.silence(bob.local_address());
+    let ahead = join_via(&archive, world.join("ahead").wall_clock(time.clock(YEAR))).await;
+    write(&ahead, "1").await;
+    sleep(Duration::from_secs(5)).await;
+    let published = bob.channel("v").publish_keyed("key", "2").await.unwrap();
+    world.network.restore(bob.local_address());
+    within(published.stored(1)).await.unwrap();
+
+    let mut last = history(&archive, "v", History::Last(2)).await;
+    expect(&mut last, [1, 2]).await;
+    expect_nothing(&mut last).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn later_write_supersedes_a_value_from_a_writer_whose_clock_is_ahead() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
