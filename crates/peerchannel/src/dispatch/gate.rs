@@ -223,9 +223,11 @@ impl Gate {
         self.streams.contains_key(stream)
     }
 
-    /// Returns whether a message has gone into the backlog, which later items cannot overtake.
+    /// Returns whether a message has gone into the backlog, and later items cannot overtake it. They can if its
+    /// stream is parked.
     pub(super) fn is_deferred(&self, position: &Position) -> bool {
         self.deferred.get(&position.stream) >= Some(&position.contiguous)
+            && !self.parked.contains_key(&position.stream)
     }
 
     /// Clears the deferred positions once the backlog is empty.
@@ -452,6 +454,16 @@ mod tests {
         let standing = gate.standing(&[(stream(1), seq(7))].into());
         assert_eq!((standing.read[&stream(1)], standing.holes[&stream(1)]), (seq(1), seq(6)));
         assert_eq!(gate.release(|_| Some(seq(6))), [message(7)]);
+    }
+
+    #[test]
+    fn backlog_does_not_order_a_later_run_behind_a_parked_stream() {
+        let mut gate = parked();
+        gate.defer(&message(4));
+        let last = Position { stream: stream(1), contiguous: seq(4) };
+        assert!(!gate.is_deferred(&last));
+        gate.release(|_| Some(seq(3)));
+        assert!(gate.is_deferred(&last));
     }
 
     #[test]
