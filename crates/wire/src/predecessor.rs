@@ -11,7 +11,7 @@ use crate::{Position, generated as proto};
 pub struct Predecessor {
     /// The message's stream and sequence number.
     pub position: Position,
-    /// Whether the publisher has seen an archive of the channel, which may thus have the message.
+    /// Whether the publisher has seen or requires an archive of the channel, which may thus have the message.
     pub is_archived: bool,
 }
 

@@ -68,8 +68,12 @@ impl Lineage {
                     seen.note_advertised(store, kept, channel);
                 }
             }
-            seen.keep(channel) || self.required.iter().any(|required| required.contains(channel))
+            seen.keep(channel) || self.requires_archive(channel)
         })
+    }
+
+    fn requires_archive(&self, channel: &ChannelName) -> bool {
+        self.required.iter().any(|required| required.contains(channel))
     }
 
     pub(super) fn note_receipt(&self, store: NonZeroU64, channel: &ChannelName) {
@@ -102,7 +106,7 @@ impl Lineage {
     /// message in the channel must be delivered after it.
     pub(crate) fn take_tail(&self, channel: &ChannelName) -> Option<Predecessor> {
         let mut predecessor = Predecessor::new(lock(&self.tails).remove(channel)?);
-        predecessor.is_archived = lock(&self.seen).keep(channel);
+        predecessor.is_archived = lock(&self.seen).keep(channel) || self.requires_archive(channel);
         Some(predecessor)
     }
 

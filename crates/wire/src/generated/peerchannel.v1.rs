@@ -1855,7 +1855,7 @@ pub struct Predecessor {
     pub stream: ::core::option::Option<Stream>,
     #[prost(uint64, tag = "2")]
     pub contiguous: u64,
-    /// The outbox has seen an archive of the channel.
+    /// The outbox has seen or requires an archive of the channel.
     #[prost(bool, tag = "3")]
     pub archived: bool,
 }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use peerchannel::{Config, FilterView, Join, Limits, Mesh, PublishError, SimulatedDisk, StoreError, Verdict};
+use peerchannel::{
+    Channels, Config, FilterView, Join, Limits, Mesh, PublishError, SimulatedDisk, StoreError, Verdict,
+};
 use tokio::time::sleep;
 
 use super::{ALL, Time, crash, expect, expect_nothing, history, join_via, on, publish};
@@ -555,4 +557,26 @@ async fn reader_that_knows_no_archive_waits_for_the_end_of_a_run_that_it_has_beg
     let archive = world.join("archive").wall_clock(time.clock(0)).store_with(on(&disk));
     let _archive = join_via(&reader, archive).await;
     expect(&mut live, 1..3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_orders_runs_that_require_an_archive_after_a_partition_even_if_none_exists_yet() {
+    let (mut world, time, outbox) = (World::new(), Time::new(), SimulatedDisk::default());
+    let neighbor = world.join("neighbor").wall_clock(time.clock(0)).await.unwrap();
+    let reader = join_via(&neighbor, world.join("reader").wall_clock(time.clock(0))).await;
+    let mut live = reader.channel("c").subscribe();
+    sleep(Duration::from_secs(2)).await;
+
+    world.network.silence(reader.local_address());
+    for number in 0..6 {
+        let store = on(&outbox).outbox_only().require_archive(Channels::All);
+        let run = join_via(&neighbor, world.join("sensor").wall_clock(time.clock(0)).store_with(store)).await;
+        within(run.channel("c").publish(number.to_string()).await.unwrap().committed()).await.unwrap();
+        run.leave().await;
+    }
+    sleep(Duration::from_secs(25)).await;
+    world.network.restore(reader.local_address());
+
+    expect(&mut live, 0..6).await;
+    expect_nothing(&mut live).await;
 }
