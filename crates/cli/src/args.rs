@@ -86,7 +86,7 @@ Try it:
   peerchannel create --help                          give each member its own rights instead
 
 Exit status: 0 success; 1 failure, including an unusable file, address or password; 2 an invalid command
-line, environment variable or configuration file.
+line, environment variable or configuration file; 130 a second Ctrl-C or SIGTERM, which exits at once.
 
 Every mesh option can also be an environment variable (PEERCHANNEL_MESH=kitchen) or a key in the
 configuration file (mesh = \"kitchen\"), so that `peerchannel pub -c chat hello` is a complete command.

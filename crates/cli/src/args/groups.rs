@@ -40,8 +40,8 @@ COMMAND inherits neither the mesh password nor any PEERCHANNEL_* variable, and g
 A value that is not UTF-8 or contains NUL is in a variable that ends in _BASE64 instead. The publisher
 chooses these values, so quote them.
 
-The first Ctrl-C or SIGTERM lets running jobs finish and saves the progress; a second one kills them. A
-command that exits with an error during the shutdown uses up no attempt.
+The first Ctrl-C or SIGTERM lets running jobs finish and saves the progress; a command that then exits with
+an error uses up no attempt. A second signal kills the jobs, which costs each an attempt, as a crash does.
 Failures, dead letters and lost messages are reported on stderr. Exits 1 if messages were missing or progress
 was not saved; dead letters, and jobs that are purged while it runs, do not change the exit status.
 
