@@ -142,7 +142,7 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
     session::leave(&mesh).await;
     ledger.settle();
     // A message that was sent moments ago is written only when the node leaves.
-    let may_be_kept = has_store && !ledger.outstanding.is_empty();
+    let may_be_kept = has_store && lane == Lane::Reliable && ledger.unacknowledged() > 0;
     let result = match why {
         why if ledger.read > 0 || inherited == 0 => ledger.report(why, lane),
         Some(why) => Err(Failure::runtime(why)),
@@ -408,6 +408,12 @@ impl Ledger {
         }
     }
 
+    /// Returns the number of messages that were neither refused nor acknowledged. That includes one whose publish was
+    /// interrupted, which the node may have accepted.
+    const fn unacknowledged(&self) -> u64 {
+        self.read.saturating_sub(self.committed + self.sent + self.refused_count)
+    }
+
     fn report(self, why: Option<String>, lane: Lane) -> Result<(), Failure> {
         // Count from `read`, because the last message read may not have been published yet.
         let open = self.read.saturating_sub(self.committed + self.sent);
@@ -434,7 +440,7 @@ impl Ledger {
             });
         }
         let (read, may) = (count(self.read), if self.was_online { ": they may have arrived" } else { "" });
-        let mut text = match (self.refused_count, open.saturating_sub(self.refused_count)) {
+        let mut text = match (self.refused_count, self.unacknowledged()) {
             (0, 0) if lane == Lane::Reliable => format!("{read} published and acknowledged"),
             (0, 0) => format!("{} sent", count(self.sent)),
             (_, 0) => format!("{open} of {read} not published"),
