@@ -132,6 +132,13 @@ impl Node {
         archives.map(|member| (member.record.facts().node, member.status))
     }
 
+    /// Returns whether this node has sent Connect to a node, and has no answer yet. The link may already be up there.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_welcome(&self, node: NodeId) -> bool {
+        self.links.awaits_welcome(node)
+    }
+
     /// Returns whether a node is listed as alive or has an established link to this node.
     #[must_use]
     pub fn is_there(&self, node: NodeId) -> bool {

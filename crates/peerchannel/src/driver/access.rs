@@ -21,6 +21,10 @@ use crate::types::MeshEvent;
 /// reason for the rejection on its links. It equals the timeout for sending a link's last frame.
 const DISCONNECT_DELAY: Duration = Duration::from_secs(2);
 
+/// Interval and maximum number of the checks whether a handshake with a rejected peer has ended.
+const HANDSHAKE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const HANDSHAKE_POLLS_MAX: u32 = 100;
+
 /// Maximum number of times that this node asks a busy neighbor to prove the new password after a password
 /// change.
 const PROOF_ATTEMPTS_MAX: u32 = 5;
@@ -184,6 +188,13 @@ pub(super) fn disconnect(cx: &Context, node: NodeId) {
     let host = Arc::downgrade(&cx.host);
     state.clone().spawn(async move {
         sleep(DISCONNECT_DELAY).await;
+        // The peer would take the end of a link that is up only on its side for a failure.
+        for _ in 0..HANDSHAKE_POLLS_MAX {
+            if !host.upgrade().is_some_and(|host| host.members().awaits_welcome(node)) {
+                break;
+            }
+            sleep(HANDSHAKE_POLL_INTERVAL).await;
+        }
         let is_readmitted = host.upgrade().is_some_and(|host| host.members().neighbors().contains(&node));
         if state.meshes().len() <= 1 && !is_readmitted {
             for connection in &connections {

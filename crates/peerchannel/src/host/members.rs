@@ -69,6 +69,10 @@ impl<'a> Members<'a> {
         self.read(|core, _| is_alive(core, node))
     }
 
+    pub(crate) fn awaits_welcome(&self, node: NodeId) -> bool {
+        self.read(|core, _| core.awaits_welcome(node))
+    }
+
     pub(crate) fn is_custodian_neighbor(&self, node: NodeId) -> bool {
         self.read(|core, _| core.is_custodian_neighbor(node))
     }

@@ -17,8 +17,12 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new() -> Self {
-        let delay = |_, _| Duration::from_millis(10);
-        Self { network: Network::new(1, Conditions::default(), delay), hosts: 0 }
+        Self::with_delay(Duration::from_millis(10))
+    }
+
+    /// Creates a world in which every packet takes `delay`.
+    pub(crate) fn with_delay(delay: Duration) -> Self {
+        Self { network: Network::new(1, Conditions::default(), move |_, _| delay), hosts: 0 }
     }
 
     /// Prepares a node with the next address (10.0.0.1 and up), whose resolver finds no peer.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerchannel::error::{IssueError, SetRightsError, SetRightsFault};
-use peerchannel::security::{MemberRole, Rights, Standing, create_sealed_mesh};
+use peerchannel::security::{MemberRole, Rights, Standing, create_mesh, create_sealed_mesh};
 use peerchannel::{History, JoinError, Mesh, MeshEvent, SimulatedDisk, StoreOptions};
 use peerchannel_work::{Consumer, ConsumerEvent, Group};
 use tokio::time::{sleep, timeout};
@@ -121,6 +121,26 @@ async fn link_with_the_new_certificate_stays_up() {
     let events: Vec<_> = std::iter::from_fn(|| events.try_next()).collect();
     assert!(!events.iter().any(|event| matches!(event, MeshEvent::NeighborDown { .. })), "{events:?}");
     assert_eq!(names(&sensor).await, ["display", "owner", "sensor"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_that_is_still_opening_outlasts_the_rejection_of_the_old_certificate() {
+    let mut world = World::with_delay(Duration::from_millis(40));
+    let owner = world.join_mesh("m", "").member(create_mesh("m", "owner").unwrap()).await.unwrap();
+    let mut plant = Plant { world, owner };
+    let sensor = plant.member("sensor", "publish:a").await;
+    let _display = plant.member("display", "read:a").await;
+    wait(10).await;
+    let mut events = sensor.events();
+    // A member that has published returns after a random backoff, which sometimes ends just as the old connections close.
+    for round in 0..60 {
+        sensor.channel("a").publish("text").await.unwrap().committed().await.unwrap();
+        plant.owner.set_rights("sensor", &rights(&format!("publish:a read:{round}"))).await.unwrap();
+        wait(8).await;
+        while let Some(event) = events.try_next() {
+            assert!(!event.to_string().contains("closed the link: refused"), "round {round}: {event}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
