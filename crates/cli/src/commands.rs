@@ -60,7 +60,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Subscribe(args) => subscribe::run(args, settings, stop).await,
         Command::Request(args) => request::run(args, settings, stop).await,
         Command::Reply(args) => reply::run(args, settings, stop).await,
-        Command::Consume(args) => consume::run(args, settings, stop).await,
+        Command::Consume(args) => Box::pin(consume::run(args, settings, stop)).await,
         Command::Groups(args) => groups::run(args, settings, stop).await,
         Command::Group(args) => groups::manage(args, settings, stop).await,
         Command::Archive(args) => archive::run(args, settings, stop).await,
