@@ -18,14 +18,8 @@ const BATCH: u32 = 125;
 /// Time within which the group is expected to recover from one fault and finish a batch.
 const RECOVERED: Duration = Duration::from_secs(40);
 
-/// The default of `--attempts`.
-const ATTEMPTS: u32 = 5;
-
-/// Five single kills, the partition, and the kill of all processes.
-const FAULTS: u32 = 7;
-
-/// Fails for a payload that begins with `poison`, and records any other. The delay makes faults hit running jobs.
-const SCRIPT: &str = r#"job=$(cat); case $job in poison*) exit 3; esac; sleep 0.1; echo "$job" >> done"#;
+/// Fails for the payload `poison`, and records any other. The delay makes faults hit running jobs.
+const SCRIPT: &str = r#"job=$(cat); [ "$job" = poison ] && exit 3; sleep 0.1; echo "$job" >> done"#;
 
 const ARCHIVES: [usize; 2] = [0, 1];
 const WORKERS: [usize; 3] = [2, 3, 4];
@@ -118,10 +112,6 @@ impl Shop {
     }
 }
 
-fn attempts_of(letter: &Value) -> u32 {
-    letter["headers"]["dead-letter-attempts"].as_str().unwrap().parse().unwrap()
-}
-
 #[test]
 fn every_job_is_done_despite_kills_and_a_partition() {
     let mut shop = Shop::new();
@@ -153,14 +143,5 @@ fn every_job_is_done_despite_kills_and_a_partition() {
     let reader = shop.process(PRODUCER);
     done(reader, json!({ "cmd": "subscribe", "channel": "$dead/g", "history": 10 }));
     let letter = reader.wait_from(0, "message", ONLINE, |message| message["channel"] == "$dead/g").event;
-    assert_eq!(letter["payload"], "poison");
-    // A fault can hit a running attempt, which then has a number but does not count against the limit.
-    assert!((ATTEMPTS..=ATTEMPTS + FAULTS).contains(&attempts_of(&letter)), "{letter}");
-
-    let mark = reader.mark();
-    shop.publish(["poison without faults".to_owned()], 2);
-    let is_letter = |message: &Value| message["channel"] == "$dead/g";
-    let letter = shop.process(PRODUCER).wait_from(mark, "message", RECOVERED, is_letter).event;
-    assert_eq!(letter["payload"], "poison without faults");
-    assert_eq!(attempts_of(&letter), ATTEMPTS);
+    assert_eq!([&letter["payload"], &letter["headers"]["dead-letter-attempts"]], ["poison", "5"]);
 }
