@@ -87,6 +87,37 @@ async fn job_that_crashes_its_worker_is_the_only_dead_letter() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failures_before_a_crash_count_and_the_interrupted_attempt_does_not() {
+    for (is_interrupted, last_attempt) in [(false, 5), (true, 6)] {
+        let mut world = World::new().await;
+        world.publish(0..1).await;
+        let doomed = world.join().await;
+        let mut first = billing(&doomed).backoff(4 * SECOND).join().unwrap();
+        job(&mut first).await.fail("first failure");
+        job(&mut first).await.fail("second failure");
+        let running = if is_interrupted { Some(job(&mut first).await) } else { None };
+        sleep(3 * SECOND).await;
+        crash(&world, &doomed);
+        drop((running, first, doomed));
+
+        let mut second = billing(&world.join().await).until_caught_up().join().unwrap();
+        let mut attempts = Vec::new();
+        while let Some(job) = second.next_job().await {
+            attempts.push(job.attempt);
+            assert!(attempts.len() <= 3, "the failures before the crash were forgotten: {attempts:?}");
+            job.fail("again");
+        }
+        assert_eq!(attempts, [last_attempt - 2, last_attempt - 1, last_attempt]);
+        second.close().await.unwrap();
+
+        let mesh = world.join().await;
+        let mut dead = mesh.channel("$dead/billing").subscribe().history(History::Last(9)).await.unwrap();
+        let letter = dead.next().await.and_then(Incoming::message).unwrap();
+        assert_eq!(letter.headers.get("dead-letter-attempts"), Some(last_attempt.to_string().as_str()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn retry_delay_survives_restarts() {
     let mut world = World::new().await;
     world.publish(0..1).await;

@@ -116,6 +116,11 @@ impl Shop {
 fn every_job_is_done_despite_kills_and_a_partition() {
     let mut shop = Shop::new();
     shop.publish(["poison".to_owned()], 2);
+    // A kill could hit one of its attempts, which would then have a number without counting as a failure.
+    eventually("the failing job is a dead letter", RECOVERED, || {
+        let answer = ask(shop.process(ARCHIVES[0]), json!({ "cmd": "groups" }), "groups");
+        answer["groups"][0]["dead_letters"] == 1
+    });
     for victim in WORKERS.into_iter().chain(ARCHIVES) {
         shop.begin_batch(2);
         shop.restart(&[victim]);
