@@ -132,7 +132,7 @@ impl Node {
         archives.map(|member| (member.record.facts().node, member.status))
     }
 
-    /// Returns whether this node has sent Connect to a node, and has no answer yet. The link may already be up there.
+    /// Returns whether this node has opened a link to a node, and awaits its Welcome. The link may be up there.
     #[doc(hidden)]
     #[must_use]
     pub fn awaits_welcome(&self, node: NodeId) -> bool {

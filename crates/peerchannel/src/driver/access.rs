@@ -21,7 +21,8 @@ use crate::types::MeshEvent;
 /// reason for the rejection on its links. It equals the timeout for sending a link's last frame.
 const DISCONNECT_DELAY: Duration = Duration::from_secs(2);
 
-/// Interval and maximum number of the checks whether a handshake with a rejected peer has ended.
+/// Interval and maximum number of the checks whether a handshake with a rejected peer has ended. Together
+/// they cover the default connect timeout.
 const HANDSHAKE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const HANDSHAKE_POLLS_MAX: u32 = 100;
 
